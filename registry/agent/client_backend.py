@@ -2,7 +2,8 @@
 
 An agent keeps using one server, which reuses the connection and keeps reads from jumping between
 servers. It changes servers when that one fails, and at random intervals, so that new and restarted
-servers get their share.
+servers get their share. A busy agent whose requests mostly need the leader changes to the leader,
+because a follower would only forward them.
 
 A request that was not sent, or is safe to repeat, is retried with the next server. Any other whose
 answer was lost raises `OutcomeUnknown` (R-66). If no server answers, requests wait up to the hold
@@ -21,11 +22,13 @@ import logging
 import random
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from registry.agent.protocols import Backend
 from registry.agent.rate_limit import RateLimit
 from registry.calls.base import Call, validate_receiver, with_token
+from registry.calls.cluster import FactsCall
 from registry.calls.credentials import KeysCall
 from registry.calls.datacenters import DatacentersCall, DatacenterServers
 from registry.calls.state import CommandCall, QueryCall
@@ -37,6 +40,7 @@ from registry.errors import (
     OutcomeUnknown,
     Overloaded,
     RateLimited,
+    RegistryError,
     Rejected,
     Unreachable,
 )
@@ -61,6 +65,10 @@ T = TypeVar("T")
 
 #: An agent changes its server after a random time in this range, in seconds.
 REBALANCE_S = (120.0, 180.0)
+
+#: An agent is busy if, within this time, it has this many more requests for the leader than other
+#: reads. A leader can serve only a few hundred such agents, which bounds its further connections.
+BUSY_REQUESTS, BUSY_WITHIN_S = 200, 10.0
 
 #: Pause before all servers are tried again after each of them failed. A change in gossip ends it.
 RETRY_S = 0.1
@@ -105,6 +113,8 @@ class ClientBackend:
         self.servers = ServerList(self._random)
         self.limit = RateLimit(rate, burst, time.monotonic)
         self._changed = asyncio.Event()
+        self._busy = asyncio.Event()
+        self._leader_requests, self._counted_until_s = 0, 0.0
         self._gossip_servers: Sequence[str] = ()
         self._alive: Sequence[str] = ()
         self._failed: Sequence[str] = ()
@@ -117,9 +127,33 @@ class ClientBackend:
         """Maintain connections and change servers at intervals, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._pool.run(), name="rpc-pool")
+            group.create_task(self._use_leader_if_busy(), name="use-leader")
             while True:
                 await asyncio.sleep(self._random.uniform(*REBALANCE_S))
                 self.servers.rebalance()
+
+    def _count_leader_requests(self, change: int) -> None:
+        if (now_s := time.monotonic()) >= self._counted_until_s:
+            self._leader_requests, self._counted_until_s = 0, now_s + BUSY_WITHIN_S
+        self._leader_requests += change
+        if self._leader_requests == BUSY_REQUESTS:
+            self._busy.set()
+
+    async def _use_leader_if_busy(self) -> None:
+        while True:
+            await self._busy.wait()
+            self._busy.clear()
+            with suppress(RegistryError, TimeoutError):
+                async with asyncio.timeout(BUSY_WITHIN_S):
+                    leader = await self._leader_known_to(await self.wait_for_server())
+                    # This agent may be unable to reach the leader, so it asks there too.
+                    is_listed = leader in self.servers.servers
+                    if is_listed and await self._leader_known_to(leader) == leader:
+                        self.servers.prefer(leader)
+            await asyncio.sleep(BUSY_WITHIN_S)
+
+    async def _leader_known_to(self, server: str) -> str:
+        return (await FactsCall().send(await self._pool.connect(server))).leader_address
 
     async def stay_connected(self) -> None:
         """Keep a connection open, over which the servers can ping this agent if gossip fails."""
@@ -181,9 +215,11 @@ class ClientBackend:
         return BoundBackend(self, token)
 
     async def write(self, command: Command, token: str = "") -> Any:
+        self._count_leader_requests(1)
         return await self.ask(CommandCall(command=command), token)
 
     async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
+        self._count_leader_requests(-1 if options.mode == "stale" or options.min_index else 1)
         result = await self.ask(QueryCall(query=query, options=options), token)
         if not result.known_leader:
             self.needs_leader_status.publish(None)

@@ -47,6 +47,10 @@ class ServerList:
             self._servers.remove(server)
             self._servers.append(server)
 
+    def prefer(self, server: str) -> None:
+        """Use `server` from now on, if it is listed."""
+        self._servers.sort(key=lambda each: each != server)
+
     def rebalance(self) -> None:
         """Choose a new server at random."""
         self._random.shuffle(self._servers)

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from registry.agent import client_backend
 from registry.agent.client_backend import ClientBackend
 from registry.agent.protocols import Backend
 from registry.agent.rate_limit import RateLimit
@@ -112,6 +113,28 @@ async def test_a_stale_read_is_answered_by_the_contacted_server(
         result = await client.read(KvGet(key=b"a"), ReadOptions(mode="stale"))
         assert (result.mode, result.known_leader) == ("stale", True)
         assert result.last_contact_ms < (time.monotonic() - began_s) * 1000 + 100
+
+
+@pytest.mark.parametrize(("stale_reads", "is_busy"), [(0, True), (1, False)])
+async def test_a_client_changes_to_the_leader_if_most_requests_need_it(
+    cluster: LocalCluster,
+    client: ClientBackend,
+    monkeypatch: pytest.MonkeyPatch,
+    stale_reads: int,
+    is_busy: bool,
+) -> None:
+    monkeypatch.setattr(client_backend, "BUSY_REQUESTS", 3)
+    monkeypatch.setattr(client_backend, "BUSY_WITHIN_S", 3600)
+    follower = await cluster.follower()
+    client.servers.prefer(follower.address)
+    for _ in range(10):
+        await client.write(KvSet(key=b"a", value=b"1"))
+        for _ in range(stale_reads):
+            await client.read(KvGet(key=b"a"), ReadOptions(mode="stale"))
+    if is_busy:
+        await until(lambda: server_of(cluster, client).driver.is_leader)
+    else:
+        assert server_of(cluster, client) is follower
 
 
 async def test_a_client_receives_a_dump_of_the_state(cluster: LocalCluster) -> None:
