@@ -26,6 +26,7 @@ from registry.state.catalog.records import (
     node_checks_topic,
     node_services_topic,
     node_topic,
+    removal_topic,
     service_topic,
 )
 from registry.state.kv import session_locks_topic
@@ -69,7 +70,11 @@ TOPIC_KINDS: Final[dict[RecentKind, tuple[str, ...]]] = {
 }
 
 #: The kinds of topics that have a table. Caches ask for the instances, by `names_after`.
-_KEPT_KINDS: Final = {_TREE, *_topic_kinds(instances_topic("")), *chain(*TOPIC_KINDS.values())}
+_KEPT_KINDS: Final = {
+    _TREE,
+    *_topic_kinds(instances_topic(""), removal_topic("node", ""), removal_topic("service", "")),
+    *chain(*TOPIC_KINDS.values()),
+}
 
 
 class Followed(msgspec.Struct, frozen=True, array_like=True):

@@ -16,8 +16,10 @@ from registry.state.catalog.permissions import (
     may_read_service,
 )
 from registry.state.catalog.records import (
+    fold,
     get_node,
     instances_of,
+    removal_topic,
 )
 from registry.state.kv import LOCKS_TOPIC
 from registry.state.memory_query import MemoryQuery, StateMemory
@@ -61,13 +63,10 @@ class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
     def find_as(
         self, permissions: Permissions, memory: StateMemory, cluster_id: str
     ) -> tuple[int, Changed]:
-        recent = memory.recent
         index = max(1, memory.index)  # clients never see 0; the first entry changes nothing
         is_known = 0 < self.index <= index and self.cluster_id in ("", cluster_id)
         parts = tuple(
-            _readable(permissions, memory.reader, part, recent.after(self.index, part))
-            if is_known
-            else None
+            _readable(permissions, memory, part, self.index) if is_known else None
             for part in self.parts
         )
         has_changed = any(part is None or part for part in parts)
@@ -92,26 +91,30 @@ _CHECKED_MAX: Final = 1000
 
 
 def _readable(
-    permissions: Permissions, reader: Reader, part: Followed, names: tuple[bytes, ...] | None
+    permissions: Permissions, memory: StateMemory, part: Followed, index: int
 ) -> tuple[bytes, ...] | None:
     """The changed items that the token may read; None if the client must read the part again."""
-    resource = _RESOURCES.get(part.kind, part.kind)
+    resource, names = _RESOURCES.get(part.kind, part.kind), memory.recent.after(index, part)
     if not names or part.kind == "feed" or permissions.reads_all(resource):  # a feed filters itself
         return names
     if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
         return None
-    verdicts = [_may_read_item(permissions, reader, resource, name) for name in names]
+    verdicts = [_may_read_item(permissions, memory.reader, resource, name) for name in names]
     if None not in verdicts:
         return tuple(compress(names, verdicts))
     if part.name:  # the client has sent this name
         return names if permissions.allows(resource, part.name, "read") else ()
-    return None
+    kind = removal_topic("service" if resource == "service" else "node", "")
+    if (removed := memory.recent.names_after(index, (kind,), _CHECKED_MAX)) is None:
+        return None
+    shown = {fold(each).encode() for each in removed if permissions.allows(resource, each, "read")}
+    return tuple(name for name, may in zip(names, verdicts, strict=True) if may or name in shown)
 
 
 def _may_read_item(
     permissions: Permissions, reader: Reader, resource: str, name: bytes
 ) -> bool | None:
-    """None for a deleted node or service: rules go by its spelling, which is no longer known."""
+    """None for a deleted node or service: rules go by its spelling, which the store has lost."""
     if resource == "key" or permissions.reads_all(resource):
         return permissions.allows(resource, name, "read")
     if resource == "service":

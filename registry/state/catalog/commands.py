@@ -76,6 +76,7 @@ from registry.state.catalog.records import (
     node_level_checks,
     node_services_topic,
     node_topic,
+    removal_topic,
     service_checks_topic,
     service_index,
     service_topic,
@@ -387,7 +388,7 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
         tx.touch(node_ids_topic(node.id))
     NODES.delete(tx, fold(name))
     tx.catalog_changes.append((node, None))
-    tx.touch(*name_topics(node, None))
+    tx.touch(*name_topics(node, None), removal_topic("node", node.node))
     tx.mark_changed("nodes", table_topic("nodes"), node_topic(name))
     sessions.invalidate_sessions_of_node(tx, name, spares_ttl=spares_ttl)
 
@@ -505,6 +506,7 @@ def _unlink_instance(tx: Transaction, service: Service) -> None:
     name = fold(service.name)
     start, row = INSTANCES.key(name), INSTANCES.key(name, fold(service.node), fold(service.id))
     tx.delete(row)
+    tx.touch(removal_topic("service", service.name))
     # Search behind the deleted row first. When a node is deleted, its instances are deleted in key
     # order, and a search from the start would step over all of the deleted rows each time.
     ranges = ((row, prefix_stop(start)), (start, row))

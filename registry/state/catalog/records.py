@@ -144,6 +144,11 @@ def service_topic(name: str) -> Topic:
     return ("service", fold(name))
 
 
+def removal_topic(resource: str, name: str) -> Topic:
+    """Keeps the spelling of a removed "node" or instance of a "service": rules depend on it."""
+    return (f"removed-{resource}", name)
+
+
 def instances_topic(name: str) -> Topic:
     """Touched when the service's instances or their nodes change, but not their checks."""
     return ("instances", fold(name))

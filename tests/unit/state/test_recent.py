@@ -118,3 +118,16 @@ def test_the_index_of_another_cluster_is_unknown(index: int, cluster_id: str, kn
     assert returned == (index if knows else index + 1), (
         "a blocking read returns if the index is unknown"
     )
+
+
+@pytest.mark.parametrize("kind", ["services", "nodes"])
+@pytest.mark.parametrize(("name", "shown"), [("Open", (b"open",)), ("open", ()), ("hidden", ())])
+def test_a_removal_resets_nothing_and_is_shown_by_its_spelling(
+    kind: RecentKind, name: str, shown: tuple[bytes, ...]
+) -> None:
+    rights: Any = SimpleNamespace(reads_all=lambda _: False, allows=lambda *it: it[1] == "Open")
+    replica = Replica()
+    replica.apply(Register(node=name, address="10.0.0.1", service=Service(id="a", name=name)))
+    query = ChangedAfter(index=replica.index, parts=(Followed(kind),))
+    replica.apply(Deregister(node=name))
+    assert query.find_as(rights, replica.machine, "")[1].parts == (shown,)
