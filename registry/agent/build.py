@@ -217,7 +217,9 @@ class AgentParts:
             steps=steps,
             announce=pools.announce_outdated,
             has_caught_up=resources.has_caught_up,
-            own_records=lambda: role.backend.ask(OwnRecordsCall(proof=self.proof)),
+            own_records=lambda ids: role.backend.ask(
+                OwnRecordsCall(proof=self.proof, service_ids=ids)
+            ),
             withdraw=lambda call: role.backend.ask(replace(call, proof=self.proof)),
         )
         self._reports = SyncReports(

@@ -2,6 +2,7 @@
 
 from mutations.discovery_rules import with_fault
 from mutations.rule import Rule
+from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.outbound.dialer import Dialer
 from registry.agent.views.own_node import OwnNode
 from registry.features.external_checks.dispatcher import Dispatcher
@@ -9,8 +10,9 @@ from registry.features.leases.leader import LeaseKeeper
 from registry.features.leases.relay import LeaseRelay, RestoreLeases
 from registry.features.leases.timers import LeaseTimers
 from registry.features.overrides.leader import expire
-from registry.features.overrides.state import _moved
+from registry.features.overrides.state import _make_room, _moved
 from registry.state.catalog.commands import _is_reserved
+from registry.state.recent_queries import _readable
 from registry.values.traffic import is_weightless, nearest
 
 _KEEPER = "features/leases/test_lease_keeper.py"
@@ -33,6 +35,22 @@ TRAFFIC_RULES = {
         "in an outage, an agent gives its own instance the registered weight",
         [(OwnNode._updated, "adjustment_of(row.service)", "None")],
         with_fault("restart_in_outage"),
+    ),
+    "drain-before-stop": Rule(
+        "a program that stops right after its drain gets traffic if it returns in an outage",
+        [(AntiEntropy._write_marked, "self._local.may_lack_adjustments", "False")],
+        "features/overrides/test_overrides_api.py"
+        "::test_an_agent_learns_a_drain_before_it_removes_the_instance",
+    ),
+    "drain-pushed-out": Rule(
+        "the drains that programs leave behind push out that of an operator",
+        [(_make_room, "not it.drain_label", "0")],
+        f"{_OVERRIDES}::test_the_drains_of_programs_do_not_push_out_that_of_an_operator",
+    ),
+    "hidden-removal": Rule(
+        "a stream names a hidden service when that ends",
+        [(_readable, 'permissions.allows(resource, each, "read")', "True")],
+        "state/test_recent.py::test_a_removal_resets_nothing_and_is_shown_by_its_spelling",
     ),
     "override-expiry": Rule(
         "an override never expires",

@@ -134,7 +134,7 @@ class AntiEntropy:
         cluster_size: returns the current number of nodes in the pool.
         announce: tells the leader whether the catalog may show failed checks as healthy.
         steps: what features add to each full sync.
-        own_records: asks the leader for the ids on this node, without a token.
+        own_records: asks the leader for these or all ids on this node, without a token.
         withdraw: sends the call with this agent's proof.
 
     Use: `await run()` in a task. `sync_changes` may be awaited from anywhere.
@@ -150,7 +150,7 @@ class AntiEntropy:
         steps: Sequence[SyncStep],
         announce: Callable[[bool], None],
         has_caught_up: asyncio.Event,
-        own_records: Callable[[], Awaitable[OwnRecords]],
+        own_records: Callable[[tuple[str, ...]], Awaitable[OwnRecords]],
         withdraw: Callable[[WithdrawCall], Awaitable[None]],
     ) -> None:
         self._local = local
@@ -358,7 +358,7 @@ class AntiEntropy:
                     await step.before_sync()
             if self._local.config.acl.enabled:
                 with suppress(Rejected, ServerTooOld):
-                    self._mark_leftovers(await self._own_records())
+                    self._mark_leftovers(await self._own_records(()))
             await self._compare()
             await self._write_marked()
             for step in self._steps:
@@ -469,6 +469,8 @@ class AntiEntropy:
     async def _write_marked(self) -> None:
         if self._local.needs_catalog_states:
             await self._adopt_states()
+        if self._local.removed_services and self._local.may_lack_adjustments:
+            await self._read_last_adjustments()
         version = self._local.version
         if self._local.removed_services or self._local.removed_checks:
             await self._write_all(self._removals())
@@ -480,6 +482,14 @@ class AntiEntropy:
             await self._register_node()
         await self._write_all(self._registrations())
         self._synced_version = version
+
+    async def _read_last_adjustments(self) -> None:
+        """A program often stops right after its drain, and it may return in an outage."""
+        with suppress(Rejected, ServerTooOld):
+            found = await self._own_records(tuple(sorted(self._local.removed_services)))
+            known = self._local.adjustments
+            others = {key: by for key, by in known.items() if key not in found.services}
+            self._local.take_adjustments(others | found.adjustments, found.services)
 
     async def _adopt_states(self) -> None:
         checks, options = [], ReadOptions(datacenter=self._node.datacenter)

@@ -154,6 +154,8 @@ class LocalState:
         self.former_services = FormerServices(data_dir if config.acl.enabled else None)
         #: What overrides do to the services, by id, as the leader has last said.
         self.adjustments: dict[str, Adjustment] = {}
+        #: Set while this agent would not hear at once that they have changed.
+        self.may_lack_adjustments = False
         self.adjustment_changes = Publisher[None]()
         #: Rises with each change that the catalog needs.
         self.version = 0

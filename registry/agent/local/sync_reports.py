@@ -80,7 +80,9 @@ class SyncReports:
         synced, failures = Epoch(), 0
         while True:
             try:
+                self.local.may_lack_adjustments = False
                 epoch = await self._report(synced)
+                self.local.may_lack_adjustments = True
                 if epoch != synced:
                     await self._read_adjustments(epoch)
             except RegistryError as error:

@@ -6,11 +6,13 @@ from typing import Any
 
 import pytest
 
+from registry.agent.local import sync_reports
 from registry.errors import CommandRefused, PermissionDenied
 from registry.plugin_api import Rule
 from registry.values.overrides import Override, Target
 from support.access.guarded import guarded_agent
 from support.plugins.acting_plugin import ActingPlugin
+from support.timing.waiting import until
 
 DRAIN = {"Service": "web", "Drained": True}
 PASSING = "health/service/web?passing"
@@ -106,3 +108,24 @@ async def test_a_plugin_steers_what_it_has_declared() -> None:
         assert not await agent.ok(f"GET {PASSING}")
         assert await overrides.delete(drain.target)
         assert await agent.ok(f"GET {PASSING}")
+
+
+async def test_an_agent_learns_a_drain_before_it_removes_the_instance(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It needs that if the program returns in an outage."""
+    monkeypatch.setattr(sync_reports, "ADJUSTMENTS_PAUSE_S", 3600)
+    async with guarded_agent() as agent:
+
+        async def is_drained(name: str) -> bool:
+            return await agent.status(f"GET agent/health/service/id/{name}") == 503
+
+        for name in ("db", "web"):
+            await agent.ok("PUT agent/service/register", body={"Name": name})
+        await agent.ok("PUT overrides?force", body=DRAIN | {"Service": "db"})
+        await until(lambda: is_drained("db"))  # the pause begins
+        await agent.ok("PUT overrides?force", body=DRAIN)
+        await agent.ok("PUT agent/service/deregister/web")
+        await agent.ok("PUT agent/service/register", body={"Name": "web"})
+        await until(lambda: is_drained("web"))
+        assert await is_drained("db")
