@@ -11,7 +11,7 @@ import pytest
 from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.agents.answers import always, over_dns, over_http, read, wait_until_saved
+from support.agents.answers import always, over_dns, over_http, read
 from support.agents.commands import command
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -56,7 +56,6 @@ def test_leases_outlast_the_server_and_its_data(tmp_path: Path) -> None:
             wait_until(lambda: over_http(client) is not None, "the server", seconds=60)
 
         command(server, "snapshot", "save", str(tmp_path / "snapshot"))
-        wait_until_saved(server, client)
         server.stop()
         shutil.copytree(server.data_dir, tmp_path / "copy")
         start()

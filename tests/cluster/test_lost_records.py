@@ -13,7 +13,7 @@ import pytest
 from registry.client import Client, Settings
 from registry.testing.agent_cluster import AgentCluster, rpc_address
 from registry.testing.process import AgentProcess, wait_until
-from support.agents.answers import always, over_dns, over_http, read, wait_until_saved
+from support.agents.answers import always, over_dns, over_http, read
 from support.agents.commands import command
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -42,7 +42,6 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
         register(a.client, "dead")
         wait_for_passing(server, "dead")
         command(server, "snapshot", "save", str(tmp_path / "snapshot"))
-        wait_until_saved(server, a, b)
         server.stop()
         shutil.copytree(server.data_dir, tmp_path / "copy")
         server.start()
@@ -70,7 +69,7 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
             server.start()
             wait_for_passing(server, "a", "b")
 
-        lost = {"index": 1 << 40, "wait": "10m"}  # a watch of the former state does not wait
+        lost = {"index": 1 << 50, "wait": "10m"}  # a watch of a lost state does not wait
         assert len(b.client.get("/v1/health/service/web", lost).json()) == 2
 
         server.client.put("/v1/catalog/deregister", body=json.dumps({"Node": a.name}).encode())

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-#: How long lines are collected before they are written.
+#: How long clocks and losses wait to be written. A join does not: the next start needs the member.
 FLUSH_INTERVAL_MS = 500
 
 #: The file is rewritten when it is longer than the greater of these.
@@ -109,13 +109,13 @@ class SnapshotLog:
 
     def not_alive(self, name: str, now_ms: int) -> None:
         if not self._left and self.state.alive.pop(name, None) is not None:
-            self._add(f"not-alive: {name}", now_ms)
+            self._add(f"not-alive: {name}", now_ms + FLUSH_INTERVAL_MS)
 
     def clock(self, name: str, time: int, now_ms: int) -> None:
         """Record a clock. The member clock is the only one that is recorded after a leave."""
         if time > self.state.clocks[name] and (name == MEMBER_CLOCK or not self._left):
             self.state.clocks[name] = time
-            self._add(f"{name}: {time}", now_ms)
+            self._add(f"{name}: {time}", now_ms + FLUSH_INTERVAL_MS)
 
     def incarnation(self, number: int, now_ms: int) -> None:
         """The next run starts above it, so that late news of this leave cannot remove that run."""
@@ -129,8 +129,7 @@ class SnapshotLog:
         self._left = True
         if not self._rejoin_after_leave:
             self.state = SnapshotState()
-        self._lines.append("leave")
-        self.next_deadline_ms = now_ms
+        self._add("leave", now_ms)
 
     def take_write(self, now_ms: int) -> SnapshotWrite | None:
         """Return the write that is due, or None."""
@@ -147,10 +146,10 @@ class SnapshotLog:
         self._size_bytes = len(write.text.encode())
         return write
 
-    def _add(self, line: str, now_ms: int) -> None:
+    def _add(self, line: str, due_ms: int) -> None:
         self._lines.append(line)
-        if self.next_deadline_ms is None:
-            self.next_deadline_ms = now_ms + FLUSH_INTERVAL_MS
+        if self.next_deadline_ms is None or due_ms < self.next_deadline_ms:
+            self.next_deadline_ms = due_ms
 
 
 def _text(lines: list[str]) -> str:

@@ -37,8 +37,6 @@ class PoolFiles:
     def __init__(self, live: LiveCore) -> None:
         self._live = live
         self._disk = ThreadPoolExecutor(1, thread_name_prefix="gossip-disk")
-        #: None ends `run_snapshot_writes`, after the writes before it.
-        self.snapshot_writes: asyncio.Queue[SnapshotWrite | None] = asyncio.Queue()
 
     async def read(self) -> tuple[Keyring | None, SnapshotLog | None]:
         """Raises `ConfigError` or `Corrupt` if a file is unusable."""
@@ -68,9 +66,12 @@ class PoolFiles:
             self._live.log.error("%s file=%s", error, path)
         self._live.now().serf.queries.keyring_persisted(output.token, error)
 
-    async def run_snapshot_writes(self) -> None:
-        while (write := await self.snapshot_writes.get()) is not None:
-            await asyncio.wrap_future(self._disk.submit(self._write_snapshot, write))
+    def save_snapshot(self, write: SnapshotWrite) -> None:
+        """The thread completes it also after `close`."""
+        self._disk.submit(self._write_snapshot, write)
+
+    async def flush(self) -> None:
+        await asyncio.wrap_future(self._disk.submit(lambda: None))
 
     def _write_snapshot(self, write: SnapshotWrite) -> None:
         path = self._live.settings.snapshot_file

@@ -111,13 +111,12 @@ class GossipPool:
         try:
             async with asyncio.TaskGroup() as group:
                 self._live.group = group
-                group.create_task(self._files.run_snapshot_writes())
                 self._live.spawn(self._joins.rejoin(self._last_addresses))
                 try:
                     await self._loop()
                 finally:
                     self._live.end_tasks()
-                self._files.snapshot_writes.put_nowait(None)
+                await self._files.flush()
         finally:
             self.close()
         if (lost := self._name_lost) is not None:
@@ -188,7 +187,7 @@ class GossipPool:
             case PersistKeyring():
                 self._live.spawn(self._files.persist_keyring(output))
             case SnapshotWrite():
-                self._files.snapshot_writes.put_nowait(output)
+                self._files.save_snapshot(output)
             case Left():
                 self._live.left.set()
             case NameLost():

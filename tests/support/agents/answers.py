@@ -40,15 +40,6 @@ def over_dns(agent: AgentProcess) -> int | None:
     return None
 
 
-def wait_until_saved(server: AgentProcess, *members: AgentProcess) -> None:
-    """A server that stops earlier does not find these members within its next warm-up."""
-    file = server.data_dir / "serf" / "local.snapshot"
-    wait_until(
-        lambda: file.exists() and all(f"alive: {it.name} " in file.read_text() for it in members),
-        "the members in the server's file",
-    )
-
-
 @contextmanager
 def always(expected: int, agents: Sequence[AgentProcess], *counts: Count) -> Iterator[None]:
     """Within the block, each answer of each agent has this number of instances."""

@@ -468,9 +468,7 @@ def test_the_snapshot_records_facts_for_the_next_run() -> None:
     alpha.hear(encode(UserEventMessage(3, "deploy")), query())
     alpha.core.node_updated(BETA)
     alpha.core.node_left(BETA)
-    assert alpha.core.take_snapshot_write() is None
-    assert alpha.core.next_deadline_ms() == 500
-    alpha.core.at(500)
+    assert alpha.core.next_deadline_ms() == 0
     written = alpha.core.take_snapshot_write()
     assert written is not None
     assert written.text.splitlines() == [

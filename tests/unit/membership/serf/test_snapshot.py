@@ -68,15 +68,22 @@ def log(size_bytes: int = 0, **options: bool) -> SnapshotLog:
     return SnapshotLog(SnapshotState(), size_bytes, **{"rejoin_after_leave": False, **options})
 
 
-def test_lines_are_collected_before_they_are_written() -> None:
+def test_clocks_are_collected_before_they_are_written() -> None:
     snapshot = log()
-    snapshot.alive("beta", "10.0.0.2:8301", 1000)
+    snapshot.clock(EVENT_CLOCK, 2, 1000)
     snapshot.clock(MEMBER_CLOCK, 3, 1100)
     assert snapshot.next_deadline_ms == 1000 + FLUSH_INTERVAL_MS
     assert snapshot.take_write(1499) is None
     written = snapshot.take_write(1500)
-    assert written == SnapshotWrite("alive: beta 10.0.0.2:8301\nclock: 3\n")
+    assert written == SnapshotWrite("event-clock: 2\nclock: 3\n")
     assert snapshot.next_deadline_ms is None
+
+
+def test_a_join_is_written_at_once() -> None:
+    snapshot = log()
+    snapshot.clock(MEMBER_CLOCK, 3, 0)
+    snapshot.alive("beta", "10.0.0.2:8301", 10)
+    assert snapshot.take_write(10) == SnapshotWrite("clock: 3\nalive: beta 10.0.0.2:8301\n")
 
 
 def test_only_changes_are_recorded() -> None:
