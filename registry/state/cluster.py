@@ -15,11 +15,16 @@ from msgspec.structs import replace
 
 from registry.state.acl.declarations import any_token, servers_only, unfiltered
 from registry.state.base import Command, Query, Transaction
+from registry.state.indexes import INDEXES_KEY, Indexes, last_indexes
+from registry.state.level import RELEASE_LEVEL
 from registry.state.tables import Table
 from registry.state.topics import table_topic
 from registry.storage.store import Reader
 
 TOPIC: Final = table_topic("cluster")
+
+#: Indexes must stay below 2**53, as clients read them from JSON.
+_OFFSET_MAX: Final = 1 << 52
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +74,22 @@ class CreateIdentity(Command, tag="cluster-create", frozen=True, kw_only=True):
         known = cluster_identity(tx)
         if not known.id:
             _save(tx, replace(known, id=self.id, origin=known.origin or self.id))
+
+
+class RaiseIndexes(Command, tag="cluster-raise-indexes", frozen=True, kw_only=True):
+    """Raise all indexes to the time in milliseconds, unless this or a restore has done so before.
+
+    Otherwise blank servers repeat the indexes of the cluster that they replace, and a watch cannot
+    tell their answer from the one that it has.
+    """
+
+    level = RELEASE_LEVEL
+    is_slow = True  # so it is a batch of its own, and the next entry has the new offset
+    authorize = servers_only
+
+    def apply(self, tx: Transaction) -> None:
+        if last_indexes(tx) == Indexes() and tx.index < self.now_ms < _OFFSET_MAX:
+            tx.put(INDEXES_KEY, msgspec.msgpack.encode(Indexes(offset=self.now_ms)))
 
 
 class TrustPrimary(Command, tag="cluster-trust-primary", frozen=True, kw_only=True):

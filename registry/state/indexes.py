@@ -14,7 +14,7 @@ class Indexes(msgspec.Struct, frozen=True, array_like=True):
     """The effect of the last restore on the indexes that clients see.
 
     `offset` is added to log indexes. `floor` is the index of the restore; no answer has a lower
-    index.
+    index. `RaiseIndexes` sets only the offset, and no answer has a lower index than that either.
     """
 
     offset: int = 0

@@ -264,6 +264,11 @@ class StateMachine:
     @property
     def index_floor(self) -> int:
         """The lowest index that an answer may have, at least 1."""
+        return max(self._indexes.floor, self._indexes.offset)
+
+    @property
+    def restore_index(self) -> int:
+        """The index of the last restore, or 1."""
         return self._indexes.floor
 
     @property
@@ -425,6 +430,8 @@ class StateMachine:
             result = self._run_command(tx, entry)
         self._note_changes(tx, result)
         self._write(tx, entry.index, batch)
+        if last_indexes(self._store) != self._indexes:
+            self._replaced()  # each answer has a new index
         return result
 
     # An operator's restore. `registry.state.backup.restore` explains the steps.

@@ -12,14 +12,17 @@ from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.own_node import OwnNode
-from registry.agent.views.remote import RemoteViews
+from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.waiting import wait_at_any_age
 from registry.features.dns.messages import encode_reply
 from registry.features.queries.lookup import find_instances
+from registry.membership.serf.snapshot import SnapshotLog
 from registry.membership.shell.live_core import LiveCore
+from registry.membership.swim.probe import Prober
 from registry.rpc.connection import Connection
 from registry.server.acl.authorizer import ResolvedToken
 from registry.server.cluster.liveness import Liveness
+from registry.server.cluster.reconcile import Reconciler
 from registry.server.cluster.warm_up import WarmUp
 from registry.server.reading.reads import Reads
 from registry.server.views.subscriptions import _Subscription
@@ -29,6 +32,7 @@ _REMOTE = "agent/views/test_remote_views.py"
 _LOCAL = "agent/views/test_local_views.py"
 _OWN = "agent/views/test_own_node.py"
 _WITHOUT_TOKEN = "../cluster/test_lost_records.py::test_a_dead_service_leaves_without_any_token"
+_INDEXES = "server/cluster/test_lost_indexes.py"
 _LIVENESS = "server/cluster/test_liveness.py"
 
 
@@ -78,6 +82,11 @@ DISCOVERY_RULES = {
         [(Liveness._doubt_if_many, "each.since_s + DOUBT_S", "0")],
         with_fault("short_split"),
     ),
+    "doubt-no-gossip": Rule(
+        "a node without gossip fails first when it is cut off with many",
+        [(Liveness._doubt_if_many, "each.last_answer_s + DOUBT_S", "0")],
+        f"{_LIVENESS}::test_a_node_without_gossip_shares_the_doubt_of_many",
+    ),
     "doubt-end": Rule(
         "the servers never believe that half of the nodes have failed",
         [(Liveness._doubt_if_many, "each.since_s + DOUBT_S", "each.since_s + 1000")],
@@ -97,6 +106,12 @@ DISCOVERY_RULES = {
         "a new leader judges agents that had no time to connect",
         [(Liveness._allow_reconnects, " + RECONNECT_S", "")],
         f"{_LIVENESS}::test_a_leader_that_wakes_lets_agents_connect",
+    ),
+    "orphan-grace": Rule(
+        "on a log engine, a lost node stays a minute longer after a restart of the servers",
+        [(Reconciler._handle_events, "self._no_client_since is not None", "False")],
+        "server/cluster/test_reconcile.py"
+        "::TestRunning::test_the_first_client_starts_the_grace_of_the_others",
     ),
     "sync-at-once": Rule(
         "after a restore, an agent waits for its next periodic sync",
@@ -151,12 +166,38 @@ DISCOVERY_RULES = {
     "lost-index": Rule(
         "a watch sleeps on the index of a state that is lost",
         [(Reads.read, "self._resets_indexes()", "False")],
-        with_fault("emptied_servers"),
+        f"{_INDEXES}::test_beside_an_old_server_too_high_an_index_is_answered_for_hours",
     ),
     "lost-cached-index": Rule(
         "a cached watch sleeps on the index of a lost state at an agent that has restarted",
         [(wait_at_any_age, "wait.waited_s() >= _LAG_S", "False")],
-        with_fault("missed_emptying", seed=1),
+        f"{_REMOTE}::test_a_server_judges_a_cached_watch_that_is_ahead_of_its_view",
+    ),
+    "lost-index-in-outage": Rule(
+        "a cached watch that began in an outage sleeps on the index of a lost state",
+        [(RemoteView.changed, "result.index < min_index", "False")],
+        f"{_REMOTE}::test_the_end_of_an_outage_wakes_a_watch_that_is_ahead_of_its_view",
+    ),
+    "equal-index": Rule(
+        "a watch sleeps if a blank server reaches exactly its index",
+        [(WarmUp._lead, "await self.state.propose(RaiseIndexes())", "pass")],
+        f"{_INDEXES}::test_a_watch_wakes_although_a_blank_server_had_reached_its_index",
+    ),
+    "late-hint": Rule(
+        "an agent of Consul that finds a blank server late waits for its periodic sync",
+        [(WarmUp.member_changed, "self._note_late(member)", "pass")],
+        f"{_INDEXES}::test_a_late_agent_without_reports_gets_a_hint",
+    ),
+    "saved-join": Rule(
+        "a server that stops just after a join does not wait for that member at its next start",
+        [(SnapshotLog.alive, '", now_ms)', '", now_ms + 500)')],
+        "membership/serf/test_snapshot.py::test_a_join_is_written_at_once",
+    ),
+    "moved-member": Rule(
+        "an agent that has missed the move of its server stays without one",
+        [(Prober.challenge, "suspect.alive_elsewhere", "False")],
+        "membership/swim/test_swim_core.py"
+        "::test_any_node_probes_the_old_address_of_a_moved_one_at_once",
     ),
     "lost-position": Rule(
         "a view waits at a follower for the index of a former cluster",
@@ -226,7 +267,7 @@ DISCOVERY_RULES = {
     "follower-reset": Rule(
         "a stale watch sleeps on the index of a lost state at a follower that was down",
         [(WarmUp._warm_up, "warm.resets_s", "0")],
-        with_fault("emptied_in_restart"),
+        f"{_INDEXES}::test_a_follower_that_was_down_learns_that_indexes_have_fallen",
     ),
     "follower-loss": Rule(
         "a follower that restarts after a loss ends its warm-up before the leader",
@@ -236,7 +277,7 @@ DISCOVERY_RULES = {
     "late-reset": Rule(
         "a watch sleeps on the index of a lost state at an agent that was down for long",
         [(WarmUp._resets_s, "REBUILT_RESET_S", "RESET_S")],
-        with_fault("missed_emptying", seed=1),
+        f"{_INDEXES}::test_beside_an_old_server_too_high_an_index_is_answered_for_hours",
     ),
     "alias-in-outage": Rule(
         "an outage of the servers fails an alias check",

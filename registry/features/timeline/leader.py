@@ -16,11 +16,12 @@ async def record_events(state: ReplicatedState, node_name: str) -> None:
     machine = state.machine
     event = RecordEvent(kind="leader", action="elected", node=node_name)
     while True:
-        # Only a restore replaces the state of a leader.
-        with machine.topics.waiting((ALL,)) as restored:
-            with suppress(ServerTooOld):
-                if state_level(machine.reader) < HISTORY_LEVEL:  # the snapshot may be older
-                    await state.propose(RaiseLevel(to=HISTORY_LEVEL))
-                await state.propose(event)
-            await restored.event.wait()
+        restore_index = machine.restore_index
+        with suppress(ServerTooOld):
+            if state_level(machine.reader) < HISTORY_LEVEL:  # the snapshot may be older
+                await state.propose(RaiseLevel(to=HISTORY_LEVEL))
+            await state.propose(event)
+        while machine.restore_index == restore_index:
+            with machine.topics.waiting((ALL,)) as replaced:
+                await replaced.event.wait()
         event = RecordEvent(kind="restore", action="restored", origin=machine.restored_by)

@@ -189,7 +189,7 @@ class AgentSyncs:
             raise NotLeader(self.consensus.leader_id)
         machine = self.state.machine
         node = get_node(machine.reader, name)
-        of_state = f"{self._run_id}/{self.consensus.term}/{machine.index_floor}"
+        of_state = f"{self._run_id}/{self.consensus.term}/{machine.restore_index}"
         adjusted_at = max_index(machine.reader, adjusted_index(name))
         return Epoch(of_state, node.create_index if node else 0, adjusted_at)
 

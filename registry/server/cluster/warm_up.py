@@ -36,7 +36,7 @@ from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.forwarding import Forwarding
 from registry.state.base import ReadOptions
 from registry.state.catalog.records import WARM_TOPIC, get_check
-from registry.state.cluster import cluster_identity
+from registry.state.cluster import RaiseIndexes, cluster_identity
 from registry.state.topics import ALL, Topic
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING, SERF_CHECK_ID
@@ -64,7 +64,7 @@ _EXCHANGE_S, _HINTED_PER_S = 1.0, 20
 REBUILD_S = 600.0
 
 #: For this time after indexes may have fallen, a watch with a former index is answered early.
-#: After a rebuild they surely have, and an agent that was down may bring such a watch much later.
+#: After a rebuild beside servers of 1.0 they have, and an agent may bring such a watch much later.
 RESET_S, REBUILT_RESET_S = 60.0, 86_400.0
 
 #: The pause before a follower looks again whether it has the leader's entries.
@@ -85,7 +85,7 @@ class WarmUp:
 
     def __post_init__(self) -> None:
         self._machine = self.state.machine
-        self._index_floor = self._machine.index_floor
+        self._restore_index = self._machine.restore_index
         self._was_blank = not self._cluster()
         self._rebuild_ends_s = time.monotonic() + REBUILD_S if self._was_blank else -math.inf
         self._former_cluster, self._has_restored = "", False
@@ -111,8 +111,8 @@ class WarmUp:
 
     def state_changed(self, topics: frozenset[Topic]) -> None:
         self._changed.set()
-        if ALL in topics and self._index_floor != self._machine.index_floor:
-            self._index_floor, self._has_restored = self._machine.index_floor, True
+        if ALL in topics and self._restore_index != self._machine.restore_index:
+            self._restore_index, self._has_restored = self._machine.restore_index, True
             self._rebuild_ends_s = time.monotonic() + REBUILD_S
             self._awaited, self._absent = set(self._reporting), set()
             self._begin()
@@ -289,6 +289,8 @@ class WarmUp:
         is_rebuilt = self._is_rebuilt()
         if is_rebuilt:
             await asyncio.sleep(ARRIVAL_S)
+            with suppress(ServerTooOld):
+                await self.state.propose(RaiseIndexes())
         elif not self._cluster():
             return Warm()  # a new cluster
         elif not self._has_restored:

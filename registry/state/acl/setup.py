@@ -16,7 +16,7 @@ from registry.state.acl.tables import (
     token_with_secret,
 )
 from registry.state.base import Transaction, max_index
-from registry.state.indexes import Indexes, last_indexes
+from registry.state.indexes import last_indexes
 from registry.storage.store import Reader
 from registry.values.acl import (
     ANONYMOUS_ACCESSOR,
@@ -73,8 +73,8 @@ def bootstrap_index(reader: Reader) -> int:
 
     A restore counts as one. Otherwise a snapshot without tokens would open the cluster.
     """
-    restored = last_indexes(reader)
-    return max_index(reader, BOOTSTRAP_INDEX) or (0 if restored == Indexes() else restored.floor)
+    restored = last_indexes(reader).floor
+    return max_index(reader, BOOTSTRAP_INDEX) or (restored if restored > 1 else 0)
 
 
 def close_bootstrap(tx: Transaction) -> None:

@@ -79,7 +79,6 @@ class DiscoveryRun:
             program.update_port()
         await (guarded_start if self._is_guarded else plain_start)(site)
         await Recovery(site).verify()
-        await self._age()
         for leased in site.leased:
             site.tester.spawn(leased.keep_renewing())
         # In an outage, an agent answers for its own program from what it knows itself.
@@ -106,11 +105,6 @@ class DiscoveryRun:
         empty_moved_copies(site)
         await site.within(_RECOVERY_S, "recovery", self._difference)
         site.scheduler.has_ended = True
-
-    async def _age(self) -> None:
-        """Raise the index, so that emptied servers do not reach the same one by chance."""
-        for _ in self.site.agents:
-            await asyncio.gather(*(self.site.put(f"/v1/kv/age/{at}") for at in range(12)))
 
     async def _with_operator(self, fault: SiteFault) -> None:
         """Run a fault. In half of them the operator sets or ends an override."""

@@ -252,8 +252,8 @@ NEVER_BLOCKING = {
 }
 #: Queries without an index. They do not block.
 WITHOUT_INDEX = {ExplainQuery, ExecuteQuery, RunQuery, DottedServices}
-#: The start of the tags of commands that replace the whole state, which wakes all waiters.
-NEVER_DRAWN = "restore-"
+#: The start of the tags of commands that change all indexes, which wakes all waiters.
+NEVER_DRAWN = "restore-", "cluster-raise-indexes"
 
 
 class Watched:

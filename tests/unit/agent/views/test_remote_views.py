@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from itertools import cycle
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -17,7 +18,7 @@ from registry.acl import tracing
 from registry.agent.client_backend import ClientBackend
 from registry.agent.roles.client import ClientRole
 from registry.agent.telemetry.metrics import Metrics
-from registry.agent.views import cache
+from registry.agent.views import cache, waiting
 from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.subscription import Subscription
 from registry.agent.views.view import Views
@@ -28,6 +29,7 @@ from registry.errors import NotFound, RateLimited, ServerTooOld, TokenNotFound, 
 from registry.rpc.connection import Connection, dial
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
+from registry.runtime.single_flight import SingleFlight
 from registry.server.acl.authorizer import Authorizer
 from registry.server.acl.stored_grants import StoredGrants
 from registry.server.reading.reads import Reads
@@ -43,7 +45,7 @@ from registry.server.views.messages import (
     Update,
     Updates,
 )
-from registry.state.base import Query, ReadOptions
+from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import (
     AllHealth,
@@ -331,6 +333,27 @@ async def test_a_new_cluster_need_not_reach_the_index_of_the_former(
         connection.close()
         await member.server.write(KvSet(key=b"a", value=b"2"))
         await until(lambda: view.result.value.value == b"2")
+
+
+async def test_a_server_judges_a_cached_watch_that_is_ahead_of_its_view(
+    member: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(waiting, "_LAG_S", 0.01)
+    async with views_at([member.address]) as views:
+        view, options = await followed(views, KEY), ReadOptions(min_index=1 << 50, wait_ms=600_000)
+        async with asyncio.timeout(30):
+            assert isinstance(await waiting.wait_at_any_age(views, view, options), ReadOptions)
+
+
+async def test_the_end_of_an_outage_wakes_a_watch_that_is_ahead_of_its_view() -> None:
+    views = Mock(waits=SingleFlight(), silence_s=lambda: 0)
+    old = ReadResult(index=5, value=None, last_contact_ms=60_000)
+    view = RemoteView(views, 0, KEY, (b"", ""), old, Mock(), TokenTerms(), 0)
+    async with asyncio.TaskGroup() as group:
+        watch = group.create_task(view.changed(99))
+        await until(lambda: view.waiters)
+        view.confirm(Mock(terms=TokenTerms()))
+        await until(watch.done)
 
 
 async def test_a_server_ends_a_view_of_a_query_that_has_none(member: LocalServer) -> None:

@@ -622,6 +622,18 @@ class TestRunning:
             assert cluster.barriers == 1  # no further pass was needed
             running.cancel()
 
+    async def test_the_first_client_starts_the_grace_of_the_others(self, cluster: Cluster) -> None:
+        await cluster.reconciler(FakePool(*map(client_member, "cd"))).pass_over_all()
+        cluster.configuration, pool = replace(ALONE, segment=ENGINE), FakePool()
+        reconciler = cluster.reconciler(pool, interval_s=3600)
+        async with asyncio.TaskGroup() as group:
+            running = group.create_task(reconciler.run())
+            await until(lambda: reconciler._no_client_since)
+            assert not reconciler.liveness.spared()
+            reconciler.member_changed(pool.put(client_member("c")))
+            await until(reconciler.liveness.spared)
+            running.cancel()
+
     async def test_a_failed_step_is_repeated_soon(self, cluster: Cluster) -> None:
         cluster.error = Unavailable("retry")
         reconciler = cluster.reconciler(FakePool(client_member("c")), retry_s=0.001)
