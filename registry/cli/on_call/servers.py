@@ -51,6 +51,12 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
     unhealthy = {
         key for key, each in (report or {}).get("Servers", {}).items() if not each["Healthy"]
     }
+    healthy = (report or {}).get("Servers", {}).keys() - unhealthy
+    # If the agent's gossip misses a leader that answers, it is no evidence about any server.
+    of_leader = by_address.get(reader.leader)
+    is_gossip_blocked = reader.leader and (
+        STATUS_NAMES[of_leader["Status"]] == "failed" if of_leader else not answer.incomplete
+    )
     found = []
     for peer in _read_peers(reader, members):
         member = by_id.get(peer["ID"]) if "ID" in peer else by_address.get(peer["Address"])
@@ -59,6 +65,11 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
             address, status = peer["Address"], UNKNOWN if answer.incomplete else "missing"
         else:
             name, address, status = member["Name"], _address(member), STATUS_NAMES[member["Status"]]
+        if is_gossip_blocked and status in ("failed", "missing"):
+            if address == reader.leader or peer.get("ID") in healthy:
+                status = ALIVE
+            elif not report:
+                status = UNKNOWN
         if status in (ALIVE, UNKNOWN) and peer.get("ID") in unhealthy:
             status = UNHEALTHY
         since = _failed_at(histories, name)

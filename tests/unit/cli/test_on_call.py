@@ -11,12 +11,14 @@ from contextlib import contextmanager
 from datetime import datetime
 from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import dns.message
 import dns.query
 import pytest
 
 from registry.cli.on_call import screen, timeline
+from registry.cli.on_call.servers import read_servers
 from registry.client import Client, Settings
 from registry.errors import ServerTooOld
 from registry.testing.agent_thread import agent_thread
@@ -339,6 +341,15 @@ def test_without_any_server_gossip_names_them(cli: RunCommand, stub: Stub) -> No
     assert (done.status, "Servers: 0 of 1 alive" in done.out) == (2, True)
     assert "Start failed again" in done.out
     assert cli("health") == (1, "", "No server answers: No cluster leader; see registry status\n")
+
+
+def test_servers_that_the_leader_hears_are_alive_without_gossip() -> None:
+    reader = Mock(leader="a:1", failure="")
+    reader.get.return_value = Mock(json=list, incomplete=False)  # no members
+    reader.optional.return_value = {"Servers": [{"ID": it, "Address": f"{it}:1"} for it in "abc"]}
+    reader.part.return_value = {"Servers": {it: {"Healthy": it != "c"} for it in "abc"}}
+    found = {each.address: each.status for each in read_servers(reader, {})}
+    assert found == {"a:1": "alive", "b:1": "alive", "c:1": "missing"}
 
 
 def dns_reasons(run: RunCommand, site: Site, *words: str) -> dict[str, str]:
