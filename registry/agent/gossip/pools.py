@@ -104,8 +104,10 @@ class Pools:
         """
         self.announce(RESTART_TAG, str(min(grace_s, RESTART_GRACE_S_MAX)))
         own = self.local_member().name
-        others = (m for m in self.members() if m.status is MemberStatus.ALIVE and m.name != own)
-        servers = [each for each in others if read_server(each.tags)]
+        others = [m for m in self.members() if m.name != own and read_server(m.tags)]
+        alive = [each for each in others if each.status is MemberStatus.ALIVE]
+        # A frozen server counts as failed, but reads the tag when it wakes.
+        servers = alive or [each for each in others if each.status is MemberStatus.FAILED]
         told: list[Member] = []
         with suppress(TimeoutError):
             async with asyncio.timeout(ANNOUNCE_S_MAX), task_group() as group:

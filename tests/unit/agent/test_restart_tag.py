@@ -18,3 +18,10 @@ async def test_live_servers_get_the_tag_by_an_exchange_of_states() -> None:
     pools.lan.join = AsyncMock(side_effect=lambda _: pools.announce.assert_called_once())
     assert await Pools.announce_restart(pools, 30) == [live]
     pools.lan.join.assert_awaited_once_with([f"{live.address}:{live.port}"])
+
+
+async def test_without_a_live_server_a_failed_one_gets_the_tag() -> None:
+    frozen, left = server_member("a", MemberStatus.FAILED), server_member("b", MemberStatus.LEFT)
+    pools = Mock(members=lambda: [frozen, left], lan=AsyncMock())
+    pools._exchange_states = partial(Pools._exchange_states, pools)
+    assert await Pools.announce_restart(pools, 30) == [frozen]
