@@ -27,7 +27,7 @@ from typing import NamedTuple, Protocol
 from msgspec.structs import replace
 
 from registry.agent.acl.own_backend import OwnBackend
-from registry.agent.acl.resolver import PrefetchImplicitTokens, TokenResolver
+from registry.agent.acl.resolver import PrefetchTokens, TokenResolver
 from registry.agent.acl.tokens import AgentTokens
 from registry.agent.acl.used_permissions import UsedPermissions
 from registry.agent.api.api import api_of_plugin, store_of_plugin
@@ -207,7 +207,7 @@ class AgentParts:
         parts = SyncParts(self.local, self._own_backend, self._service_files, lambda: self.facade)
         steps = [create(parts) for each in self._extensions for create in each.sync_steps]
         if resolver is not None and not config.server:
-            steps.append(PrefetchImplicitTokens(resolver))
+            steps.append(PrefetchTokens(resolver, self._heartbeat_tokens))
         self.proof = AgentProof(config.node_name, uuid.uuid4().hex)
         self.sync = AntiEntropy(
             self.local,
@@ -329,6 +329,10 @@ class AgentParts:
             rate=config.sync_coordinate_rate_target,
             cluster_size=self._cluster_size,
         )
+
+    def _heartbeat_tokens(self) -> list[str]:
+        checks = (each.definition for each in self.local.checks.values())
+        return [each.token for each in checks if each.ttl_ns and each.token]
 
     def _cluster_size(self) -> int:
         return len(self._role.pools.members())

@@ -9,7 +9,6 @@ from typing import Any, Protocol, TypeVar
 from registry.acl.permissions import Permissions
 from registry.calls.base import Call
 from registry.calls.datacenters import DatacenterServers
-from registry.state.acl.grants import Grant
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
@@ -111,8 +110,6 @@ class PermissionsSource(Protocol):
     async def stale_permissions(
         self, token: str, *, for_cache_hit: bool = False
     ) -> Permissions: ...
-    def grant_of(self, token: str) -> tuple[Grant, float] | None: ...
-    def last_permissions(self, token: str) -> Permissions: ...
     def following(
         self, token: str, permissions: Permissions, changed: Callable[[], None]
     ) -> AbstractContextManager[None]: ...

@@ -91,8 +91,6 @@ class LocalCheck:
     wakeup: Wakeup | None = None
     #: A hash of what the check tests. Its times, thresholds and texts do not count.
     probe: int = field(init=False)
-    #: A server has said that the token of its definition does not exist.
-    is_token_refused: bool = False
 
     def __post_init__(self) -> None:
         probe = msgspec.structs.replace(

@@ -30,7 +30,6 @@ from registry.acl.permissions import Permissions
 from registry.agent.acl.revocation import while_permissions_last
 from registry.agent.facade import AgentFacade
 from registry.http.operations import (
-    EACH,
     FILTERED_HEADER,
     MAYBE_FILTERED_HEADER,
     PARTIAL_HEADER,
@@ -350,7 +349,7 @@ def authorized(handler: Handler, requires: Requires, path: tuple[Parameter, ...]
 
     @wraps(handler)
     async def handle(request: ApiRequest) -> ApiResponse:
-        if not request.agent.config.acl.enabled or (requires.is_deferred and requires.name == EACH):
+        if not request.agent.config.acl.enabled:
             return await handler(request)
         for parameter in path:
             parameter.of(request)

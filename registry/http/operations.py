@@ -268,8 +268,6 @@ class Requires(msgspec.Struct, frozen=True):
     access: str
     #: The error in place of "Permission denied".
     denial: ErrorResponse | None = None
-    #: With `EACH`: the handler also resolves the token, because it must not wait for a server.
-    is_deferred: bool = False
 
     def validate(self, permissions: Permissions, *, node: str, argument: str) -> None:
         """Raise `PermissionDenied` or the `denial`, unless the permissions include this one."""

@@ -1,4 +1,4 @@
-"""With access control, a program keeps its TTL check passing while the servers are away."""
+"""With access control, heartbeats, probes and local aliases work while the servers are away."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from registry.agent.views.stored import token_digest
 from registry.client import AgentUnreachable
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import wait_until
@@ -59,7 +60,18 @@ def test_a_heartbeat_waits_for_no_server(tmp_path: Path) -> None:
         agent.client.put(f"/v1/acl/token/{accessor}", ROOT, json_body={"ServiceIdentities": []})
         of_mail = partial(agent.client.put, "/v1/agent/check/pass/m", demoted, accept=(200, 403))
         wait_until(lambda: of_mail().status == 403, "the loss of the permission")
+        alias = {"Name": "sidecar", "Check": {"AliasService": "web"}}
+        agent.client.put("/v1/agent/service/register", ROOT, json_body=alias)
+        file = agent.data_dir / "views"
+        last = token_digest(demoted["token"])
+        wait_until(lambda: file.exists() and last in file.read_bytes(), "the stored tokens")
+
+        def probe(service: str) -> int:
+            path = f"/v1/agent/health/service/name/{service}"
+            return agent.client.get(path, stranger, accept=(200, 429, 503)).status
+
         server.kill()
+        wait_until(lambda: beat(own) == probe("web") == 200, "a probe")
         assert of_mail().status == 403
         with pytest.raises(AgentUnreachable):  # it waits for a server
             of_db(timeout=3)
@@ -67,4 +79,7 @@ def test_a_heartbeat_waits_for_no_server(tmp_path: Path) -> None:
         agent.kill()
         agent.start(wait=False)
         wait_until(lambda: agent.log_path.read_text().count("agent running!") == 2, "the start")
-        assert beat(own) == 200
+        assert [beat(each) for each in (own, stranger)] == [200, 403]
+        wait_until(lambda: beat(own) == probe("sidecar") == 200, "the alias")
+        agent.client.put("/v1/agent/check/fail/c", own)
+        wait_until(lambda: probe("sidecar") == 503, "the alias to follow")

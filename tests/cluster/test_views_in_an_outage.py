@@ -233,6 +233,7 @@ def test_a_server_restarts_without_a_quorum(tmp_path: Path) -> None:
         assert dig(server, "web.service") == both
         assert dig(server, "nothing.service") == "NXDOMAIN"
         assert not cached(server, "drained", passing=True).json()
+        assert server.client.put("/v1/agent/check/pass/service:web").status == 200
         passed_s, answer = time.monotonic() - killed_s, cached(server, "web")
         assert int(passed_s) <= int(answer.headers["age"]) < 3600
         with pytest.raises(ApiError):

@@ -1,6 +1,7 @@
 """The guards with which discovery keeps healthy instances and drops dead ones."""
 
 from mutations.rule import Rule, Seed
+from registry.agent.acl.resolver import TokenResolver
 from registry.agent.checks.alias import AliasRunner
 from registry.agent.client_backend import ClientBackend
 from registry.agent.gossip.pools import Pools
@@ -278,6 +279,31 @@ DISCOVERY_RULES = {
         "a watch sleeps on the index of a lost state at an agent that was down for long",
         [(WarmUp._resets_s, "REBUILT_RESET_S", "RESET_S")],
         f"{_INDEXES}::test_beside_an_old_server_too_high_an_index_is_answered_for_hours",
+    ),
+    "token-waits-once": Rule(
+        "each request of a known token waits for absent servers",
+        [(TokenResolver._is_renewed_soon, "is_unanswered and token in self._renewing", "False")],
+        "agent/acl/test_resolver.py::test_a_known_token_waits_once_for_silent_servers",
+    ),
+    "slow-is-not-down": Rule(
+        "a slow server brings the down policy `allow` into force",
+        [(TokenResolver._while_slow, "kept.down_until", "math.inf")],
+        "agent/acl/test_resolver.py::test_a_delay_alone_adds_no_permission",
+    ),
+    "stored-token-revoked": Rule(
+        "an outage brings back a stored token that a server has denied",
+        [(TokenResolver._keep, " or self._stored_grant(token)", "")],
+        "agent/acl/test_resolver.py::test_a_stored_grant_holds_until_a_server_denies_it",
+    ),
+    "flush-in-outage": Rule(
+        "each local change waits for absent servers",
+        [(AntiEntropy.flush, "self._is_outage", "False")],
+        "agent/local/test_anti_entropy.py::test_no_change_waits_in_a_known_outage",
+    ),
+    "restart-tag-frozen": Rule(
+        "a frozen server does not learn of a restart",
+        [(Pools.announce_restart, "alive or [", "alive and [")],
+        "agent/test_restart_tag.py::test_without_a_live_server_a_failed_one_gets_the_tag",
     ),
     "alias-in-outage": Rule(
         "an outage of the servers fails an alias check",

@@ -9,6 +9,10 @@ server can answer, `down_policy` decides:
     extend-cache    the last answer, however old; no permissions without one
     async-cache     the same, and an old answer is also used while it is being renewed
 
+Unless the policy is `deny`, a known token waits only `KNOWN_WAIT_S` for a server, and is then
+renewed in the background: probes and heartbeats cannot wait for the hold time. The tokens of the
+agent's last run count as known. An unknown token waits, so that an election decides nothing.
+
 A read with `?stale` does not wait for a leader: it uses the copy of a server without one. Any
 client can ask for that during an election, so such a read does not get the rights of `allow`.
 
@@ -21,7 +25,7 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Final
@@ -61,11 +65,18 @@ WAIT_MS: Final = 60_000
 RETRY_S: Final = 1.0
 #: How long a cached result waits for the renewal of its token.
 CACHE_HIT_WAIT_S: Final = 0.5
-#: For this long after no server has answered that renewal, it does not wait at all.
+#: How long any other request waits if the agent knows its token.
+KNOWN_WAIT_S: Final = 1.0
+#: For this long after no server has answered for a token, its requests hardly wait.
 OUTAGE_S: Final = 10.0
+#: That wait. It is enough for a server that is back.
+OUTAGE_WAIT_S: Final = 0.05
+#: The tokens of TTL checks are looked up at this interval, even if unused.
+PREFETCH_INTERVAL_S: Final = 3600.0
 #: Shortest time between two warnings about the down policy.
 WARNING_INTERVAL_S: Final = 10.0
 
+_STALE: Final = ReadOptions(mode="stale")
 _DOWN_ALLOWED: Final = Permissions(default_policy="allow")
 _ONLY_READS: Final = Permissions(
     tuple(
@@ -81,7 +92,9 @@ class _Kept:
     permissions: Permissions
     read_at: float  # on the monotonic clock
     fresh_until: float
-    down_until: float = -math.inf  # see `OUTAGE_S`
+    #: `OUTAGE_S` after a renewal has failed, and after a request has stopped waiting.
+    down_until: float = -math.inf
+    slow_until: float = -math.inf
 
 
 class TokenResolver:
@@ -102,6 +115,8 @@ class TokenResolver:
         self._age_in_outage_s, self._stored_grant = age_in_outage_s, stored_grant
         #: Each token for which a server has reported another grant than the kept one.
         self.grant_changes = Publisher[str]()
+        #: Each token for which a server has confirmed the kept grant.
+        self.confirmations = Publisher[str]()
         self._acl, self._is_server = config.acl, config.server
         self._datacenter = config.datacenter
         recorder = recorder or NullRecorder()
@@ -140,7 +155,6 @@ class TokenResolver:
         On a server that has stopped answering it raises `NotServing`.
 
         `for_cache_hit`: they only decide whether the token gets a result that it has had before.
-        Then `extend-cache` applies as soon as the servers are slow, and not after the hold time.
         While the token's views answer without a server, no down policy waits for one.
         """
         began_s = time.perf_counter()
@@ -161,10 +175,14 @@ class TokenResolver:
         extends = policy == "async-cache" or (for_cache_hit and policy == "extend-cache")
         is_cut_off = for_cache_hit and self._age_in_outage_s(token) is not None
         never_waits = is_cut_off or (kept is not None and extends)
+        never_waits = never_waits or (policy != "deny" and self._is_unanswered(kept))
         if self._is_server or is_fresh or never_waits or self._tokens.is_recovery(token):
             return await self.permissions(token, for_cache_hit=for_cache_hit)
         try:
-            found = await self._backend.read(ResolveToken(secret=token), ReadOptions(mode="stale"))
+            async with asyncio.timeout(KNOWN_WAIT_S if self._may_extend(token) else None):
+                found = await self._backend.read(ResolveToken(secret=token), _STALE)
+        except TimeoutError:
+            return await self.permissions(token)
         except Overloaded:
             raise
         except Unavailable as error:
@@ -172,8 +190,9 @@ class TokenResolver:
         if found.known_leader or found.index < self._acl_index:
             return await self.permissions(token)
         grant, kept = found.value, self._kept.get(token)
-        if kept is not None and kept.grant != grant:
+        if (known := self._last_grant(token)) is not None and known[0] != grant:
             self.forget(token)
+            self.grant_changes.publish(token)
         if grant is None or grant.is_expired(self._clock.wall() * 1000):
             raise TokenNotFound
         if policy == "deny":
@@ -182,18 +201,17 @@ class TokenResolver:
             return kept.permissions
         return CommonPermissions(self._compile(grant, token), _ONLY_READS)
 
-    def prefetch(self, token: str) -> None:
+    def prefetch(self, token: str, age_s_min: float = 0) -> None:
         """Look a token up for a later outage. No TTL begins: its next request asks a server."""
-        if token not in self._renewing:
+        kept = self._kept.get(token)
+        is_due = kept is None or self._clock.monotonic() >= kept.read_at + age_s_min
+        if is_due and token not in self._renewing:
             self._prefetching.add(token)
             self._start_renewal(token)
 
     def last_permissions(self, token: str) -> Permissions:
-        """The permissions for an answer without a server: no more than this agent last knew.
-
-        Those from before a restart allow only reading.
-        """
-        if (found := self.grant_of(token) or self._stored_grant(token)) is None:
+        """The permissions for an answer without a server: no more than this agent last knew."""
+        if (found := self._last_grant(token)) is None:
             return NO_PERMISSIONS
         grant, at_s = found
         is_old = self._clock.monotonic() >= at_s + self._ttl_s(grant)
@@ -202,12 +220,19 @@ class TokenResolver:
             return NO_PERMISSIONS
         if (kept := self._kept.get(token)) is not None:
             return kept.permissions
-        return CommonPermissions(self._compile(grant, token), _ONLY_READS)
+        return self._compile(grant, token)
 
     def grant_of(self, token: str) -> tuple[Grant, float] | None:
         """The kept grant, and the monotonic time at which a server gave it."""
         kept = self._kept.get(token)
         return None if kept is None else (kept.grant, kept.read_at)
+
+    def _last_grant(self, token: str) -> tuple[Grant, float] | None:
+        return self.grant_of(token) or self._stored_grant(token)
+
+    def known_tokens(self) -> list[str]:
+        """The tokens with a kept grant, the latest first."""
+        return list(self._kept)[::-1]
 
     def implicit_tokens(self) -> list[str]:
         """The tokens of requests that have none: those of DNS and of HTTP."""
@@ -239,12 +264,58 @@ class TokenResolver:
             return known
         self._count("acl.token.cache_miss")
         try:
-            await self._look_up(token)
+            if not self._may_extend(token):
+                await self._look_up(token)
+            elif not await self._is_renewed_soon(token):
+                return self._while_slow(token)
         except Overloaded:
             raise  # a client can cause this, so it must not bring the down policy into force
         except Unavailable as error:
             return self._while_down(token, error)
         return self._unexpired(self._kept.get(token))
+
+    def _may_extend(self, token: str) -> bool:
+        """Whether old permissions can replace a late answer. A server waits only after a start."""
+        known = self._stored_grant(token) if self._is_server else self._last_grant(token)
+        return known is not None and self._acl.down_policy != "deny"
+
+    def _is_unanswered(self, kept: _Kept | None) -> bool:
+        return kept is not None and self._clock.monotonic() < max(kept.down_until, kept.slow_until)
+
+    async def _is_renewed_soon(self, token: str) -> bool:
+        """Look a known token up. If that takes long, continue in the background."""
+        is_unanswered = self._is_unanswered(self._kept.get(token))
+        if is_unanswered and token in self._renewing:
+            return False
+        is_brief = is_unanswered and self._acl.down_policy != "allow"  # that needs more evidence
+        with suppress(TimeoutError):
+            async with asyncio.timeout(OUTAGE_WAIT_S if is_brief else KNOWN_WAIT_S):
+                await self._look_up(token)
+                return True
+        if (kept := self._kept_or_stored(token)) is None:  # it has changed meanwhile
+            await self._look_up(token)
+            return True
+        self._kept[token] = replace(kept, slow_until=self._clock.monotonic() + OUTAGE_S)
+        self._start_renewal(token)
+        return False
+
+    def _while_slow(self, token: str) -> Permissions:
+        """A client can cause a delay, so `allow` adds nothing before a renewal has failed."""
+        kept = self._kept[token]
+        permissions = self._unexpired(kept)
+        if self._clock.monotonic() < kept.down_until:
+            return self._while_down(token, NoLeader())
+        if self._acl.down_policy == "allow":
+            permissions = CommonPermissions(permissions, _DOWN_ALLOWED)
+            permissions.accessor = ""  # else `following` takes them for outdated ones
+        return permissions
+
+    def _kept_or_stored(self, token: str) -> _Kept | None:
+        """Call this only after no server has answered: it keeps a grant of the last run."""
+        if token not in self._kept and (stored := self._stored_grant(token)):
+            grant, at_s = stored
+            self._kept[token] = _Kept(grant, self._compile(grant, token), at_s, -math.inf)
+        return self._kept.get(token)
 
     async def _without_waiting(self, token: str, kept: _Kept | None) -> Permissions | None:
         """The permissions for a cache hit with a token that is not fresh. None if a server decides.
@@ -260,8 +331,9 @@ class TokenResolver:
         latest = self._kept.get(token)
         has_failed = latest is not None and self._clock.monotonic() < latest.down_until
         if has_ended and not has_failed:
-            # A renewal that was refused leaves the entry as it is. That is no outage.
-            return None if latest is None or latest is kept else self._unexpired(latest)
+            # A renewal that was refused leaves the grant as it is. That is no outage.
+            is_renewed = latest is not None and (kept is None or latest.read_at > kept.read_at)
+            return self._unexpired(latest) if is_renewed else None
         if latest is None or policy == "deny":
             return None if age_s is None else self.last_permissions(token)
         return self._unexpired(latest)
@@ -285,9 +357,9 @@ class TokenResolver:
             logger.warning("cannot resolve tokens: down_policy=%s error=%s", policy, error)
         if policy == "allow":
             return _DOWN_ALLOWED
-        if policy == "deny" or token not in self._kept:
+        if policy == "deny" or (kept := self._kept_or_stored(token)) is None:
             return NO_PERMISSIONS
-        return self._unexpired(self._kept[token])
+        return self._unexpired(kept)
 
     # Asking servers
 
@@ -324,8 +396,9 @@ class TokenResolver:
             await self._look_up(token)
         except RegistryError as error:  # the next request tries again
             is_outage = isinstance(error, Unavailable) and not isinstance(error, Overloaded)
-            if is_outage and (kept := self._kept.get(token)):
-                self._kept[token] = replace(kept, down_until=self._clock.monotonic() + OUTAGE_S)
+            if kept := self._kept.get(token):
+                until_s = self._clock.monotonic() + OUTAGE_S if is_outage else -math.inf
+                self._kept[token] = replace(kept, down_until=until_s, slow_until=-math.inf)
         if token in self._overtaken:  # the answer may be from before that change
             self._kept.pop(token, None)
             self._renewals.put_nowait(token)
@@ -335,7 +408,9 @@ class TokenResolver:
 
     def _keep(self, token: str, grant: Grant | None) -> None:
         before = self._kept.pop(token, None)
-        if grant != (before.grant if before else None):
+        if before and before.grant == grant:
+            self.confirmations.publish(token)
+        elif before or grant or self._stored_grant(token):
             self.grant_changes.publish(token)
         if grant is None:
             return
@@ -426,14 +501,17 @@ class TokenResolver:
 
 
 @dataclass(frozen=True, slots=True)
-class PrefetchImplicitTokens:
+class PrefetchTokens:
     """A `SyncStep`. The first question of these tokens may come when the servers are away."""
 
     resolver: TokenResolver
+    of_heartbeats: Callable[[], Iterable[str]]
 
     async def before_sync(self) -> None:
         for token in self.resolver.implicit_tokens():
             self.resolver.prefetch(token)
+        for token in self.of_heartbeats():
+            self.resolver.prefetch(token, PREFETCH_INTERVAL_S)
 
     async def after_sync(self) -> None:
         pass

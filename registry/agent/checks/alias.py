@@ -14,14 +14,14 @@ from collections.abc import Iterable
 from contextlib import nullcontext
 from typing import NamedTuple
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
 from registry.agent.acl.revocation import until_permissions_change
 from registry.agent.checks.base import BoundRunner, Report
 from registry.agent.clock import pause
 from registry.agent.protocols import PermissionsSource
 from registry.agent.records import LocalCheck
 from registry.config import check_types
-from registry.errors import RegistryError, Unavailable
+from registry.errors import NoLeader, RegistryError, Unavailable
 from registry.hooks import CheckResult
 from registry.runtime.backoff import retry_pause_s
 from registry.state.base import ReadOptions
@@ -40,7 +40,10 @@ class _Caller(NamedTuple):
     resolver: PermissionsSource
 
     async def permissions(self) -> Permissions:
-        return await self.resolver.permissions(self.token)
+        """Raises `NoLeader` if the down policy gives none: that says nothing about the target."""
+        if (permissions := await self.resolver.permissions(self.token)) is NO_PERMISSIONS:
+            raise NoLeader
+        return permissions
 
 
 class AliasRunner(BoundRunner):

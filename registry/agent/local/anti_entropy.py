@@ -52,6 +52,7 @@ from registry.calls.syncs import (
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import (
+    NoLeader,
     OutcomeUnknown,
     PermissionDenied,
     RegistryError,
@@ -97,7 +98,8 @@ UNSCALED_NODES = 128
 #: Limit of concurrent writes: enough to share the servers' group commits, few enough not to crowd
 #: out other writers when an agent with thousands of services starts.
 WRITES_AT_ONCE = 16
-#: A heartbeat waits this long for the catalog while syncs fail, else up to a quarter of its TTL.
+#: A local change waits this long for the catalog in an outage. Before that is known, a heartbeat
+#: waits up to a quarter of its TTL.
 FLUSH_S_MIN = 1.0
 #: How long `stop` waits for the writes in flight before it cancels them.
 STOP_WAIT_S = 2.0
@@ -167,6 +169,7 @@ class AntiEntropy:
         self._full_began = -math.inf
         self._full_due = self._clock.monotonic()
         self._failures, self._logged_failure = 0, ""
+        self._is_outage = False  # whether the last sync has found no leader
         self._unanswered = 0  # syncs that no server has answered
         #: What the servers have denied since the last full sync began: ("service", id) and so on.
         self._denied: dict[tuple[str, str], BlockedRecord] = {}
@@ -251,7 +254,7 @@ class AntiEntropy:
         while True:
             try:
                 await self._sync_due()
-                self._failures, self._logged_failure = 0, ""
+                self._failures, self._logged_failure, self._is_outage = 0, "", False
                 self._set_outdated(False)
             except RegistryError as error:
                 self._failures += 1
@@ -309,8 +312,9 @@ class AntiEntropy:
         limits_s = (
             max(FLUSH_S_MIN, each.ttl_ns / SECOND * share) for each in checks if each.ttl_ns
         )
+        without_ttl_s = FLUSH_S_MIN if self._is_outage else None
         try:
-            async with asyncio.timeout(min(limits_s, default=None)):
+            async with asyncio.timeout(min(limits_s, default=without_ttl_s)):
                 await self.sync_changes(self._local.version)
         except TimeoutError:
             self.trigger_full_soon()  # the outcome of a write may be unknown
@@ -319,6 +323,7 @@ class AntiEntropy:
 
     def _note_failure(self, error: RegistryError) -> None:
         """Log each reason once, until a sync succeeds."""
+        self._is_outage = isinstance(error, NoLeader | OutcomeUnknown)
         self._unanswered += isinstance(error, Unavailable)
         if self._logged_failure != str(error):
             self._logged_failure = str(error)

@@ -30,6 +30,7 @@ from registry.raft.shell.reports import NEVER_MS
 from registry.server.acl.authorizer import ResolvedToken
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.views.rows import view_topics
+from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.records import services_of_node
 from registry.state.topics import Topic, TopicIndex
@@ -121,6 +122,13 @@ class LocalViews(ViewCache[LocalView]):
     def restart_age_s(self) -> float | None:
         """The age of the state, if it may answer although no leader was heard since the start."""
         return None if self._last_contact is None else self._last_contact.age_s()
+
+    def stored_grant(self, token: str) -> tuple[Grant, float] | None:
+        if (age_s := self.restart_age_s()) is None:
+            return None
+        found = self.server.permissions_of(token)
+        grant = found.grant if isinstance(found, ResolvedToken) else None
+        return None if grant is None else (grant, time.monotonic() - age_s)
 
     def correction(self) -> int | None:
         """The version of the local state, if that corrects the views now."""

@@ -86,6 +86,7 @@ class OutageViews(RemoteViews):
         own.local.changes.subscribe(lambda _: self._request_correction())
         if resolver is not None:
             resolver.grant_changes.subscribe(self._grant_changed)
+            resolver.confirmations.subscribe(lambda _: self._saver.request(CONFIRMED))
         if self._file is not None:
             self._stored = await in_background(partial(self._file.read, self._owner()))
             self.position = self._stored.position
@@ -328,7 +329,8 @@ class OutageViews(RemoteViews):
             self._saver.request(URGENT)
 
     def _grant_changed(self, token: str) -> None:
-        self._saver.request(URGENT if token_digest(token) in self._tokens_in_file else CHANGED)
+        self._stored.grants.pop(digest := token_digest(token), None)
+        self._saver.request(URGENT if digest in self._tokens_in_file else CHANGED)
 
     async def _replace_stored(self) -> None:
         """Once a server is back, open the stored views whose token is known, and drop the others.
@@ -374,6 +376,8 @@ class OutageViews(RemoteViews):
         for view in self.table:
             if _is_stored(view) and (known := _known_of(view)):
                 by_token.setdefault(view.token, {})[view.key[0]] = known
+        for token in self._resolver.known_tokens() if self._resolver else ():
+            by_token.setdefault(token, {})
         for token, views in by_token.items():
             digest = token_digest(token)
             stored.views[digest] = old.views.get(digest, {}) | views

@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-import hmac
 from functools import partial
 
 from msgspec.structs import replace
 
 from registry.acl.filtering import FilteringPermissions
-from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.local.permissions import LocalPermissions
-from registry.agent.records import LocalCheck
 from registry.config.definition_reader import read_check
 from registry.config.definition_rules import STATUSES, validate_check
-from registry.errors import TokenNotFound
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
 from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.endpoints.agent_services import (
@@ -41,10 +36,6 @@ from registry.http.reads import apply_filter, filter_of
 from registry.http.schemas.catalog_objects import CheckObject
 from registry.http.schemas.definition_schemas import check_schema
 from registry.values.catalog import CRITICAL, PASSING, WARNING
-
-#: How long the heartbeat of a check's own token waits for a server to confirm that token.
-_OWNER_WAIT_S = 1.0
-_REPORT = replace(WRITE_EACH, is_deferred=True)
 
 routes = Routes(is_namespaced=True)
 
@@ -117,19 +108,19 @@ async def deregister(request: ApiRequest) -> None:
     await request.agent.sync_local()
 
 
-@routes.put("/v1/agent/check/pass/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, _REPORT)
+@routes.put("/v1/agent/check/pass/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
 async def report_passing(request: ApiRequest) -> None:
     """Report that a check is passing."""
     await _report(request, PASSING, _NOTE.of(request))
 
 
-@routes.put("/v1/agent/check/warn/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, _REPORT)
+@routes.put("/v1/agent/check/warn/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
 async def report_warning(request: ApiRequest) -> None:
     """Report that a check is warning."""
     await _report(request, WARNING, _NOTE.of(request))
 
 
-@routes.put("/v1/agent/check/fail/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, _REPORT)
+@routes.put("/v1/agent/check/fail/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
 async def report_critical(request: ApiRequest) -> None:
     """Report that a check is critical."""
     await _report(request, CRITICAL, _NOTE.of(request))
@@ -142,7 +133,7 @@ async def report_critical(request: ApiRequest) -> None:
     _NO_TTL,
     _BAD_STATUS,
     _UNKNOWN,
-    _REPORT,
+    WRITE_EACH,
 )
 async def update(request: ApiRequest) -> None:
     """Report the status of a check."""
@@ -169,44 +160,6 @@ def _read_update(body: object) -> tuple[str, str]:
 
 async def _report(request: ApiRequest, status: str, output: str) -> None:
     local = request.agent.local
-    await _authorize_report(request, status)
+    (await local_permissions(request)).validate_check_change(_CHECK.of(request))
     local.update_ttl(request.argument, status, output)
     await request.agent.sync_local(local.checks[local.check_ids.of(request.argument)].definition)
-
-
-async def _authorize_report(request: ApiRequest, status: str) -> None:
-    """Apply the down policy early: in an outage, the TTL would end during the wait for a server.
-
-    After a restart no token is cached. The one that has registered the check may still make it
-    pass, which the servers accept only if that token is valid.
-    """
-    agent, check_id = request.agent, _CHECK.of(request)
-    if agent.resolver is None or agent.config.acl.down_policy == "deny":
-        (await local_permissions(request)).validate_check_change(check_id)
-        return
-    check = agent.local.check(check_id)
-    own = check if _is_own_token(agent.token, check) else None
-    is_trusted = own is not None and status == PASSING and not own.is_token_refused
-    extends = not is_trusted and agent.config.acl.down_policy == "extend-cache"
-    try:
-        async with asyncio.timeout(_OWNER_WAIT_S if is_trusted else None):
-            permissions = await agent.resolver.permissions(agent.token, for_cache_hit=extends)
-    except TimeoutError:
-        if not is_trusted:
-            raise
-        permissions = NO_PERMISSIONS
-    except TokenNotFound:
-        if own is not None:
-            own.is_token_refused = True
-        raise
-    if is_trusted and permissions is NO_PERMISSIONS:  # no server has answered
-        if agent.resolver.grant_of(agent.token):
-            permissions = agent.resolver.last_permissions(agent.token)
-        elif _is_own_token(agent.token, agent.local.check(check_id)):  # it may have been replaced
-            return
-    LocalPermissions(agent.local, permissions).validate_check_change(check_id)
-
-
-def _is_own_token(token: str, check: LocalCheck | None) -> bool:
-    own = check.definition.token.encode(errors="replace") if check else b""
-    return bool(own) and hmac.compare_digest(own, token.encode(errors="replace"))

@@ -37,13 +37,16 @@ class Cluster:
         config = AgentConfig(node_name="n1", server=server, acl=acl)
         #: The age of each token's views while they are cut off from the servers.
         self.ages_s: dict[str, float] = {}
+        self.stored: dict[str, tuple[Grant, float]] = {}
         self.resolver = TokenResolver(
             config,
             AgentTokens(acl),
             cast("Any", self),
             clock=self.clock,
             age_in_outage_s=self.ages_s.get,
+            stored_grant=self.stored.get,
         )
+        self.resolver.grant_changes.subscribe(lambda token: self.stored.pop(token, None))
 
     async def read(self, query: ResolveToken, options: ReadOptions) -> ReadResult:
         await self.answers.wait()
@@ -305,3 +308,68 @@ async def test_the_agent_master_token_needs_no_server() -> None:
     permissions = await cluster.resolver.permissions("towel")
     assert permissions.allows("agent", "n1", "write")
     assert not permissions.allows("node", "n1", "write")
+
+
+def set_waits(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
+    for name in ("KNOWN_WAIT_S", "OUTAGE_WAIT_S"):
+        monkeypatch.setattr(f"registry.agent.acl.resolver.{name}", seconds)
+
+
+async def test_a_known_token_waits_once_for_silent_servers(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster()
+    async with running(cluster.resolver), asyncio.timeout(10):
+        assert await cluster.allows()
+        await cluster.clock.advance(31)
+        cluster.answers.clear()
+        for wait_s in (0, 3600):
+            set_waits(monkeypatch, wait_s)
+            assert (await cluster.resolver.stale_permissions("t")).accessor
+            assert await cluster.allows()
+        cluster.grants.clear()
+        cluster.answers.set()
+        await cluster.clock.settle()
+        with pytest.raises(TokenNotFound):
+            await cluster.allows()
+
+
+async def test_a_delay_alone_adds_no_permission(monkeypatch: pytest.MonkeyPatch) -> None:
+    set_waits(monkeypatch, 0)
+    cluster = Cluster(down_policy="allow")
+    cluster.grants["t"] = Grant("a", texts=(RuleText("p", 'acl = "read" operator = "read"'),))
+
+    async def readable() -> list[str]:
+        cluster.answers.clear()
+        found = await cluster.resolver.permissions("t")
+        return [each for each in ("acl", "operator", "keyring") if found.allows(each, "", "read")]
+
+    async with running(cluster.resolver):
+        assert await cluster.allows()
+        await cluster.clock.advance(31)
+        assert await readable() == ["operator"]
+        cluster.error = NoLeader()
+        cluster.answers.set()
+        await cluster.clock.settle()
+        assert await readable() == ["operator", "keyring"]
+
+
+async def test_the_policy_deny_waits_for_a_slow_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    set_waits(monkeypatch, 0)
+    cluster = Cluster(down_policy="deny")
+    cluster.stored["t"], cluster.grants["t"] = (GRANT, 0), Grant("accessor")
+    cluster.answers.clear()
+    async with asyncio.TaskGroup() as group:
+        asked = group.create_task(cluster.allows())
+        await cluster.clock.settle()
+        cluster.answers.set()
+    assert not await asked
+
+
+@pytest.mark.parametrize("policy", ["deny", "extend-cache", "async-cache"])
+async def test_a_stored_grant_holds_until_a_server_denies_it(policy: str) -> None:
+    cluster = Cluster(down_policy=policy)
+    cluster.stored.update(t=(GRANT, 0), revoked=(GRANT, 0))
+    with pytest.raises(TokenNotFound):
+        await cluster.allows("revoked")
+    cluster.error = NoLeader()
+    assert await cluster.allows() == (policy != "deny")
+    assert not await cluster.allows("revoked")

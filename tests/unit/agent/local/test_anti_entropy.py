@@ -601,6 +601,18 @@ async def test_an_override_causes_no_write_and_fails_no_alias(
         assert state_of(local, "al")[0] == "passing"
 
 
+async def test_no_change_waits_in_a_known_outage(
+    local: LocalState, sync: AntiEntropy, catalog: Catalog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await local.add_check(ttl("c", 1))
+    catalog.down = True
+    await sync.flush()
+    monkeypatch.setattr("registry.agent.local.anti_entropy.FLUSH_S_MIN", 0)
+    monkeypatch.setattr(catalog, "write", lambda command: asyncio.Event().wait())
+    await asyncio.wait_for(sync.flush(), 10)
+    assert not local.is_synced
+
+
 async def test_an_alias_keeps_its_status_in_an_outage(
     local: LocalState, catalog: Catalog, clock: ManualClock
 ) -> None:
