@@ -239,7 +239,8 @@ def build_server(
             leader.run,
             cluster.bootstrap.run,
             cluster.rejoin.run,
-            *([cluster.warm_up.run, cluster.warm_up.hint_late_agents] if settings.warms_up else []),
+            cluster.warm_up.run,
+            cluster.warm_up.hint_late_agents,
             core.feed.run,
             subscriptions.run,
             core.datacenters.run,
@@ -514,7 +515,7 @@ def _reads(core: _Core, authorizer: Authorizer | None) -> tuple[Reads, Replicate
         acl_mode_check=core.acl_mode_check,
         has_own_checks=core.host.has_own_checks,
         caches=core.caches,
-        trust=core.trust if core.settings.warms_up else None,
+        trust=core.trust,
     )
     return reads, ReplicatedState(
         core.machine, reads.admit, core.proposer.propose, core.datacenters

@@ -40,5 +40,3 @@ class ServerSettings:
     first_engine: str = ""
     #: The name of the cluster in a log engine; "": that of the datacenter.
     cluster_name: str = ""
-    #: Whether discovery waits for the syncs of the agents. False for a server without an agent.
-    warms_up: bool = False

@@ -49,7 +49,6 @@ def server_settings(
         feature_level=announced_level(config.feature_level_max),
     )
     return ServerSettings(
-        warms_up=True,
         facts=facts,
         foreign_servers=CONSUL_SERVERS,
         network=network_settings(config, node_id, security),
