@@ -17,6 +17,7 @@ from registry.agent.local.anti_entropy import (
 )
 from registry.agent.local.state import LocalState
 from registry.state.base import Query
+from registry.state.catalog.fail_open import is_counted
 from registry.state.catalog.health import AllHealth, InstanceSelection, ServiceHealth, is_passing
 from registry.state.catalog.lookup import has_meta, has_tags
 from registry.state.catalog.permissions import may_read_instance
@@ -36,10 +37,8 @@ from registry.values.catalog import (
     Node,
     fail_open_percent,
     fold,
-    is_maintenance_id,
 )
 from registry.values.overrides import adjusted, adjustment_of, drain_check
-from registry.values.traffic import is_weightless
 
 
 def select(query: ServiceHealth | ServiceNodes, rows: Iterable[InstanceHealth]) -> list[Any]:
@@ -119,7 +118,7 @@ class OwnNode:
         known = [it for it in rows if fold(it.service.name) == name and not self._is_own(it)]
         by_id = self.local.adjustments
         known += [_with_adjustment(it, by_id.get(it.service.id)) for it in self._instances()[name]]
-        known = [it for it in known if not (is_weightless(it.service) or drain_check(it.service))]
+        known = list(filter(is_counted, known))
         passing = sum(is_passing(each) and not each.fails_open for each in known)
         return passing * 100 / max(1, len(known))
 
@@ -196,8 +195,7 @@ def _continued(
     if _statuses(checks) == _statuses(listed.checks):
         return replace(listed, service=service)
     row = InstanceHealth(listed.node, service, checks)
-    is_out = is_weightless(service) or any(is_maintenance_id(each.check_id) for each in checks)
-    if is_out or is_passing(row):
+    if is_passing(row) or not is_counted(row):
         return row
     has_worked = CRITICAL not in _statuses(listed.checks).values()
     wanted = fail_open_percent(service.meta or {}) or 0

@@ -62,7 +62,7 @@ def _last_good(reader: Reader, rows: list[InstanceHealth], percent: int) -> set[
     """The positions of the rows that discovery keeps although they do not pass."""
     passing, warning, failed_ms = 0, set[int](), dict[int, int]()
     for at, row in enumerate(rows):
-        if is_weightless(row.service):
+        if not is_counted(row):
             continue
         statuses = {check.status for check in row.checks}
         if statuses <= {PASSING}:
@@ -90,11 +90,15 @@ def _is_final(check: Check) -> bool:
     return is_liveness or is_maintenance_id(check.check_id)
 
 
+def is_counted(row: InstanceHealth) -> bool:
+    """Whether an instance is part of its service's share, and so may fail open."""
+    failing = (each for each in row.checks if each.status == CRITICAL)
+    return not (is_weightless(row.service) or any(map(_is_final, failing)))
+
+
 def _may_have_worked(row: InstanceHealth) -> bool:
     """A check has no output before its first result."""
-    return not is_weightless(row.service) and all(
-        each.output and not _is_final(each) for each in row.checks if each.status == CRITICAL
-    )
+    return is_counted(row) and all(each.output for each in row.checks if each.status == CRITICAL)
 
 
 def _failed_ms(reader: Reader, row: InstanceHealth) -> int | None:
@@ -103,8 +107,6 @@ def _failed_ms(reader: Reader, row: InstanceHealth) -> int | None:
     for check in row.checks:
         if check.status != CRITICAL:
             continue
-        if _is_final(check):
-            return None
         history = history_of(reader, check)
         if history is None or not history.changes_ms:
             return None

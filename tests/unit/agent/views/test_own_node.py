@@ -11,7 +11,7 @@ from registry.agent.views.own_node import OwnNode
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.state.catalog.health import AllHealth, ServiceHealth
-from registry.values.catalog import FAIL_OPEN_KEY, Adjustment, InstanceHealth, Node, Service
+from registry.values.catalog import FAIL_OPEN_KEY, Adjustment, Check, InstanceHealth, Node, Service
 from registry.values.overrides import adjusted, is_drain
 
 
@@ -40,6 +40,14 @@ def test_a_failed_instance_stays_only_to_fail_open(share: str, kept: list[str]) 
     query = ServiceHealth(name="web", passing_only=True)
     found = own_node(share).corrected(query, [row("a"), row("here")], ALL_PERMISSIONS)
     assert [each.node.node for each in found] == kept
+
+
+@pytest.mark.parametrize("check_id", ["serfHealth", "_node_maintenance", "http"])
+def test_only_failures_that_the_servers_count_lower_the_share(check_id: str) -> None:
+    rows = [row("a"), row("b"), row("here")]
+    rows[1].checks.append(Check(check_id=check_id, status="critical"))
+    found = own_node("50%").corrected(ServiceHealth(name="web"), rows, ALL_PERMISSIONS)
+    assert found[2].fails_open == (check_id == "http")
 
 
 def test_a_read_of_many_services_gets_only_what_it_selects() -> None:
