@@ -138,6 +138,11 @@ TRAFFIC_RULES = {
         [(Dispatcher.tick, "SILENT_TICKS", "1000")],
         with_fault("lost_prober"),
     ),
+    "probe-returns": Rule(
+        "a prober without a network decides alone while the other restarts",
+        [(Dispatcher._join, "former := self.probers.get(call.node)", "former := None")],
+        f"{_DISPATCHER}::test_a_lost_answer_does_not_end_that_wait",
+    ),
     "probe-settles": Rule(
         "the first prober that finds a new leader decides alone",
         [(Dispatcher._verdict, "prober.settled_at > self._now", "False")],

@@ -122,7 +122,11 @@ class Dispatcher:
             networks = AllowedNetworks(call.cidrs)
         except ValueError as error:
             raise Rejected("the prober has an invalid network") from error
-        prober = self.probers[call.node] = _Prober(call.node, networks, self._now + settle_ticks)
+        prober = _Prober(call.node, networks, self._now + settle_ticks)
+        if former := self.probers.get(call.node):
+            self._drop(former)
+            prober.settled_at = max(prober.settled_at, former.settled_at)
+        self.probers[call.node] = prober
         self.changed |= dict.fromkeys(self.entries)
         return prober
 

@@ -127,6 +127,18 @@ def test_a_contradicted_prober_waits_for_the_restart_of_the_other() -> None:
     assert fleet.run(SILENT_TICKS + 1) == everywhere("critical")
 
 
+@pytest.mark.parametrize(("name", "after_ticks"), [("a", SILENT_TICKS + 1), ("b", 0)])
+def test_a_lost_answer_does_not_end_that_wait(name: str, after_ticks: int) -> None:
+    fleet = Fleet(a="critical", b="passing")
+    fleet.run(SETTLE_TICKS)
+    del fleet.finds["b"]
+    fleet.run(after_ticks)
+    del fleet.cursors[name]
+    fleet.beat(name, {})
+    assert not fleet.run(RETURN_TICKS - 2)
+    assert fleet.run(2) == everywhere("critical")
+
+
 def test_a_result_counts_only_for_the_probers_own_current_job() -> None:
     fleet = Fleet(a=None, b=None)
     fleet.run(2)
