@@ -82,7 +82,7 @@ STATE_RULES = {
     "dns-health": Rule(
         "DNS returns instances that are critical in the catalog",
         [(is_healthy, "check.status == CRITICAL", "False")],
-        Seed(9, f"--seconds 1 {_CALM}"),
+        "features/dns/test_resolver.py::test_health_determines_weight_and_presence",
     ),
     "renewal": Rule(
         "a renewal is acknowledged, but does not prolong the session",

@@ -7,7 +7,7 @@ from registry.agent.outbound.dialer import Dialer
 from registry.agent.views.own_node import OwnNode
 from registry.features.external_checks.dispatcher import Dispatcher
 from registry.features.leases.leader import LeaseKeeper
-from registry.features.leases.relay import LeaseRelay, RestoreLeases
+from registry.features.leases.relay import LeaseRelay, RestoreLeases, _Entry
 from registry.features.leases.timers import LeaseTimers
 from registry.features.overrides.leader import expire
 from registry.features.overrides.state import _make_room, _moved
@@ -17,6 +17,10 @@ from registry.values.traffic import is_weightless, nearest
 
 _KEEPER = "features/leases/test_lease_keeper.py"
 _WHOLE_TTL = f"{_KEEPER}::test_a_leader_that_may_have_missed_renewals_gives_a_whole_ttl"
+_RESTORE = (
+    "features/leases/test_lease_api.py"
+    "::test_after_a_restore_holders_register_again_and_removed_leases_stay_away"
+)
 _DISPATCHER = "features/external_checks/test_dispatcher.py"
 _OVERRIDES = "features/overrides/test_overrides_state.py"
 
@@ -29,12 +33,12 @@ TRAFFIC_RULES = {
     "override-in-outage": Rule(
         "in an outage, an agent lists its own drained instance",
         [(OwnNode._updated, "self.local.adjustments.get(each.service.id)", "None")],
-        with_fault("restart_in_outage"),
+        "agent/views/test_own_node.py::test_overrides_stay",
     ),
     "weight-in-outage": Rule(
         "in an outage, an agent gives its own instance the registered weight",
         [(OwnNode._updated, "adjustment_of(row.service)", "None")],
-        with_fault("restart_in_outage"),
+        "agent/views/test_own_node.py::test_overrides_stay",
     ),
     "drain-before-stop": Rule(
         "a program that stops right after its drain gets traffic if it returns in an outage",
@@ -55,7 +59,8 @@ TRAFFIC_RULES = {
     "override-expiry": Rule(
         "an override never expires",
         [(expire, "due.at_ms - now_ms()", "60_000")],
-        with_fault("transfer", seed=2),
+        "features/overrides/test_overrides_api.py"
+        "::test_a_drain_outlives_its_program_until_it_expires",
     ),
     "drain-reserved": Rule(
         "the sync of a Consul agent lifts a drain",
@@ -65,7 +70,7 @@ TRAFFIC_RULES = {
     "no-weight": Rule(
         "an instance with the weight 0 gets traffic",
         [(is_weightless, "return ", "return False and ")],
-        with_fault("transfer"),
+        "values/test_traffic.py::test_preferred",
     ),
     "zone-spill": Rule(
         "the loss of a zone empties the answers in it",
@@ -95,7 +100,7 @@ TRAFFIC_RULES = {
     "lease-takeover": Rule(
         "a new leader never ends the lease of a program that has died",
         [(LeaseKeeper._start_all, "self._follow(key, RECONNECT_S)", "pass")],
-        with_fault("crash_all"),
+        _WHOLE_TTL,
     ),
     "lease-reconnect": Rule(
         "a new leader gives the agents no time to bring renewals",
@@ -115,18 +120,22 @@ TRAFFIC_RULES = {
     "lease-restore": Rule(
         "blank servers deny a leased instance until its next renewal",
         [(RestoreLeases.after_sync, "await agent.part(LeaseRelay).restore(agent)", "pass")],
-        with_fault("emptied_servers", seed=6),
+        _RESTORE,
     ),
     "lease-confirmed": Rule(
         "after a restore, renewals keep the former address of an instance",
         [(LeaseRelay.hold, "receipt.is_confirmed", "True")],
-        "features/leases/test_lease_api.py"
-        "::test_after_a_restore_holders_register_again_and_removed_leases_stay_away",
+        _RESTORE,
+    ),
+    "lease-removed": Rule(
+        "after a restore, an agent revives a lease that was removed before the snapshot",
+        [(_Entry.is_lost, "history.last_changes.get(self.data_id, 0)", "0")],
+        _RESTORE,
     ),
     "probe-witness": Rule(
         "one prober that has lost its network denies a healthy instance",
         [(Dispatcher._verdict, "len(found) == WITNESSES", "True")],
-        with_fault("blind_prober", seed=1),
+        f"{_DISPATCHER}::test_the_verdict_of_two_probers",
     ),
     "probe-networks": Rule(
         "a probe reaches an address that the operator has not listed",
