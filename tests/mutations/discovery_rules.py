@@ -4,6 +4,7 @@ from mutations.rule import Rule, Seed
 from registry.agent.acl.resolver import TokenResolver
 from registry.agent.checks.alias import AliasRunner
 from registry.agent.client_backend import ClientBackend
+from registry.agent.gossip.cluster_file import ClusterFile
 from registry.agent.gossip.pools import Pools
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.check_states import _extend_ttl
@@ -193,6 +194,11 @@ DISCOVERY_RULES = {
         "a server that stops just after a join does not wait for that member at its next start",
         [(SnapshotLog.alive, '", now_ms)', '", now_ms + 500)')],
         "membership/serf/test_snapshot.py::test_a_join_is_written_at_once",
+    ),
+    "former-servers": Rule(
+        "an agent never follows servers that are emptied twice in a row",
+        [(ClusterFile.member_changed, "cluster, True", "cluster, self.servers.clear()")],
+        "agent/test_cluster_file.py::test_the_former_servers_stay_until_a_new_one_is_seen",
     ),
     "moved-member": Rule(
         "an agent that has missed the move of its server stays without one",

@@ -39,6 +39,8 @@ class ClusterFile:
         self.id = ""
         #: The gossip address of each server, by name.
         self.servers = BoundedDict[str, str](SERVERS_MAX)
+        #: They stay until one of the new cluster is seen. Without any, no successor is recognized.
+        self._has_former_servers = False
         if self._path is not None:
             try:
                 self._read(self._path)
@@ -69,13 +71,19 @@ class ClusterFile:
         address = format_address((member.address, member.port))
         if member.name == self._node_name and cluster != self.id:
             logger.info("this agent is part of a cluster: cluster=%s", cluster)
-            self.id = cluster
-            self.servers.clear()
+            self.id, self._has_former_servers = cluster, True
             self._changed.set()
         elif cluster != self.id:
             return  # an agent that is leaving enters no cluster, but still hears of its servers
-        elif is_server(member.tags) and self.servers.get(member.name) != address:
-            self.servers[member.name] = address
+        elif is_server(member.tags):
+            self._note_server(member.name, address)
+
+    def _note_server(self, name: str, address: str) -> None:
+        if self._has_former_servers:
+            self._has_former_servers = False
+            self.servers.clear()
+        if self.servers.get(name) != address:
+            self.servers[name] = address
             self._changed.set()
 
     async def run(self) -> None:

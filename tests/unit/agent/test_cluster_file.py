@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from registry.agent.gossip import cluster_file
 from registry.agent.gossip.cluster_file import ClusterFile
@@ -34,3 +35,13 @@ async def test_nothing_is_stored_before_the_agent_has_entered_the_cluster(
         await until(lambda: complete in written)
         storing.cancel()
     assert written == [complete]
+
+
+def test_the_former_servers_stay_until_a_new_one_is_seen() -> None:
+    """Otherwise an agent is stranded if blank servers lose their disks again before that."""
+    file, new = ClusterFile("c1", None), CLUSTER.replace("a", "b")
+    for member in (CLIENT, SERVER, replace(CLIENT, tags=with_cluster({}, new))):
+        file.member_changed(member)
+    assert (file.id, list(file.servers)) == (new, ["s1"])
+    file.member_changed(replace(SERVER, name="s2", tags=with_cluster(SERVER.tags, new)))
+    assert list(file.servers) == ["s2"]
