@@ -159,7 +159,7 @@ async def test_a_renewal_enters_the_log_only_without_the_lease(has_lease: bool) 
         assert len(server.sessions.timers) == 1
         assert await server.write(SessionRenew(id=ME)) is None
         assert isinstance(await server.write(SessionRenew(id="x")), Refused)
-        assert len(proposed) == (0 if has_lease else 3)
+        assert len(proposed) == (0 if has_lease else 2), "a malformed id never enters the log"
 
 
 async def test_a_renewal_waits_for_the_outcome_of_a_proposed_expiry() -> None:
