@@ -107,6 +107,11 @@ TRAFFIC_RULES = {
         [(LeaseKeeper._start_all, "RECONNECT_S", "0")],
         _WHOLE_TTL,
     ),
+    "lease-late": Rule(
+        "a new leader that is cut off does not see that many leases are late",
+        [(LeaseTimers.start, "else timer.half_s", "else timer.half_s + extra_s")],
+        f"{_KEEPER}::test_leases_that_a_new_leader_has_never_heard_count_as_late",
+    ),
     "lease-stall": Rule(
         "a leader that stood still lets leases lapse",
         [(LeaseKeeper._has_heard_all, "self._timers.has_stalled", "False")],

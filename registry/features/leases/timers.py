@@ -46,6 +46,7 @@ class _Timer:
     name: str
     half_s: float
     phase: Phase
+    extra_s: float
     handle: ScheduledCall | None = None
     #: When the doubt ends at the latest, and whether it had its reason at the last look.
     limit_s: float = math.inf
@@ -78,13 +79,16 @@ class LeaseTimers:
         self._silent, self.has_stalled = 0, False
 
     def start(self, key: Key, lease: Lease, extra_s: float = 0) -> None:
-        """Give a lease its whole TTL, or a lapsed one the time until its removal."""
+        """Give a lease its whole TTL, or a lapsed one the time until its removal.
+
+        `extra_s` does not delay its being late, which is the evidence that keeps other leases.
+        """
         self.forget(key)
         phase = Phase.LAPSED if lease.has_lapsed else Phase.RENEWED
-        timer = self._timers[key] = _Timer(lease.service.name, lease.ttl_ms / 2000, phase)
+        timer = self._timers[key] = _Timer(lease.service.name, lease.ttl_ms / 2000, phase, extra_s)
         self._count(key, 1)
-        seconds = lease.remove_after_ms / 1000 if lease.has_lapsed else timer.half_s
-        self._wait(key, seconds + extra_s)
+        seconds = lease.remove_after_ms / 1000 + extra_s if lease.has_lapsed else timer.half_s
+        self._wait(key, seconds)
 
     def forget(self, key: Key) -> None:
         if timer := self._timers.get(key):
@@ -117,7 +121,7 @@ class LeaseTimers:
         """Move a due lease to its next phase. Returns False if it must lapse."""
         timer, now = self._timers[key], self._clock.monotonic()
         if timer.phase is Phase.RENEWED:
-            self._enter(key, Phase.LATE, timer.half_s)
+            self._enter(key, Phase.LATE, timer.half_s + timer.extra_s)
             return True
         if math.isinf(timer.limit_s):
             timer.limit_s = now + DOUBT_S

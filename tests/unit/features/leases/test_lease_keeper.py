@@ -203,6 +203,15 @@ async def test_a_leader_that_may_have_missed_renewals_gives_a_whole_ttl() -> Non
         await leader.lapses_in(100)
 
 
+async def test_leases_that_a_new_leader_has_never_heard_count_as_late() -> None:
+    async with Leader().leading() as leader:
+        await leader.register("web", 3, ttl_ms=10_000)
+    async with leader.leading():
+        await leader.renew("web")
+        await leader.clock.advance(60)
+        assert leader.passing() == 3
+
+
 @pytest.mark.parametrize(("silence_ms", "seconds"), [(900, 90), (5000, 110), (20_000, 90)])
 async def test_the_agents_of_a_lost_server_get_time_once(silence_ms: int, seconds: int) -> None:
     async with Leader().leading() as leader:
