@@ -231,6 +231,7 @@ class AgentParts:
             self.local,
         )
         pools.member_changes.subscribe(self._reports.member_changed)
+        self._reports.is_unknown.subscribe(lambda _: pools.introduce())
         if config.acl.enabled:
             tokens.listeners.append(self.sync.trigger_full)
         self._events = GossipEvents(

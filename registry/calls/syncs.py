@@ -45,6 +45,10 @@ class Epoch(msgspec.Struct, frozen=True, array_like=True):
     #: Changes with `OwnRecords.adjustments`; 0 if the node has never had one.
     adjusted_index: int = 0
 
+    def needs_sync_after(self, synced: Epoch) -> bool:
+        """A change of overrides needs none."""
+        return (self.id, self.node_index) != (synced.id, synced.node_index)
+
 
 class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
     """A "node", "service" or "check" that its agent cannot sync. `Service` is a name, or "".

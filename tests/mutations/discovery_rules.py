@@ -23,6 +23,7 @@ from registry.membership.shell.live_core import LiveCore
 from registry.membership.swim.probe import Prober
 from registry.rpc.connection import Connection
 from registry.server.acl.authorizer import ResolvedToken
+from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.cluster.liveness import Liveness
 from registry.server.cluster.reconcile import Reconciler
 from registry.server.cluster.warm_up import WarmUp
@@ -250,6 +251,22 @@ DISCOVERY_RULES = {
         "an agent that restarts in an outage has lost its views",
         [(OutageViews._known, "return known if known and", "return known if False and")],
         with_fault("restart_in_outage"),
+    ),
+    "introduction": Rule(
+        "a blank server on a log engine stays outside gossip, and keeps the nodes that die",
+        [(SyncReports.run, "self.is_unknown.publish(None)", "pass")],
+        "agent/local/test_sync_reports.py"
+        "::test_a_few_agents_introduce_themselves_to_a_leader_that_does_not_know_them",
+    ),
+    "adjusted-sync": Rule(
+        "discovery waits for an agent that has synced, because its overrides change",
+        [(AgentSyncs.report, "not epoch.needs_sync_after(call.synced)", "epoch == call.synced")],
+        "server/cluster/test_agent_syncs.py::test_a_sync_counts_although_an_override_has_changed_since",
+    ),
+    "stored-warmth": Rule(
+        "a server that crashes just after a restore misjudges its state",
+        [(LastContact._note_changes, "request(AT_ONCE)", "request(CHANGED)")],
+        f"{_LOCAL}::test_a_loss_of_records_and_its_end_are_stored_at_once",
     ),
     "stored-contact": Rule(
         "a server that restarts in an outage does not serve its state",

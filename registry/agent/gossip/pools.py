@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 
@@ -119,6 +120,15 @@ class Pools:
         with suppress(RegistryError):
             await self.lan.join([format_address((member.address, member.port))])
             told.append(member)
+
+    def introduce(self) -> None:
+        """Tell a server the members. One with a new disk answers probes, but knows nobody."""
+        if not self.has_started or self._is_leaving:
+            return
+        own, states = self.local_member().name, (MemberStatus.ALIVE, MemberStatus.FAILED)
+        others = (each for each in self.members() if each.status in states and each.name != own)
+        if servers := [each for each in others if read_server(each.tags)]:
+            self.lan.reconnect(random.choice(servers))
 
     async def leave(self) -> None:
         """Leave gracefully, the WAN pool first, so that other datacenters use other servers."""

@@ -24,16 +24,20 @@ from registry.calls.syncs import (
     SyncReportCall,
     spread_s,
 )
-from registry.errors import RegistryError, ServerTooOld, Unavailable
+from registry.errors import RegistryError, Rejected, ServerTooOld, Unavailable
 from registry.membership.agent_tags import PROOF_TAG, is_client, restart_grace_s
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.tasks import task_group
 from registry.values.members import Member, MemberStatus
+from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.agent")
 
 #: This many refusals in a row are retried quickly: the leader's gossip may only be late.
 QUICK_RETRIES = 20
+
+#: If the leader knows no agent, about this many tell it the members after each round of refusals.
+INTRODUCERS = 3
 
 #: For this time, a failed client agent is reported as one that may return.
 RETURN_S = 30.0
@@ -52,6 +56,8 @@ class SyncReports:
     local: LocalState
 
     def __post_init__(self) -> None:
+        #: Publishes when this agent should introduce itself to the servers' gossip.
+        self.is_unknown = Publisher[None]()
         self._refusals = 0
         #: The client agents that may return, and until when.
         self._absent: dict[str, float] = {}
@@ -87,6 +93,8 @@ class SyncReports:
                     await self._read_adjustments(epoch)
             except RegistryError as error:
                 logger.debug("could not report a sync: error=%s", error)
+                if isinstance(error, Rejected) and self._is_introducer():
+                    self.is_unknown.publish(None)
                 is_outage = isinstance(error, Unavailable) and not isinstance(error, ServerTooOld)
                 self._refusals += not is_outage
                 is_quick = is_outage or self._refusals < QUICK_RETRIES
@@ -94,7 +102,7 @@ class SyncReports:
                 failures += 1
                 continue
             failures = self._refusals = 0
-            if (epoch.id, epoch.node_index) != (synced.id, synced.node_index):
+            if epoch.needs_sync_after(synced):
                 concerns_all = epoch.id != synced.id
                 if concerns_all:
                     await asyncio.sleep(self.rng.uniform(0, spread_s(self.cluster_size())))
@@ -102,6 +110,9 @@ class SyncReports:
             elif epoch != synced:
                 await asyncio.sleep(ADJUSTMENTS_PAUSE_S)
             synced = epoch
+
+    def _is_introducer(self) -> bool:
+        return self.rng.random() * self.cluster_size() < INTRODUCERS
 
     async def _read_adjustments(self, epoch: Epoch) -> None:
         if not epoch.adjusted_index:

@@ -11,7 +11,7 @@ import time
 from functools import partial
 from pathlib import Path
 
-from registry.agent.views.saving import CHANGED, CONFIRMED, Saver
+from registry.agent.views.saving import AT_ONCE, CHANGED, CONFIRMED, Saver
 from registry.agent.views.stored import StoredViews, ViewFile
 from registry.agent.views.view import AGE_S_MIN
 from registry.errors import StorageError
@@ -28,8 +28,10 @@ from registry.state.recent import LEADERSHIP
 from registry.state.topics import ALL, Topic, table_topic
 from registry.storage.store import Store
 
-_CATALOG = WARM_TOPIC, *map(table_topic, ("nodes", "services", "checks"))
-_SAVED_AFTER = frozenset({LEADERSHIP, PERMISSIONS_TOPIC, cluster.TOPIC, ALL, *_CATALOG})
+_CATALOG = tuple(map(table_topic, ("nodes", "services", "checks")))
+_SAVED_AFTER = frozenset({LEADERSHIP, PERMISSIONS_TOPIC, cluster.TOPIC, *_CATALOG})
+#: These decide whether the state may answer at all: it has lost records, or has them again.
+_SAVED_AT_ONCE = frozenset({ALL, WARM_TOPIC})
 
 
 class LastContact:
@@ -65,7 +67,9 @@ class LastContact:
                 await asyncio.sleep(CONFIRMED.pause_s_min)
 
     def _note_changes(self, topics: frozenset[Topic]) -> None:
-        if not _SAVED_AFTER.isdisjoint(topics):
+        if not _SAVED_AT_ONCE.isdisjoint(topics):
+            self.saver.request(AT_ONCE)
+        elif not _SAVED_AFTER.isdisjoint(topics):
             self.saver.request(CHANGED)
 
     def _owner(self) -> str:

@@ -108,8 +108,10 @@ class AgentSyncs:
         self._note_term()
         self._heard_at_s[name] = time.monotonic()
         self._note_blocked(name, call.blocked)
-        if self._epoch(name) == call.synced:
+        epoch = self._epoch(name)
+        if not epoch.needs_sync_after(call.synced):
             self.warm_up.agent_synced(call)
+        if epoch == call.synced:
             await self._wait_for_change(name, REPORT_WAIT_S)
         member = self._members.get(name)
         if member and member.status is MemberStatus.ALIVE and not self._epoch(name).node_index:

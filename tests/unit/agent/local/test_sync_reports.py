@@ -12,6 +12,7 @@ import pytest
 
 from registry.agent.local import sync_reports
 from registry.calls.syncs import ABSENT_MAX, AgentProof, Epoch
+from registry.errors import NoLeader, Rejected
 from registry.membership.agent_tags import CLIENT_ROLE, PROOF_TAG, RESTART_TAG
 from registry.values.catalog import Adjustment
 from registry.values.members import Member, MemberStatus
@@ -84,3 +85,19 @@ async def test_an_override_that_blank_servers_lack_is_logged(
     with pytest.raises(EOFError):
         await reports.run()
     assert ["service=db" in each and "disk" in each for each in caplog.messages] == [True]
+
+
+@pytest.mark.parametrize(
+    ("error", "agents", "count"), [(Rejected, 20, 1), (Rejected, 1000, 0), (NoLeader, 20, 0)]
+)
+async def test_a_few_agents_introduce_themselves_to_a_leader_that_does_not_know_them(
+    error: type[Exception], agents: int, count: int
+) -> None:
+    sync = Mock(blocked=(), blocked_changed=asyncio.Event())
+    backend = Mock(ask=AsyncMock(side_effect=[error("no"), EOFError]))
+    rng = Mock(random=lambda: 0.1, uniform=lambda *_: 0)
+    reports = sync_reports.SyncReports(sync, backend, AgentProof(), lambda: agents, rng, Mock())
+    reports.is_unknown.subscribe(introduce := Mock())
+    with pytest.raises(EOFError):
+        await reports.run()
+    assert introduce.call_count == count

@@ -6,6 +6,7 @@ import time
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from msgspec.structs import replace
 
 from registry.acl.permissions import NO_PERMISSIONS
 from registry.calls.syncs import (
@@ -127,3 +128,11 @@ async def test_a_live_agent_without_reports_is_listed(
     assert await listed_after(0) == ["N1", "n2"]
     monkeypatch.setattr(syncs.consensus, "term", 2)
     assert await listed_after(0) == []
+
+
+async def test_a_sync_counts_although_an_override_has_changed_since(syncs: AgentSyncs) -> None:
+    syncs.warm_up = warm_up = Mock()
+    epoch = await syncs.report(SyncReportCall(proof=OWN))
+    call = SyncReportCall(proof=OWN, synced=replace(epoch, adjusted_index=7))
+    assert await syncs.report(call) == epoch
+    warm_up.agent_synced.assert_called_once_with(call)
