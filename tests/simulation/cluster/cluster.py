@@ -42,6 +42,8 @@ class Cluster:
         self.has_restores = False
         #: Whether new servers may replace all voters in one step.
         self.has_lost_all_servers = False
+        #: Until then these agents may still search for servers that have moved without telling.
+        self.searches_until_s: dict[Agent, float] = {}
         #: Whether a drill has made the state of a server differ.
         self.has_planted_difference = False
         ips = {f"s{number}": f"10.0.0.{number}" for number in range(1, servers + 1)}

@@ -36,10 +36,6 @@ LOSS_S = 60
 #: The same, if the leader has started since then and so has never known that agent.
 ORPHAN_S = 135
 
-#: On a log engine that time begins when gossip has found a client agent, which takes emptied
-#: servers this long.
-_FOUND_S = 35
-
 #: An agent is back, which the servers may have taken for dead.
 RETURN_S = 30
 
@@ -138,8 +134,8 @@ class Oracle:
             if old is None or state is not old.state or (has_lost_state and state in _DEAD):
                 self.duties[program] = self._new_duty(program, old, state)
                 site.note("duties", f"{program} {state.value}")
-            elif state is State.LOST and self._started_s.get(site.leader(), 0) >= old.since_s:
-                old.bound_s = ORPHAN_S + _FOUND_S * (site.emptied_at_s > 0)
+            elif self._is_on_orphan(program, old):
+                old.bound_s = ORPHAN_S
             elif state is State.DEAD and isinstance(program, Leased):
                 old.bound_s = max(old.bound_s, self._lapse_s())
         self._looked_s = now_s
@@ -158,6 +154,13 @@ class Oracle:
         if isinstance(program, External):
             return any(each.is_serving for each in self._site.probers)
         return duty.is_gone or not isinstance(program, Local) or program.agent.is_serving
+
+    def _is_on_orphan(self, program: Program, duty: Duty) -> bool:
+        """Whether the leader never knew the agent, or knows its successor under another name."""
+        if duty.state is State.DEAD and isinstance(program, Local):
+            return bool(program.agent.keys["node_name"] != program.agent.name)
+        started_s = self._started_s.get(self._site.leader(), 0)
+        return duty.state is State.LOST and started_s >= duty.since_s
 
     def _lapse_s(self) -> float:
         site = self._site
@@ -265,6 +268,7 @@ class Oracle:
             each: before.get(each, site.scheduler.now_s)
             for each in site.agents
             if leader and each not in down and self._are_linked(each, leader)
+            if site.scheduler.now_s >= site.searches_until_s.get(each, 0)
         }
         for server in site.servers:
             if site.scheduler.now_s > self._connected_s.get(server, math.inf) + CHANGE_S:

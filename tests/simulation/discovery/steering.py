@@ -56,7 +56,7 @@ class Operator:
 
     def look(self) -> None:
         """Any server may lead, so an expiry is due between the fastest clock and the slowest."""
-        clocks_s = [each.wall() for each in self._site.servers]
+        clocks_s = [each.wall() for each in self._site.servers + self._site.guests]
         for program, at_s in self._expiries_s.items():
             if max(clocks_s) + _MARGIN_S > at_s:
                 program.traffic = Traffic.ON if min(clocks_s) > at_s else Traffic.CHANGING

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from registry.runtime.tasks import is_set_within
-from simulation.checks.recovery import Recovery
+from simulation.checks.recovery import MOVED_S, Recovery
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import Mishap
 from simulation.faults.addresses import change_addresses, other_address
@@ -67,5 +67,6 @@ async def unseen_move(cluster: Cluster) -> None:
         for server in servers:
             server.start()
         await asyncio.sleep(cluster.rng.uniform(30, 90))
+    cluster.searches_until_s[absent] = cluster.scheduler.now_s + MOVED_S
     await Recovery(cluster).verify()
     cluster.note("moved servers found", absent.name)
