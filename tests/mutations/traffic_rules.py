@@ -5,6 +5,7 @@ from mutations.rule import Rule
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.outbound.dialer import Dialer
 from registry.agent.views.own_node import OwnNode
+from registry.features.console.state.overview import RebuildTime
 from registry.features.external_checks.dispatcher import Dispatcher
 from registry.features.leases.leader import LeaseKeeper
 from registry.features.leases.relay import LeaseRelay, RestoreLeases, _Entry
@@ -55,6 +56,11 @@ TRAFFIC_RULES = {
         "a stream names a hidden service when that ends",
         [(_readable, 'permissions.allows(resource, each, "read")', "True")],
         "state/test_recent.py::test_a_removal_resets_nothing_and_is_shown_by_its_spelling",
+    ),
+    "rebuild-notice": Rule(
+        "status is green although blank servers have lost all overrides",
+        [(RebuildTime.run, "indexes.offset", "0")],
+        "features/console/test_overview.py::test_a_rebuild_is_reported_for_an_hour",
     ),
     "override-expiry": Rule(
         "an override never expires",

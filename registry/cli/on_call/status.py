@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Sequence
+from datetime import datetime
 from typing import Any
 
 import msgspec
@@ -127,6 +128,7 @@ def _read_report(reader: Reader) -> Report:
         leader=next((each.title for each in servers if each.leader), reader.leader),
         servers=servers,
         problems=_engine_problems(reader)
+        + _rebuild_problems(reader)
         + _server_problems(reader, [each for each in servers if each.name not in answering]),
         services=None if services is None else len(services),
         certificates=_read_certificates(reader),
@@ -184,6 +186,18 @@ def _engine_problems(reader: Reader) -> list[str]:
     if log.get("Waiting"):
         return [f"The server waits for its log in {log['Engine']}: {log['Problem']}"]
     return [f"The log engine {log['Engine']} fails: {log['Problem']}"]
+
+
+def _rebuild_problems(reader: Reader) -> list[str]:
+    found = reader.part("lost data", "/v1/internal/ui/rebuild", needs_leader=True)
+    if not (found and found["Time"]):
+        return []
+    at = screen.clock(datetime.fromisoformat(found["Time"]))
+    return [
+        f"Blank servers replaced a former cluster at {at}. This notice lasts for an hour.",
+        "Its keys, tokens, external instances and overrides are gone, so all drains have ended.",
+        "Run `registry snapshot restore`, or write them again. Agents log each lost override.",
+    ]
 
 
 def _server_problems(reader: Reader, servers: Sequence[ServerState]) -> list[str]:

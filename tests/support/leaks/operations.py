@@ -138,7 +138,7 @@ _CATALOG = [
     *_gets("", "internal/ui/certificates internal/ui/leader internal/ui/absent-nodes"),
     *_gets("", "internal/ui/blocked-records"),
     *_gets("", "internal/ui/external-checks"),
-    *_gets("", "internal/ui/times?index=1 internal/ui/overview"),
+    *_gets("", "internal/ui/times?index=1 internal/ui/overview internal/ui/rebuild"),
     _txn(NODE, "Node", "get", "<node_id>", Node={"Node": "<node>"}),
     _txn(NODE, "Node", "get", "<node_meta>", Node={"ID": "<node_id>"}),
     _txn(INSTANCE, "Service", "get", "<tag>", Node="<node>", Service={"ID": "<instance>"}),

@@ -262,6 +262,7 @@ PARTS = {
     "internal/ui/absent-nodes": "absent nodes",
     "internal/ui/blocked-records": "records that are not synced",
     "internal/ui/certificates": "certificates",
+    "internal/ui/rebuild": "lost data",
     "operator/autopilot/state": "autopilot",
     "operator/log": "the log engine",
     "overrides": "overrides",

@@ -1,4 +1,4 @@
-"""Small queries of the web UI: the number of keys, and waits for locks."""
+"""Small queries of the web UI: the number of keys, a rebuild, and waits for locks."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state import kv
 from registry.state.acl.declarations import any_token, rows_where, unfiltered
 from registry.state.base import Query
+from registry.state.indexes import last_indexes
+from registry.state.level import RELEASE_LEVEL
 from registry.state.locks import KEYS_NAMED_MAX
 from registry.state.memory_query import MemoryQuery, StateMemory
 from registry.state.tables import rows_under
@@ -17,6 +19,21 @@ from registry.storage.store import Reader
 
 #: Counting more keys takes too long.
 COUNTED_MAX: Final = 10_000
+
+
+class RebuildTime(Query, tag="rebuild-time", frozen=True, kw_only=True):
+    """When blank servers replaced a former cluster, in ms since 1970; 0 if not, or after a restore.
+
+    `registry.state.cluster.RaiseIndexes` has stored that time. This query does not block.
+    """
+
+    level = RELEASE_LEVEL
+    authorize = any_token
+    visible = unfiltered
+
+    def run(self, reader: Reader) -> tuple[int, int]:
+        indexes = last_indexes(reader)
+        return 0, 0 if indexes.floor > 1 else indexes.offset
 
 
 class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
