@@ -36,7 +36,7 @@ const EXPLAIN = "/v1/acl/explain";
 const STREAM = "/v1/stream";
 
 /** Reads that have no stale form, and writes that the agent carries out itself. */
-const LEADER_ONLY = /^\/v1\/(internal\/ui\/cluster|operator\/autopilot\/(state|health)|acl\/suggest)/;
+const LEADER_ONLY = /^\/v1\/(internal\/ui\/(cluster|external-checks)|lease\/doubts|operator\/autopilot\/(state|health)|acl\/suggest)/;
 const WITHOUT_LEADER = /^\/v1\/(agent|event)\//;
 
 /** A read that takes this long may be waiting for a leader. */
@@ -192,4 +192,12 @@ export async function send<T = unknown>(
   const response = await request(method, target, query, { body: sent ?? null, headers });
   const text = await response.text();
   return (text ? JSON.parse(text) : null) as T;
+}
+
+/** The value is null if the feature is turned off, or a server is too old for it. */
+export function getIfSupported<T>(...request: Parameters<typeof get>): Promise<{ value: T | null }> {
+  return get<T>(...request).catch((problem) => {
+    if (problem instanceof ApiError && [404, 409].includes(problem.status)) return { value: null };
+    throw problem;
+  });
 }

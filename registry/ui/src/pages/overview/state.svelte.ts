@@ -1,7 +1,7 @@
 /** The data of the overview: failures and totals, loaded again when the stream reports changes. */
 
 import { untrack } from "svelte";
-import { ApiError, get, isDenied } from "../../lib/api";
+import { ApiError, get, getIfSupported, isDenied } from "../../lib/api";
 import type { Triage } from "../../lib/capacity";
 import { connection } from "../../lib/connection.svelte";
 import { leader } from "../../lib/leader.svelte";
@@ -33,6 +33,9 @@ const COMPARISON_MS = 60_000;
 export class Now {
   readonly triage = new Reloaded(() => get<Triage>("/v1/internal/ui/health/triage"));
   readonly overrides = new Overrides();
+  readonly doubts = new Reloaded(() => getIfSupported<Api["Doubt"][]>("/v1/lease/doubts"));
+  readonly checksNotRun = new Reloaded(() => getIfSupported<Api["ExternalCheck"][]>("/v1/internal/ui/external-checks"));
+  readonly rebuild = new Reloaded(() => getIfSupported<Api["RebuildObject"]>("/v1/internal/ui/rebuild"));
   areServersHidden = $state(false);
   summary = $state.raw<Summary | null>(null);
   servers = $state.raw<Servers | null>(null);
@@ -93,7 +96,7 @@ export class Now {
   }
 
   async #count(): Promise<void> {
-    this.overrides.reload();
+    for (const each of [this.overrides, this.doubts, this.checksNotRun, this.rebuild]) each.reload();
     // Not with the others: they wait for a leader, and an expired certificate may be why there is none.
     get<Expiry[]>("/v1/internal/ui/certificates").then(
       ({ value }) => (this.expiries = value),

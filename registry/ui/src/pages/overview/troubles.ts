@@ -38,7 +38,10 @@ export function troubles(now: Now): Trouble[] {
     ...servers,
     ...differences(now),
     ...failing.filter((each) => each.tone === "critical"),
+    ...lostData(now),
     ...(servers.length ? [] : unknownHealth(now)),
+    ...overdueLeases(now),
+    ...notRun(now),
     ...failing.filter((each) => each.tone !== "critical").map((each): Trouble => ({ ...each, tone: "warning" })),
     ...expiries.filter((each) => each.tone === "warning"),
     ...unsafeEngine(now),
@@ -147,10 +150,42 @@ function line(check: CheckState): Trouble["lines"][number] {
 }
 
 /** The page must not look calm only because it cannot read the checks. */
-function unknownHealth({ triage }: Now): Trouble[] {
-  if (!triage.problem) return [];
-  const lines = [plainLine(triage.problem)];
+function unknownHealth({ triage, doubts, checksNotRun }: Now): Trouble[] {
+  const problem = triage.problem || doubts.problem || checksNotRun.problem;
+  if (!problem) return [];
+  const lines = [plainLine(problem)];
   return [{ id: "unknown", tone: "warning", icon: "warning", title: t("unknown"), about: "", address: router.to("services"), lines }];
+}
+
+function lostData({ rebuild }: Now): Trouble[] {
+  const since = rebuild.value?.Time;
+  if (!since) return [];
+  const lines = [t("rebuiltAbout"), t("rebuiltRemedy")].map(plainLine);
+  return [{ id: "rebuild", tone: "warning", icon: "cluster", title: t("rebuilt"), about: "", since, address: router.to("cluster"), lines }];
+}
+
+function overdueLeases({ doubts }: Now): Trouble[] {
+  return (doubts.value ?? []).map(({ Service, Overdue, SecondsLeft }) => ({
+    id: `leases:${Service}`,
+    tone: "warning",
+    icon: "warning",
+    title: Service,
+    about: t("overdue", { n: Overdue }),
+    address: router.to("services", Service),
+    lines: [t("overdueAbout", { time: duration(SecondsLeft) }), t("overdueRemedy")].map(plainLine),
+  }));
+}
+
+function notRun({ checksNotRun }: Now): Trouble[] {
+  return [...grouped(checksNotRun.value ?? [], (each) => each.Node)].map(([node, checks]) => ({
+    id: `not-run:${node}`,
+    tone: "warning",
+    icon: "warning",
+    title: node,
+    about: t("notRun", { n: checks.length }),
+    address: router.to("nodes", node),
+    lines: checks.map((each) => ({ id: each.CheckID, name: each.CheckID, text: each.Problem })),
+  }));
 }
 
 /** One problem for each date, because many agents share an authority. */

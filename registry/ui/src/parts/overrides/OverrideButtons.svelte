@@ -6,12 +6,16 @@
 
   const { overrides, target }: { overrides: Overrides; target: Target } = $props();
 
-  const isDrained = $derived(overrides.of(target)?.Drained);
+  const present = $derived(overrides.of(target));
+  /** The drain of a program can be ended, or taken over so that the program cannot end it. */
+  const choices = $derived(present?.DrainLabel ? [true, false] : [!present?.Drained]);
 </script>
 
 {#if overrides.value !== null}
-  <button class="button" {@attach guard(denialOf(target))} onclick={() => overrides.edit(target, { Drained: !isDrained, Reason: "" })}>
-    <Icon name={isDrained ? "upload" : "download"} size={16} />{t(isDrained ? "undrain" : "drain")}
-  </button>
+  {#each choices as Drained}
+    <button class="button" {@attach guard(denialOf(target))} onclick={() => overrides.edit(target, { Drained, DrainLabel: "", Reason: "" })}>
+      <Icon name={Drained ? "download" : "upload"} size={16} />{t(Drained ? "drain" : "undrain")}
+    </button>
+  {/each}
   <button class="button" {@attach guard(denialOf(target))} onclick={() => overrides.edit(target)}><Icon name="edit" size={16} />{t("override")}</button>
 {/if}

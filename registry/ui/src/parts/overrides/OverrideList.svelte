@@ -20,8 +20,8 @@
     ...RemoveTags.map((tag) => `−${tag}`),
     ...Object.entries(Meta).map((pair) => pair.join("=")),
   ];
-  const facts = ({ Reason, ExpiresAt, Author }: Override) =>
-    [Reason, ExpiresAt && t("until", { time: moment(Date.parse(ExpiresAt)) }), nameOf(Author) && t("by", { author: nameOf(Author) })].filter(Boolean);
+  const facts = ({ DrainLabel, Reason, ExpiresAt, Author }: Override) =>
+    [DrainLabel, Reason, ExpiresAt && t("until", { time: moment(Date.parse(ExpiresAt)) }), nameOf(Author) && t("by", { author: nameOf(Author) })].filter(Boolean);
 </script>
 
 {#if overrides.problem}<Notice kind="warn" title={t("unknown")}>{overrides.problem}</Notice>{/if}

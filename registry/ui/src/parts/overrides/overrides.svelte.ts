@@ -1,7 +1,7 @@
 /** The overrides of a page, and the one that its dialog edits. */
 
 import { writeDenial } from "../../lib/access/guard";
-import { ApiError, get, send } from "../../lib/api";
+import { getIfSupported, send } from "../../lib/api";
 import { Reloaded } from "../../lib/reloaded.svelte";
 import type { Api } from "../../lib/schema";
 import { attempt } from "../../lib/toasts.svelte";
@@ -16,9 +16,6 @@ export type Target = Partial<Pick<Override, (typeof TARGET)[number]>>;
 export const FORCE_HINT = "; repeat it with force";
 
 const PATH = "/v1/overrides";
-
-/** The statuses if the feature is turned off, or a server is too old to have overrides. */
-const UNSUPPORTED = [404, 409];
 
 export const keyOf = (target: Target): string => JSON.stringify(TARGET.map((name) => target[name] ?? "")).toLowerCase();
 
@@ -50,12 +47,7 @@ export class Overrides extends Reloaded<Override[] | null> {
   edited = $state.raw<Partial<Override> | null>(null);
 
   constructor(service?: string) {
-    super(() =>
-      get<Override[]>(PATH, { service }).catch((problem) => {
-        if (problem instanceof ApiError && UNSUPPORTED.includes(problem.status)) return { value: null };
-        throw problem;
-      }),
-    );
+    super(() => getIfSupported<Override[]>(PATH, { service }));
   }
 
   of(target: Target): Override | undefined {
