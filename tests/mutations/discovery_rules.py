@@ -254,7 +254,12 @@ DISCOVERY_RULES = {
     ),
     "introduction": Rule(
         "a blank server on a log engine stays outside gossip, and keeps the nodes that die",
-        [(SyncReports.run, "self.is_unknown.publish(None)", "pass")],
+        [(Pools.introduce, "self.lan.reconnect(random.choice(servers))", "pass")],
+        "agent/test_restart_tag.py::test_an_agent_introduces_itself_to_a_server_unless_it_leaves",
+    ),
+    "few-introductions": Rule(
+        "all agents of a large fleet send their members to a blank server",
+        [(SyncReports.run, "self._is_introducer()", "True")],
         "agent/local/test_sync_reports.py"
         "::test_a_few_agents_introduce_themselves_to_a_leader_that_does_not_know_them",
     ),

@@ -1,4 +1,4 @@
-"""In gossip, the news of a leave can replace the request for a grace."""
+"""What an agent tells the servers directly, because gossip may lose it or be late."""
 
 from __future__ import annotations
 
@@ -25,3 +25,13 @@ async def test_without_a_live_server_a_failed_one_gets_the_tag() -> None:
     pools = Mock(members=lambda: [frozen, left], lan=AsyncMock())
     pools._exchange_states = partial(Pools._exchange_states, pools)
     assert await Pools.announce_restart(pools, 30) == [frozen]
+
+
+def test_an_agent_introduces_itself_to_a_server_unless_it_leaves() -> None:
+    failed, left = server_member("a", MemberStatus.FAILED), server_member("b", MemberStatus.LEFT)
+    own, client = server_member("c", MemberStatus.ALIVE), client_member("d", MemberStatus.ALIVE)
+    pools = Mock(members=lambda: [failed, left, own, client], local_member=lambda: own)
+    for is_leaving in (False, True):
+        pools._is_leaving = is_leaving
+        Pools.introduce(pools)
+        pools.lan.reconnect.assert_called_once_with(failed)
