@@ -69,6 +69,7 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
             server.start()
             wait_for_passing(server, "a", "b")
 
+        assert not server.client.get("/v1/timeline", {"kind": "restore"}).json()["Entries"]
         lost = {"index": 1 << 50, "wait": "10m"}  # a watch of a lost state does not wait
         assert len(b.client.get("/v1/health/service/web", lost).json()) == 2
 
