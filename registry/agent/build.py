@@ -27,7 +27,7 @@ from typing import NamedTuple, Protocol
 from msgspec.structs import replace
 
 from registry.agent.acl.own_backend import OwnBackend
-from registry.agent.acl.resolver import PrefetchImplicitTokens, TokenResolver
+from registry.agent.acl.resolver import PrefetchTokens, TokenResolver
 from registry.agent.acl.tokens import AgentTokens
 from registry.agent.acl.used_permissions import UsedPermissions
 from registry.agent.api.api import api_of_plugin, store_of_plugin
@@ -207,7 +207,7 @@ class AgentParts:
         parts = SyncParts(self.local, self._own_backend, self._service_files, lambda: self.facade)
         steps = [create(parts) for each in self._extensions for create in each.sync_steps]
         if resolver is not None and not config.server:
-            steps.append(PrefetchImplicitTokens(resolver))
+            steps.append(PrefetchTokens(resolver, self._heartbeat_tokens))
         self.proof = AgentProof(config.node_name, uuid.uuid4().hex)
         self.sync = AntiEntropy(
             self.local,
@@ -217,7 +217,9 @@ class AgentParts:
             steps=steps,
             announce=pools.announce_outdated,
             has_caught_up=resources.has_caught_up,
-            own_records=lambda: role.backend.ask(OwnRecordsCall(proof=self.proof)),
+            own_records=lambda ids: role.backend.ask(
+                OwnRecordsCall(proof=self.proof, service_ids=ids)
+            ),
             withdraw=lambda call: role.backend.ask(replace(call, proof=self.proof)),
         )
         self._reports = SyncReports(
@@ -229,6 +231,7 @@ class AgentParts:
             self.local,
         )
         pools.member_changes.subscribe(self._reports.member_changed)
+        self._reports.is_unknown.subscribe(lambda _: pools.introduce())
         if config.acl.enabled:
             tokens.listeners.append(self.sync.trigger_full)
         self._events = GossipEvents(
@@ -327,6 +330,10 @@ class AgentParts:
             rate=config.sync_coordinate_rate_target,
             cluster_size=self._cluster_size,
         )
+
+    def _heartbeat_tokens(self) -> list[str]:
+        checks = (each.definition for each in self.local.checks.values())
+        return [each.token for each in checks if each.ttl_ns and each.token]
 
     def _cluster_size(self) -> int:
         return len(self._role.pools.members())

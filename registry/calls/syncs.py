@@ -18,6 +18,9 @@ REPORT_WAIT_S: Final = 60.0
 #: The blocked records in one report, and the length of each of their texts.
 BLOCKED_MAX, TEXT_MAX = 32, 256
 
+#: The services that one `OwnRecordsCall` can name. With more, it gets all.
+NAMED_MAX: Final = 64
+
 #: The absent agents that a report names, and that the leader waits for.
 ABSENT_MAX: Final = 32
 
@@ -41,6 +44,10 @@ class Epoch(msgspec.Struct, frozen=True, array_like=True):
     node_index: int = 0
     #: Changes with `OwnRecords.adjustments`; 0 if the node has never had one.
     adjusted_index: int = 0
+
+    def needs_sync_after(self, synced: Epoch) -> bool:
+        """A change of overrides needs none."""
+        return (self.id, self.node_index) != (synced.id, synced.node_index)
 
 
 class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
@@ -118,6 +125,8 @@ class OwnRecordsCall(LeaderCall[OwnRecords], frozen=True, array_like=True):
     ignores_token = True
 
     proof: AgentProof = AgentProof()
+    #: If any are given, the answer has only these services, and no checks.
+    service_ids: tuple[str, ...] = ()
 
 
 class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_like=True):

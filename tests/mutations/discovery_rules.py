@@ -1,8 +1,10 @@
 """The guards with which discovery keeps healthy instances and drops dead ones."""
 
 from mutations.rule import Rule, Seed
+from registry.agent.acl.resolver import TokenResolver
 from registry.agent.checks.alias import AliasRunner
 from registry.agent.client_backend import ClientBackend
+from registry.agent.gossip.cluster_file import ClusterFile
 from registry.agent.gossip.pools import Pools
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.check_states import _extend_ttl
@@ -12,14 +14,18 @@ from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.own_node import OwnNode
-from registry.agent.views.remote import RemoteViews
+from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.waiting import wait_at_any_age
 from registry.features.dns.messages import encode_reply
 from registry.features.queries.lookup import find_instances
+from registry.membership.serf.snapshot import SnapshotLog
 from registry.membership.shell.live_core import LiveCore
+from registry.membership.swim.probe import Prober
 from registry.rpc.connection import Connection
 from registry.server.acl.authorizer import ResolvedToken
+from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.cluster.liveness import Liveness
+from registry.server.cluster.reconcile import Reconciler
 from registry.server.cluster.warm_up import WarmUp
 from registry.server.reading.reads import Reads
 from registry.server.views.subscriptions import _Subscription
@@ -29,6 +35,7 @@ _REMOTE = "agent/views/test_remote_views.py"
 _LOCAL = "agent/views/test_local_views.py"
 _OWN = "agent/views/test_own_node.py"
 _WITHOUT_TOKEN = "../cluster/test_lost_records.py::test_a_dead_service_leaves_without_any_token"
+_INDEXES = "server/cluster/test_lost_indexes.py"
 _LIVENESS = "server/cluster/test_liveness.py"
 
 
@@ -58,6 +65,11 @@ DISCOVERY_RULES = {
         [(LiveCore.begin, "former.incarnation", "0")],
         "membership/shell/test_restarts.py::test_an_agent_returns_above_the_incarnation_of_its_leave",
     ),
+    "late-write-repair": Rule(
+        "a write that was given up undoes a newer one for minutes",
+        [(AntiEntropy._write, "self._rechecks = RECHECKS", "pass")],
+        "agent/local/test_anti_entropy.py::test_a_write_that_arrives_late_is_undone_soon",
+    ),
     "absent-ping": Rule(
         "a node fails although its agent answers the servers",
         [(Liveness.review, "each.answered(now)", "pass")],
@@ -72,6 +84,11 @@ DISCOVERY_RULES = {
         "the servers believe at once that half of the nodes have failed",
         [(Liveness._doubt_if_many, "each.since_s + DOUBT_S", "0")],
         with_fault("short_split"),
+    ),
+    "doubt-no-gossip": Rule(
+        "a node without gossip fails first when it is cut off with many",
+        [(Liveness._doubt_if_many, "each.last_answer_s + DOUBT_S", "0")],
+        f"{_LIVENESS}::test_a_node_without_gossip_shares_the_doubt_of_many",
     ),
     "doubt-end": Rule(
         "the servers never believe that half of the nodes have failed",
@@ -93,6 +110,12 @@ DISCOVERY_RULES = {
         [(Liveness._allow_reconnects, " + RECONNECT_S", "")],
         f"{_LIVENESS}::test_a_leader_that_wakes_lets_agents_connect",
     ),
+    "orphan-grace": Rule(
+        "on a log engine, a lost node stays a minute longer after a restart of the servers",
+        [(Reconciler._handle_events, "self._no_client_since is not None", "False")],
+        "server/cluster/test_reconcile.py"
+        "::TestRunning::test_the_first_client_starts_the_grace_of_the_others",
+    ),
     "sync-at-once": Rule(
         "after a restore, an agent waits for its next periodic sync",
         [(SyncReports.run, "await self.sync.next_full(at_once=concerns_all)", "pass")],
@@ -107,6 +130,11 @@ DISCOVERY_RULES = {
         "a blank server answers the agents of its former cluster before they have synced",
         [(WarmUp.agent_called, "not hello.server_id", "False")],
         with_fault("emptied_servers", servers=1),
+    ),
+    "warm-up-first-call": Rule(
+        "blank servers that elect a leader before any agent calls deny all services",
+        [(WarmUp._warm_up, "await self._wait_for_first_call()", "pass")],
+        "server/cluster/test_warm_up.py::test_a_blank_leader_waits_for_a_first_call",
     ),
     "warm-up-syncs": Rule(
         "a warm-up ends before the agents have synced",
@@ -141,12 +169,43 @@ DISCOVERY_RULES = {
     "lost-index": Rule(
         "a watch sleeps on the index of a state that is lost",
         [(Reads.read, "self._resets_indexes()", "False")],
-        with_fault("emptied_servers"),
+        f"{_INDEXES}::test_beside_an_old_server_too_high_an_index_is_answered_for_hours",
     ),
     "lost-cached-index": Rule(
         "a cached watch sleeps on the index of a lost state at an agent that has restarted",
         [(wait_at_any_age, "wait.waited_s() >= _LAG_S", "False")],
-        with_fault("missed_emptying", seed=1),
+        f"{_REMOTE}::test_a_server_judges_a_cached_watch_that_is_ahead_of_its_view",
+    ),
+    "lost-index-in-outage": Rule(
+        "a cached watch that began in an outage sleeps on the index of a lost state",
+        [(RemoteView.changed, "result.index < min_index", "False")],
+        f"{_REMOTE}::test_the_end_of_an_outage_wakes_a_watch_that_is_ahead_of_its_view",
+    ),
+    "equal-index": Rule(
+        "a watch sleeps if a blank server reaches exactly its index",
+        [(WarmUp._lead, "await self.state.propose(RaiseIndexes())", "pass")],
+        f"{_INDEXES}::test_a_watch_wakes_although_a_blank_server_had_reached_its_index",
+    ),
+    "late-hint": Rule(
+        "an agent of Consul that finds a blank server late waits for its periodic sync",
+        [(WarmUp.member_changed, "self._note_late(member)", "pass")],
+        f"{_INDEXES}::test_a_late_agent_without_reports_gets_a_hint",
+    ),
+    "saved-join": Rule(
+        "a server that stops just after a join does not wait for that member at its next start",
+        [(SnapshotLog.alive, '", now_ms)', '", now_ms + 500)')],
+        "membership/serf/test_snapshot.py::test_a_join_is_written_at_once",
+    ),
+    "former-servers": Rule(
+        "an agent never follows servers that are emptied twice in a row",
+        [(ClusterFile.member_changed, "cluster, True", "cluster, self.servers.clear()")],
+        "agent/test_cluster_file.py::test_the_former_servers_stay_until_a_new_one_is_seen",
+    ),
+    "moved-member": Rule(
+        "an agent that has missed the move of its server stays without one",
+        [(Prober.challenge, "suspect.alive_elsewhere", "False")],
+        "membership/swim/test_swim_core.py"
+        "::test_any_node_probes_the_old_address_of_a_moved_one_at_once",
     ),
     "lost-position": Rule(
         "a view waits at a follower for the index of a former cluster",
@@ -193,6 +252,27 @@ DISCOVERY_RULES = {
         [(OutageViews._known, "return known if known and", "return known if False and")],
         with_fault("restart_in_outage"),
     ),
+    "introduction": Rule(
+        "a blank server on a log engine stays outside gossip, and keeps the nodes that die",
+        [(Pools.introduce, "self.lan.reconnect(random.choice(servers))", "pass")],
+        "agent/test_restart_tag.py::test_an_agent_introduces_itself_to_a_server_unless_it_leaves",
+    ),
+    "few-introductions": Rule(
+        "all agents of a large fleet send their members to a blank server",
+        [(SyncReports.run, "self._is_introducer()", "True")],
+        "agent/local/test_sync_reports.py"
+        "::test_a_few_agents_introduce_themselves_to_a_leader_that_does_not_know_them",
+    ),
+    "adjusted-sync": Rule(
+        "discovery waits for an agent that has synced, because its overrides change",
+        [(AgentSyncs.report, "not epoch.needs_sync_after(call.synced)", "epoch == call.synced")],
+        "server/cluster/test_agent_syncs.py::test_a_sync_counts_although_an_override_has_changed_since",
+    ),
+    "stored-warmth": Rule(
+        "a server that crashes just after a restore misjudges its state",
+        [(LastContact._note_changes, "request(AT_ONCE)", "request(CHANGED)")],
+        f"{_LOCAL}::test_a_loss_of_records_and_its_end_are_stored_at_once",
+    ),
     "stored-contact": Rule(
         "a server that restarts in an outage does not serve its state",
         [(LastContact.load, "stored.contact_at_s", "None")],
@@ -216,7 +296,7 @@ DISCOVERY_RULES = {
     "follower-reset": Rule(
         "a stale watch sleeps on the index of a lost state at a follower that was down",
         [(WarmUp._warm_up, "warm.resets_s", "0")],
-        with_fault("emptied_in_restart"),
+        f"{_INDEXES}::test_a_follower_that_was_down_learns_that_indexes_have_fallen",
     ),
     "follower-loss": Rule(
         "a follower that restarts after a loss ends its warm-up before the leader",
@@ -226,7 +306,32 @@ DISCOVERY_RULES = {
     "late-reset": Rule(
         "a watch sleeps on the index of a lost state at an agent that was down for long",
         [(WarmUp._resets_s, "REBUILT_RESET_S", "RESET_S")],
-        with_fault("missed_emptying", seed=1),
+        f"{_INDEXES}::test_beside_an_old_server_too_high_an_index_is_answered_for_hours",
+    ),
+    "token-waits-once": Rule(
+        "each request of a known token waits for absent servers",
+        [(TokenResolver._is_renewed_soon, "is_unanswered and token in self._renewing", "False")],
+        "agent/acl/test_resolver.py::test_a_known_token_waits_once_for_silent_servers",
+    ),
+    "slow-is-not-down": Rule(
+        "a slow server brings the down policy `allow` into force",
+        [(TokenResolver._while_slow, "kept.down_until", "math.inf")],
+        "agent/acl/test_resolver.py::test_a_delay_alone_adds_no_permission",
+    ),
+    "stored-token-revoked": Rule(
+        "an outage brings back a stored token that a server has denied",
+        [(TokenResolver._keep, " or self._stored_grant(token)", "")],
+        "agent/acl/test_resolver.py::test_a_stored_grant_holds_until_a_server_denies_it",
+    ),
+    "flush-in-outage": Rule(
+        "each local change waits for absent servers",
+        [(AntiEntropy.flush, "self._is_outage", "False")],
+        "agent/local/test_anti_entropy.py::test_no_change_waits_in_a_known_outage",
+    ),
+    "restart-tag-frozen": Rule(
+        "a frozen server does not learn of a restart",
+        [(Pools.announce_restart, "alive or [", "alive and [")],
+        "agent/test_restart_tag.py::test_without_a_live_server_a_failed_one_gets_the_tag",
     ),
     "alias-in-outage": Rule(
         "an outage of the servers fails an alias check",

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 
@@ -104,8 +105,10 @@ class Pools:
         """
         self.announce(RESTART_TAG, str(min(grace_s, RESTART_GRACE_S_MAX)))
         own = self.local_member().name
-        others = (m for m in self.members() if m.status is MemberStatus.ALIVE and m.name != own)
-        servers = [each for each in others if read_server(each.tags)]
+        others = [m for m in self.members() if m.name != own and read_server(m.tags)]
+        alive = [each for each in others if each.status is MemberStatus.ALIVE]
+        # A frozen server counts as failed, but reads the tag when it wakes.
+        servers = alive or [each for each in others if each.status is MemberStatus.FAILED]
         told: list[Member] = []
         with suppress(TimeoutError):
             async with asyncio.timeout(ANNOUNCE_S_MAX), task_group() as group:
@@ -117,6 +120,15 @@ class Pools:
         with suppress(RegistryError):
             await self.lan.join([format_address((member.address, member.port))])
             told.append(member)
+
+    def introduce(self) -> None:
+        """Tell a server the members. One with a new disk answers probes, but knows nobody."""
+        if not self.has_started or self._is_leaving:
+            return
+        own, states = self.local_member().name, (MemberStatus.ALIVE, MemberStatus.FAILED)
+        others = (each for each in self.members() if each.status in states and each.name != own)
+        if servers := [each for each in others if read_server(each.tags)]:
+            self.lan.reconnect(random.choice(servers))
 
     async def leave(self) -> None:
         """Leave gracefully, the WAN pool first, so that other datacenters use other servers."""

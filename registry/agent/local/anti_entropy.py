@@ -52,6 +52,8 @@ from registry.calls.syncs import (
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import (
+    NoLeader,
+    OutcomeUnknown,
     PermissionDenied,
     RegistryError,
     Rejected,
@@ -84,6 +86,9 @@ CatalogWrite = Callable[[], Awaitable[None]]
 #: Time from a denial to the next full sync, doubled while denials continue. It starts short because
 #: tokens are often created a moment after the agent has started.
 AFTER_DENIAL = Backoff(1.0, 30.0)
+#: A write with an unknown outcome may take effect late, as when a frozen server wakes, and undo
+#: newer ones. So this many full syncs follow it at a shorter interval.
+RECHECKS, RECHECK_INTERVAL_S = 10, 5.0
 #: Shortest time between two full syncs if a hint requested the second one.
 HINT_INTERVAL_S = 1.0
 #: Time from an edit of the files to the next full sync; further edits in this time share it.
@@ -93,7 +98,8 @@ UNSCALED_NODES = 128
 #: Limit of concurrent writes: enough to share the servers' group commits, few enough not to crowd
 #: out other writers when an agent with thousands of services starts.
 WRITES_AT_ONCE = 16
-#: A heartbeat waits this long for the catalog while syncs fail, else up to a quarter of its TTL.
+#: A local change waits this long for the catalog in an outage. Before that is known, a heartbeat
+#: waits up to a quarter of its TTL.
 FLUSH_S_MIN = 1.0
 #: How long `stop` waits for the writes in flight before it cancels them.
 STOP_WAIT_S = 2.0
@@ -130,7 +136,7 @@ class AntiEntropy:
         cluster_size: returns the current number of nodes in the pool.
         announce: tells the leader whether the catalog may show failed checks as healthy.
         steps: what features add to each full sync.
-        own_records: asks the leader for the ids on this node, without a token.
+        own_records: asks the leader for these or all ids on this node, without a token.
         withdraw: sends the call with this agent's proof.
 
     Use: `await run()` in a task. `sync_changes` may be awaited from anywhere.
@@ -146,7 +152,7 @@ class AntiEntropy:
         steps: Sequence[SyncStep],
         announce: Callable[[bool], None],
         has_caught_up: asyncio.Event,
-        own_records: Callable[[], Awaitable[OwnRecords]],
+        own_records: Callable[[tuple[str, ...]], Awaitable[OwnRecords]],
         withdraw: Callable[[WithdrawCall], Awaitable[None]],
     ) -> None:
         self._local = local
@@ -163,6 +169,7 @@ class AntiEntropy:
         self._full_began = -math.inf
         self._full_due = self._clock.monotonic()
         self._failures, self._logged_failure = 0, ""
+        self._is_outage = False  # whether the last sync has found no leader
         self._unanswered = 0  # syncs that no server has answered
         #: What the servers have denied since the last full sync began: ("service", id) and so on.
         self._denied: dict[tuple[str, str], BlockedRecord] = {}
@@ -173,6 +180,7 @@ class AntiEntropy:
         #: Set at the end of the next full sync that begins.
         self._next_full: list[asyncio.Event] = []
         self._denied_syncs = 0  # full syncs in a row that followed a denial
+        self._rechecks = 0  # that are left; see `RECHECKS`
         self._announce, self._is_outdated = announce, False
         #: Set once the catalog has no healthy state that this agent lost at its start.
         self.has_caught_up = has_caught_up
@@ -246,7 +254,7 @@ class AntiEntropy:
         while True:
             try:
                 await self._sync_due()
-                self._failures, self._logged_failure = 0, ""
+                self._failures, self._logged_failure, self._is_outage = 0, "", False
                 self._set_outdated(False)
             except RegistryError as error:
                 self._failures += 1
@@ -266,12 +274,15 @@ class AntiEntropy:
         now = self._clock.monotonic()
         if now >= self._full_due:
             interval = self._local.config.ae_interval_ns / SECOND
+            if self._rechecks:
+                interval = min(interval, RECHECK_INTERVAL_S)
             interval *= scale_factor(self._cluster_size())
             # Set before the sync, so that a request that arrives during it is not lost.
             self._full_began, self._full_due = now, now + interval * self._rng.uniform(1.0, 2.0)
             waiting = len(self._next_full)
             try:
                 await self.sync_full()
+                self._rechecks = max(0, self._rechecks - 1)
             except RegistryError as error:
                 self._full_due = now
                 if isinstance(error, Unavailable):
@@ -301,8 +312,9 @@ class AntiEntropy:
         limits_s = (
             max(FLUSH_S_MIN, each.ttl_ns / SECOND * share) for each in checks if each.ttl_ns
         )
+        without_ttl_s = FLUSH_S_MIN if self._is_outage else None
         try:
-            async with asyncio.timeout(min(limits_s, default=None)):
+            async with asyncio.timeout(min(limits_s, default=without_ttl_s)):
                 await self.sync_changes(self._local.version)
         except TimeoutError:
             self.trigger_full_soon()  # the outcome of a write may be unknown
@@ -311,6 +323,7 @@ class AntiEntropy:
 
     def _note_failure(self, error: RegistryError) -> None:
         """Log each reason once, until a sync succeeds."""
+        self._is_outage = isinstance(error, NoLeader | OutcomeUnknown)
         self._unanswered += isinstance(error, Unavailable)
         if self._logged_failure != str(error):
             self._logged_failure = str(error)
@@ -350,7 +363,7 @@ class AntiEntropy:
                     await step.before_sync()
             if self._local.config.acl.enabled:
                 with suppress(Rejected, ServerTooOld):
-                    self._mark_leftovers(await self._own_records())
+                    self._mark_leftovers(await self._own_records(()))
             await self._compare()
             await self._write_marked()
             for step in self._steps:
@@ -461,6 +474,8 @@ class AntiEntropy:
     async def _write_marked(self) -> None:
         if self._local.needs_catalog_states:
             await self._adopt_states()
+        if self._local.removed_services and self._local.may_lack_adjustments:
+            await self._read_last_adjustments()
         version = self._local.version
         if self._local.removed_services or self._local.removed_checks:
             await self._write_all(self._removals())
@@ -472,6 +487,14 @@ class AntiEntropy:
             await self._register_node()
         await self._write_all(self._registrations())
         self._synced_version = version
+
+    async def _read_last_adjustments(self) -> None:
+        """A program often stops right after its drain, and it may return in an outage."""
+        with suppress(Rejected, ServerTooOld):
+            found = await self._own_records(tuple(sorted(self._local.removed_services)))
+            known = self._local.adjustments
+            others = {key: by for key, by in known.items() if key not in found.services}
+            self._local.take_adjustments(others | found.adjustments, found.services)
 
     async def _adopt_states(self) -> None:
         checks, options = [], ReadOptions(datacenter=self._node.datacenter)
@@ -631,6 +654,9 @@ class AntiEntropy:
             async with asyncio.timeout(None) as write:
                 self._in_flight.add(write)
                 result: Any = await backend.write(command)
+        except (OutcomeUnknown, asyncio.CancelledError):
+            self._rechecks = RECHECKS
+            raise
         except TimeoutError as error:
             if write.expired():
                 raise Unavailable(STOPPED) from error

@@ -36,7 +36,7 @@ from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.forwarding import Forwarding
 from registry.state.base import ReadOptions
 from registry.state.catalog.records import WARM_TOPIC, get_check
-from registry.state.cluster import cluster_identity
+from registry.state.cluster import RaiseIndexes, cluster_identity
 from registry.state.topics import ALL, Topic
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING, SERF_CHECK_ID
@@ -51,6 +51,9 @@ AFTER_START_S, AFTER_LOSS_S = 5.0, 15.0
 #: An agent that has no server finds a returned one within this time.
 ARRIVAL_S = 3.0
 
+#: The first agent of a former cluster calls within this time after a server's start.
+FIRST_CALL_S = OUTAGE.max_s + 0.25
+
 #: Agents of Consul and of 1.0 report nothing. They get this time after a hint by gossip.
 HINTED_S = 4.0
 
@@ -61,7 +64,7 @@ _EXCHANGE_S, _HINTED_PER_S = 1.0, 20
 REBUILD_S = 600.0
 
 #: For this time after indexes may have fallen, a watch with a former index is answered early.
-#: After a rebuild they surely have, and an agent that was down may bring such a watch much later.
+#: After a rebuild beside servers of 1.0 they have, and an agent may bring such a watch much later.
 RESET_S, REBUILT_RESET_S = 60.0, 86_400.0
 
 #: The pause before a follower looks again whether it has the leader's entries.
@@ -82,10 +85,11 @@ class WarmUp:
 
     def __post_init__(self) -> None:
         self._machine = self.state.machine
-        self._index_floor = self._machine.index_floor
+        self._restore_index = self._machine.restore_index
         self._was_blank = not self._cluster()
         self._rebuild_ends_s = time.monotonic() + REBUILD_S if self._was_blank else -math.inf
         self._former_cluster, self._has_restored = "", False
+        self._started_s = -math.inf
         #: The live members that report, and those of them that have not yet.
         self._reporting, self._awaited = {self.node_name}, {self.node_name}
         #: The healthy nodes of the catalog that gossip has not found yet.
@@ -107,8 +111,8 @@ class WarmUp:
 
     def state_changed(self, topics: frozenset[Topic]) -> None:
         self._changed.set()
-        if ALL in topics and self._index_floor != self._machine.index_floor:
-            self._index_floor, self._has_restored = self._machine.index_floor, True
+        if ALL in topics and self._restore_index != self._machine.restore_index:
+            self._restore_index, self._has_restored = self._machine.restore_index, True
             self._rebuild_ends_s = time.monotonic() + REBUILD_S
             self._awaited, self._absent = set(self._reporting), set()
             self._begin()
@@ -211,6 +215,7 @@ class WarmUp:
         self.trust.resets_until_s = time.monotonic() + max(seconds, self._resets_s())
 
     async def run(self) -> None:
+        self._started_s = time.monotonic()
         self._is_due.set()
         while True:
             await self._is_due.wait()
@@ -267,6 +272,16 @@ class WarmUp:
         while self._machine.index < warm.index:
             self._changed.clear()
             await is_set_within(self._changed, _RETRY_S)  # not every entry has a topic
+        await self._wait_for_first_call()
+
+    async def _wait_for_first_call(self) -> None:
+        """Blank servers can elect a leader before any agent has named their former cluster.
+
+        A single server, as in development, does not delay its start for that.
+        """
+        has_peers = len(self.consensus.configuration.servers) > 1
+        if self._was_blank and has_peers and self.consensus.is_leader:
+            await asyncio.sleep(self._started_s + FIRST_CALL_S - time.monotonic())
 
     async def _lead(self) -> Warm:
         """Wait for the agents. Raises `NotLeader`."""
@@ -274,6 +289,8 @@ class WarmUp:
         is_rebuilt = self._is_rebuilt()
         if is_rebuilt:
             await asyncio.sleep(ARRIVAL_S)
+            with suppress(ServerTooOld):
+                await self.state.propose(RaiseIndexes())
         elif not self._cluster():
             return Warm()  # a new cluster
         elif not self._has_restored:
