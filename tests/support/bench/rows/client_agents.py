@@ -7,11 +7,13 @@ import gc
 import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.calls.syncs import AgentProof, Epoch, SyncReportCall
+from registry.errors import Unavailable
 from registry.rpc.security import RpcSecurity
 from registry.runtime.tasks import task_group
 from registry.state.base import Command, Query, ReadOptions, Refused
@@ -46,6 +48,7 @@ class _ClientAgent(Subscriber):
     def __init__(self, number: int, count: int, member: CrowdMember, tls: RpcSecurity) -> None:
         app, group = number % len(scenes.TOKENS), number % max(1, count // _INSTANCES)
         self._number, self._member = number, member
+        self._has_registered = asyncio.Event()
         self._folder, self._token = b"app%d/" % app, scenes.TOKENS[app]
         services = [f"service-{group}-{n}" for n in range(_SERVICES)]
         security = replace(tls, rules=replace(tls.rules, bind_ip=member.ip))
@@ -54,11 +57,14 @@ class _ClientAgent(Subscriber):
     async def register(self) -> None:
         for name in self.tokens:
             await self._register(name, PASSING)
+        self._has_registered.set()
 
     async def report_syncs(self) -> None:
         proof, epoch = AgentProof(self._member.name, self._member.secret), Epoch()
+        await self._has_registered.wait()
         while True:
-            epoch = await self._backend.ask(SyncReportCall(proof=proof, synced=epoch))
+            with suppress(Unavailable):  # after seconds of tries; real agents go on too
+                epoch = await self._backend.ask(SyncReportCall(proof=proof, synced=epoch))
 
     def steps(self) -> list[_Step]:
         """What the agent and its programs do in `_SECONDS`."""
@@ -116,8 +122,8 @@ async def _measure(side: Side) -> Figures:
     steps = [partial(_timed, step) for each in agents for step in each.steps()]
     async with asyncio.timeout(600), task_group() as group:
         running = [group.create_task(each.run(servers)) for each in agents]
-        await _in_groups([each.register for each in agents])
         running += [group.create_task(each.report_syncs()) for each in agents]
+        await _in_groups([each.register for each in agents])
         await _in_groups([each.open_views for each in agents])
         gc.freeze()  # no real agent would scan the objects of all agents
         load = pool.paced(steps, len(steps) / _SECONDS)
