@@ -58,6 +58,7 @@ class ValueReader:
         self._unpacker = msgpack.Unpacker(
             raw=True,
             strict_map_key=False,
+            read_size=min(bound + 1, 4096),  # the first size of its buffer
             max_buffer_size=bound + 1,
             max_str_len=bound,
             max_bin_len=bound,

@@ -45,7 +45,7 @@ class StreamBuffer:
         self._data = bytearray()
         self._values = ValueReader(bytes_max=bytes_max)
         # Yields None while more bytes are needed, and at the end the length of the message.
-        self._steps = self._measure()
+        self._steps = _measure(self._data, self._values, bytes_max)
         self._length: int | None = None
 
     def feed(self, chunk: bytes) -> bytes | None:
@@ -69,33 +69,36 @@ class StreamBuffer:
         with memoryview(self._data) as view:
             return bytes(view[: self._length])
 
-    def _measure(self) -> Iterator[int | None]:
-        message_type, values = self._data[0], self._values
-        if message_type == MessageType.ENCRYPT:
-            yield from self._measure_encrypted()
-            return
-        if message_type not in _PLAIN_TYPES:
-            raise RemoteProtocolError(f"message type {message_type} in a stream")
-        first = yield from _when_complete(values.next)
-        tail_bytes = 0
-        if message_type == MessageType.USER:
-            tail_bytes = user_length(first)
-        elif message_type == MessageType.PUSH_PULL:
-            header = push_pull_header(first)
-            tail_bytes = header.user_state_len
-            yield from _when_complete(lambda: values.ends(header.nodes))
-        length = 1 + values.position + tail_bytes
-        if length > self._bytes_max:
-            raise RemoteProtocolError(f"a message of {length} bytes")
-        yield length
 
-    def _measure_encrypted(self) -> Iterator[int | None]:
-        while len(self._data) < _ENCRYPT_HEADER_BYTES:
-            yield None
-        length = int.from_bytes(self._data[1:_ENCRYPT_HEADER_BYTES], "big")
-        if length > self._bytes_max:
-            raise RemoteProtocolError(f"an encrypted message of {length} bytes")
-        yield _ENCRYPT_HEADER_BYTES + length
+def _measure(data: bytearray, values: ValueReader, bytes_max: int) -> Iterator[int | None]:
+    """Not a method: with that cycle, megabytes would wait for the garbage collector."""
+    message_type = data[0]
+    if message_type == MessageType.ENCRYPT:
+        yield from _measure_encrypted(data, bytes_max)
+        return
+    if message_type not in _PLAIN_TYPES:
+        raise RemoteProtocolError(f"message type {message_type} in a stream")
+    first = yield from _when_complete(values.next)
+    tail_bytes = 0
+    if message_type == MessageType.USER:
+        tail_bytes = user_length(first)
+    elif message_type == MessageType.PUSH_PULL:
+        header = push_pull_header(first)
+        tail_bytes = header.user_state_len
+        yield from _when_complete(lambda: values.ends(header.nodes))
+    length = 1 + values.position + tail_bytes
+    if length > bytes_max:
+        raise RemoteProtocolError(f"a message of {length} bytes")
+    yield length
+
+
+def _measure_encrypted(data: bytearray, bytes_max: int) -> Iterator[int | None]:
+    while len(data) < _ENCRYPT_HEADER_BYTES:
+        yield None
+    length = int.from_bytes(data[1:_ENCRYPT_HEADER_BYTES], "big")
+    if length > bytes_max:
+        raise RemoteProtocolError(f"an encrypted message of {length} bytes")
+    yield _ENCRYPT_HEADER_BYTES + length
 
 
 def _when_complete(read: Callable[[], Any]) -> Generator[None, None, Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import weakref
 from collections.abc import Callable
 from unittest.mock import Mock
 
@@ -16,6 +17,7 @@ from registry.membership.pool_core import PoolCore
 from registry.membership.serf import messages
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.live_core import LiveCore, now_ms
+from registry.membership.swim.stream_reading import StreamBuffer
 from registry.membership.swim.wire import (
     NodeState,
     PushPull,
@@ -144,3 +146,11 @@ def test_the_confirmation_of_a_join_does_not_repeat_a_large_pool() -> None:
     streams = [each for each in core.take_output() if isinstance(each, OpenStream)]
     (confirmation,) = (each for each in streams if each.address == node(99).address)
     assert [each.name for each in decoded(confirmation.content.encode()).nodes] == ["me"]
+
+
+def test_the_buffer_of_a_stream_is_freed_without_the_garbage_collector() -> None:
+    buffer = StreamBuffer()
+    assert buffer.feed(encode_push_pull(PushPull(True, [node(1)])))
+    reference = weakref.ref(buffer)
+    del buffer
+    assert reference() is None
