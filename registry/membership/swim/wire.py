@@ -340,10 +340,13 @@ def _decode_user_stream(data: bytes) -> UserMessage:
 def _decode_push_pull(data: bytes, known: KnownNode) -> PushPull:
     values = ValueReader(memoryview(data)[1:])
     header = push_pull_header(values.next())
-    nodes, tail = [], 1 + values.position
+    nodes, unknown, tail = [], ValueReader(), 1 + values.position
     for end in values.ends(header.nodes):
         raw, tail = data[tail : 1 + end], 1 + end
-        nodes.append(known(raw) or from_map(SwimNode, unpack_prefix(raw)[0]))
+        if (node := known(raw)) is None:
+            unknown.feed(raw)
+            node = from_map(SwimNode, unknown.next())
+        nodes.append(node)
     if len(data) - tail < header.user_state_len:
         raise RemoteProtocolError("the tail of a push/pull is cut off")
     return PushPull(header.join, nodes, data[tail : tail + header.user_state_len])
