@@ -25,6 +25,7 @@ class Outcome(msgspec.Struct, frozen=True):
     p99: float | None = None
     bytes: int = 0  # of all responses
     found: list[str] | None = None  # the matches of the job's `collect`
+    refused: int = 0  # with 429, in an open loop
     errors: int = 0
     error: str = ""  # the first one
 

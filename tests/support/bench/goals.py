@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import statistics
 from dataclasses import dataclass
 
 from support.bench.results import RowResult
@@ -38,6 +39,19 @@ class Goal:
         return row.ratio is not None and row.ratio >= self.ratio
 
 
+class OverloadGoal(Goal):
+    """The median round has 80 % of the capacity as goodput, and no round harms the bystander."""
+
+    def is_met(self, row: RowResult) -> bool:
+        rounds = [each.overload for each in row.ours if each.overload]
+        return (
+            super().is_met(row)
+            and statistics.median(each.goodput for each in rounds) >= 0.8
+            and all(max(each.status_s, each.after_s) <= 1 for each in rounds)
+            and all(each.renewal_s <= 5 and not each.elections for each in rounds)
+        )
+
+
 _LEVEL = Goal(1, is_required=False)
 
 GOALS = {
@@ -52,6 +66,11 @@ GOALS = {
     "client_renew": Goal(1),
     "list_folders": Goal(1),
     "external_checks_2000": Goal(None),
+    **dict.fromkeys(["open_4x", "open_4x_fifth", "client_open_4x_fifth"], OverloadGoal(None)),
+    **dict.fromkeys(
+        ["open_1x", "open_2x", "open_1x_fifth", "open_2x_fifth"],
+        OverloadGoal(None, is_required=False),
+    ),
     "lease_10000": Goal(None),
     "pool_join": Goal(None, within_s=1),
     "pool_death": Goal(None),

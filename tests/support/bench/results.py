@@ -8,6 +8,17 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 
+class Overload(Struct, frozen=True):
+    """What an open loop did to the service. The times are the longest of a bystander."""
+
+    goodput: float  # as a part of the capacity
+    refused: int
+    status_s: float
+    renewal_s: float  # of a session with a TTL of 10 s
+    after_s: float  # of a write, 2 s after the load
+    elections: int
+
+
 class Figures(Struct, frozen=True, omit_defaults=True):
     """One round of one row on one side. A figure is None if the row has none."""
 
@@ -20,6 +31,7 @@ class Figures(Struct, frozen=True, omit_defaults=True):
     bystander_ms: float | None = None  # the longest wait of a client that is not part of the load
     cpu_us_by_agent: dict[str, float] = {}
     error: str = ""
+    overload: Overload | None = None
 
 
 def median(rounds: Sequence[Figures]) -> Figures:

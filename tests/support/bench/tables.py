@@ -105,7 +105,22 @@ def terminal_head() -> str:
 
 def terminal_line(name: str, row: RowResult) -> str:
     errors = (f"\n    {side} FAILED: {error}" for side, error in row.errors.items())
-    return _line(_cells(name, row)) + "".join(errors)
+    loads = (f"\n    {text}" for text in _overloads(row))
+    return _line(_cells(name, row)) + "".join([*loads, *errors])
+
+
+def _overloads(row: RowResult) -> Iterator[str]:
+    """Describe the open loops of each side: the medians of the load, the worst for a bystander."""
+    for side, figures in (("registry", row.ours), ("peer", row.peer)):
+        if rounds := [each.overload for each in figures if each.overload]:
+            yield (
+                f"{side}: goodput {statistics.median(each.goodput for each in rounds):.0%}, "
+                f"{statistics.median_low(each.refused for each in rounds):,} refused, "
+                f"status {max(each.status_s for each in rounds):.2f} s, "
+                f"renewal {max(each.renewal_s for each in rounds):.2f} s, "
+                f"write afterwards {max(each.after_s for each in rounds):.2f} s, "
+                f"{sum(each.elections for each in rounds)} elections"
+            )
 
 
 def markdown(results: Results) -> str:
@@ -118,6 +133,8 @@ def markdown(results: Results) -> str:
     for title, rows in by_scene(results):
         cells = (_marked(_cells(name, row), row) for name, row in rows.items())
         parts += [f"### {title}", _table(_COLUMNS, cells)]
+        if loads := [f"* `{name}`, {text}" for name in rows for text in _overloads(rows[name])]:
+            parts.append("\n".join(_wrap(line, indent="  ") for line in loads))
     if results.timeline:
         parts += [f"### {timeline.SCENE.title}", timeline_text(results.timeline)]
     if results.scale:

@@ -99,6 +99,7 @@ func main() {
 	}
 	modes := map[string]func(){
 		"http":   requests,
+		"open":   open,
 		"cas":    cas,
 		"lock":   lock,
 		"dns":    dns,

@@ -17,14 +17,7 @@ func requests() {
 			if job.N > 0 {
 				r = rand.Intn(job.N)
 			}
-			if b = b[:0]; job.Batch == 0 {
-				b = body.fill(b, i, r)
-			} else {
-				for k := 0; k < job.Batch; k++ {
-					b = body.fill(append(b, ','), i*job.Batch+k, r)
-				}
-				b[0], b = '[', append(b, ']')
-			}
+			b = fillBody(body, b[:0], i, r)
 			p := string(path.fill(nil, i, r))
 			if !c.ok(job.Method, p, token(r), b) {
 				return false
@@ -45,4 +38,16 @@ func requests() {
 		}
 	})
 	out["found"] = found
+}
+
+// fillBody writes the body of request i into the empty buffer b.
+func fillBody(body template, b []byte, i, r int) []byte {
+	if job.Batch == 0 {
+		return body.fill(b, i, r)
+	}
+	for k := 0; k < job.Batch; k++ {
+		b = body.fill(append(b, ','), i*job.Batch+k, r)
+	}
+	b[0] = '['
+	return append(b, ']')
 }

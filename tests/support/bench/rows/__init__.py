@@ -21,6 +21,7 @@ from support.bench.rows import (
     large_catalog,
     leases,
     pool,
+    overload,
     processes,
     watches,
 )
@@ -134,6 +135,11 @@ _POOL = {
     "pool_push_pull_lzw": pool.push_pull(compressed=True),
     "pool_real_joins": pool.real_joins(),
 }
+_OVERLOAD = {
+    **{f"open_{times}x": overload.transactions(times) for times in (1, 2, 4)},
+    **{f"open_{times}x_fifth": overload.transactions(times, 0.2) for times in (1, 2, 4)},
+}
+_CLUSTER_OVERLOAD = {"client_open_4x_fifth": overload.transactions(4, 0.2)}
 
 _LARGE_CATALOG = {
     "big_register": large_catalog.register(),
@@ -159,6 +165,8 @@ SCENES = [
     Scene("A client agent and three servers, with TLS and tokens", scenes.cluster, _CLUSTER),
     Scene("Health checks of a client agent", scenes.one_server, _CHECKS),
     Scene("Blocking reads, on one server", scenes.one_server, _WATCHES),
+    Scene("Overload, on one server", scenes.one_server, _OVERLOAD),
+    Scene("Overload of the leader, through a client agent", scenes.cluster, _CLUSTER_OVERLOAD),
     Scene("The config server, through a client agent", scenes.cluster, _CONFIG),
     Scene("Leases, through a client agent", scenes.cluster, {"lease_10000": leases.renew(10_000)}),
     Scene("External checks", scenes.three_servers, {"external_checks_2000": checks.external(2000)}),

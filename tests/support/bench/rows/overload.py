@@ -1,0 +1,108 @@
+"""Open loops: transactions arrive at a multiple of the capacity, and clients give up after 2 s.
+
+The capacity is the rate of a closed loop just before. The row's rate is the goodput.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from support.bench.agents import MASTER, Agent, Refused
+from support.bench.results import Figures, Overload
+from support.bench.rows.row import Row
+from support.bench.sides import Side
+
+_SET = json.dumps({"KV": {"Verb": "set", "Key": "open/<<i%6400>>", "Value": "<<u|b>>"}})
+
+#: The period of a container's CPU limit.
+_PERIOD_S = 0.1
+
+_RECOVERY_S = 2
+
+
+def transactions(times: int, cores: float = 1) -> Row:
+    """With less than one of `cores`, the leader is stopped for the rest of each period."""
+
+    def measure(side: Side) -> Figures:
+        throttle = partial(_stop_for_a_while, side.back.pid, cores)
+        with _repeating(throttle, _PERIOD_S * cores) if cores < 1 else nullcontext():
+            return _measure(side, times)
+
+    return Row(measure)
+
+
+def _measure(side: Side, times: int) -> Figures:
+    front, seconds = side.front.ready(), 5 * side.bench.seconds
+    tokens = [MASTER] if side.tokens else []
+    send = partial(side.generate, method="PUT", path="/v1/txn", body=_SET, batch=64, tokens=tokens)
+    closed = send(conns=16)
+    capacity, term = closed.ops / closed.wall, _term(side.back)
+    session = json.loads(front.put("/v1/session/create", {"TTL": "10s"}))["ID"]
+    statuses, renewals = list[float](), list[float]()
+    renew = f"/v1/session/renew/{session}"
+    with (
+        _repeating(lambda: statuses.append(_wait_s(front, "GET", "/v1/status/leader")), 0.2),
+        _repeating(lambda: renewals.append(_wait_s(front, "PUT", renew)), 1),
+        side.profiled(),
+    ):
+        outcome = send(mode="open", rate=capacity * times, seconds=seconds)
+        time.sleep(max(0, seconds + _RECOVERY_S - outcome.wall))
+        after_s = _wait_s(front, "PUT", "/v1/txn", b'[{"KV": {"Verb": "set", "Key": "after"}}]')
+    overload = Overload(
+        goodput=outcome.ops / outcome.wall / capacity,
+        refused=outcome.refused,
+        status_s=max(statuses),
+        renewal_s=max(renewals),
+        after_s=after_s,
+        elections=_term(side.back) - term,
+    )
+    # Without CPU time: the ratio to a peer that has collapsed would distort the mean.
+    figures = side.figures(outcome) if outcome.ops else Figures()
+    return replace(figures, cpu_us=None, overload=overload)
+
+
+def _term(server: Agent) -> int:
+    return int(server.get("/v1/agent/self")["Stats"]["raft"]["term"])
+
+
+def _wait_s(agent: Agent, method: str, path: str, body: bytes | None = None) -> float:
+    """Return the time of a request on a new connection. A failure counts as the time limit."""
+    start_s, limit_s = time.monotonic(), 10
+    with suppress(OSError, Refused):
+        agent.send(method, path, body, limit_s)
+        return time.monotonic() - start_s
+    return limit_s
+
+
+def _stop_for_a_while(pid: int, cores: float) -> None:
+    os.kill(pid, signal.SIGSTOP)
+    time.sleep(_PERIOD_S * (1 - cores))
+    os.kill(pid, signal.SIGCONT)
+
+
+@contextmanager
+def _repeating(action: Callable[[], object], pause_s: float) -> Iterator[None]:
+    ended = threading.Event()
+
+    def repeat() -> None:
+        action()
+        while not ended.wait(pause_s):
+            action()
+
+    with ThreadPoolExecutor(1) as thread:
+        done = thread.submit(repeat)
+        try:
+            yield
+        finally:
+            ended.set()
+        done.result()
