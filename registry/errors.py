@@ -183,6 +183,13 @@ class Overloaded(Unavailable):
     """A queue is full. The request was refused and had no effect."""
 
 
+class WaitedTooLong(Overloaded):
+    """Requests arrive faster than they are served, and this one did not get its turn in time."""
+
+    def __init__(self) -> None:
+        super().__init__("overloaded: the request waited too long and was not run; retry later")
+
+
 class RateLimited(Overloaded):
     """A server's `request_limits` refused the request. Another server may accept it."""
 

@@ -9,7 +9,8 @@ A request that was not sent, or is safe to repeat, is retried with the next serv
 answer was lost raises `OutcomeUnknown` (R-66). If no server answers, requests wait up to the hold
 time and then raise `NoLeader`. A server itself holds requests while its cluster has no leader, so
 its `NoLeader` is not retried, unless it is `NotServing`. A request that a server's rate limit
-refuses goes to the next server, and is retried with growing pauses for the hold time.
+refuses goes to the next server, and is retried with growing pauses for the hold time. So are the
+agent's own calls to an overloaded server. Its clients get that refusal: retries would add load.
 
 A server without a leader still answers stale reads, so no error ends their use of it. The
 subscription of the views finds a better server (`needs_leader_status`, `move_stale_waits`).
@@ -43,11 +44,12 @@ from registry.errors import (
     RegistryError,
     Rejected,
     Unreachable,
+    WaitedTooLong,
 )
 from registry.rpc.connection import Connection
 from registry.rpc.pool import Pool
 from registry.runtime.backoff import Backoff
-from registry.runtime.shares import CallBudget
+from registry.runtime.shares import CallBudget, current_caller
 from registry.runtime.tasks import is_set_within
 from registry.server.acl.bound import BoundBackend
 from registry.server.datacenters import RemoteBackend
@@ -256,7 +258,7 @@ class ClientBackend:
         except Overloaded:
             self._count("client.rpc.exceeded")
             raise
-        refusal: RateLimited | NotServing | None = None
+        refusal: Overloaded | NotServing | None = None
         hold = Hold(self._hold_timeout_s, self._random, lambda: refusal or self._pool.no_leader())
         limit_s = call.takes_s + self._hold_timeout_s + _NETWORK_S
         failed = refusals = 0
@@ -280,8 +282,10 @@ class ClientBackend:
                 return await (self._movable(server, answer) if _is_stale_wait(call) else answer)
             except _Moved:
                 continue
-            except RateLimited as error:
+            except (RateLimited, WaitedTooLong) as error:
                 self._count("client.rpc.failed")
+                if isinstance(error, WaitedTooLong) and current_caller.get():
+                    raise
                 refusal, refusals = error, refusals + 1
                 await self._back_off(server, error, refusals, hold)
                 continue
@@ -338,10 +342,10 @@ class ClientBackend:
                     if wait.when() is None:
                         wait.reschedule(now_s + count / _MOVES_PER_S)
 
-    async def _back_off(self, server: str, refusal: RateLimited, refusals: int, hold: Hold) -> None:
+    async def _back_off(self, server: str, refusal: Overloaded, refusals: int, hold: Hold) -> None:
         """Change to the next server if that can help. Pause if not, or after all have refused."""
         rounds, rest = refusals, 0
-        if not isinstance(refusal, LeaderRateLimited):
+        if not isinstance(refusal, LeaderRateLimited | WaitedTooLong):
             self.servers.failed(server)
             rounds, rest = divmod(refusals, len(self.servers) or 1)
         if not rest:

@@ -10,6 +10,7 @@ import msgspec
 from registry.acl.filtering import Filtered
 from registry.calls.base import CallTarget, LeaderCall, decode, encode
 from registry.runtime.background import in_background
+from registry.runtime.shares import has_written
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.kv import plain_value
@@ -56,7 +57,9 @@ class CommandCall(LeaderCall[Any], frozen=True, kw_only=True):
 
     async def send(self, target: CallTarget) -> Any:
         body = encode(WriteCall(self.hop, encode_command(self.command)))
-        return decode_result(type(self.command), await target.call(WRITE, body))
+        answer = await target.call(WRITE, body)
+        has_written.set(True)
+        return decode_result(type(self.command), answer)
 
 
 class ReadCall(msgspec.Struct, frozen=True, array_like=True):

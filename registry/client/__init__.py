@@ -39,6 +39,9 @@ FOLLOW_S, FOLLOW_MARGIN_S = 300, 30
 #: `events` reconnects if a connection is silent for this long. Agents send something every 15 s.
 EVENTS_TIMEOUT_S = 60
 
+#: A request that the agent refuses with `Retry-After` is repeated for this long at most.
+RETRY_S = 10.0
+
 _DENIED = "x-registry-denied"
 _FILTERED = "x-consul-results-filtered-by-acls"
 _MAYBE_FILTERED = "x-registry-results-may-be-filtered"
@@ -143,14 +146,22 @@ class Client:
         In `parameters`, None or False omits a name, True sends it without a value, and a list
         repeats it. `headers` are added to those of every request. `accept` lists the statuses that
         are not errors. `timeout` is in seconds; None waits without limit, as blocking reads need.
-        Raises `ApiError` and `AgentUnreachable`.
+        After 429 with `Retry-After` the request has had no effect. It is repeated within `timeout`
+        and `RETRY_S`, unless its body is a file. Raises `ApiError` and `AgentUnreachable`.
         """
         if json_body is not None:
             body = json.dumps(json_body).encode()
         target = self._target(method, path, parameters)
-        with self._connector.send(method, target, timeout, body, headers) as raw:
-            received = {name.lower(): value for name, value in raw.getheaders()}
-            response = Response(raw.status, received, raw.read())
+        may_repeat = 429 not in accept and isinstance(body, bytes | None)
+        ends_s = time.monotonic() + min(RETRY_S, timeout or RETRY_S)
+        while True:
+            with self._connector.send(method, target, timeout, body, headers) as raw:
+                received = {name.lower(): value for name, value in raw.getheaders()}
+                response = Response(raw.status, received, raw.read())
+            pause_s = _asked_pause_s(response) if may_repeat else 0
+            if not 0 < pause_s < ends_s - time.monotonic():
+                break
+            time.sleep(pause_s)
         if response.status not in accept:
             raise ApiError(response.status, response.text, response.headers.get(_DENIED, ""))
         if self._on_incomplete is not None and response.incomplete:
@@ -272,6 +283,13 @@ class Client:
         """The entries below a prefix in the API's format (Value in base64), sorted by key."""
         response = self.get(key_path("/v1/kv", prefix), {"recurse": True}, accept=(200, 404))
         return response.json() or []
+
+
+def _asked_pause_s(response: Response) -> float:
+    """The pause that a refusal asks for, or 0. Some more keeps clients from returning at once."""
+    seconds = response.headers.get("retry-after", "")
+    is_refusal = response.status == 429 and seconds.isdecimal()
+    return float(seconds) * random.Random().uniform(1, 1.5) if is_refusal else 0
 
 
 def _pause_after(

@@ -47,7 +47,7 @@ async def json_bytes(request: ApiRequest) -> bytes:
 
 async def wait_if_large(body: bytes) -> None:
     if len(body) > _SMALL_BYTES or _count_values(body) > _SMALL_VALUES:
-        await take_turn(len(body))
+        await take_turn(len(body), may_refuse=True)
 
 
 def _count_values(text: bytes) -> int:

@@ -28,7 +28,7 @@ from starlette.types import Receive
 
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Metrics
-from registry.errors import PermissionDenied, TooLarge
+from registry.errors import PermissionDenied, TooLarge, WaitedTooLong
 from registry.http.allowed_hosts import READING, AllowedHosts
 from registry.http.api import (
     ApiRequest,
@@ -61,6 +61,7 @@ from registry.http.targets import TARGET_HEADERS, resolve
 from registry.membership.addresses import format_address
 from registry.redaction import redact_url
 from registry.runtime.log_limiter import LogLimiter
+from registry.runtime.shares import error_for_caller, has_written
 from registry.runtime.single_flight import SingleFlight
 from registry.values import limits
 from registry.values.durations import format_duration
@@ -214,6 +215,7 @@ class RequestPipeline:
         self._default_policy = ("X-Consul-Default-ACL-Policy", config.acl.default_policy)
         if config.translate_wan_addrs:
             self._extra_headers.append(("X-Consul-Translate-Addresses", "true"))
+        self.waited_too_long = self._with_head(to_response(WaitedTooLong()))
         self._renew_cache()
 
     def _renew_cache(self) -> None:
@@ -351,6 +353,7 @@ class RequestPipeline:
 
     async def _serve(self, incoming: IncomingRequest, path: str, match: Match) -> ApiResponse:
         started = time.perf_counter_ns()
+        has_written.set(False)  # the task may have inherited it from an earlier request
         try:
             query = parse_query(incoming.query)
         except TooLarge as error:
@@ -438,6 +441,8 @@ class RequestPipeline:
     def _error_response(
         self, request: ApiRequest, path: bytes, query: bytes, error: Exception
     ) -> ApiResponse:
+        if isinstance(error := error_for_caller(error), WaitedTooLong):
+            return self.waited_too_long  # without a log line for each
         if self._log_limiter.admits():
             text = _quoted(limits.shortened(str(error)))
             logger.error("Request error: %s error=%s", _described(request, path, query), text)

@@ -5,7 +5,8 @@
 httptools parses requests as they arrive, and each one joins the queue with its head. The first in
 the queue runs in a task. The others wait, so responses leave in the order of their requests. A
 request to an endpoint of the core goes straight to the pipeline, any other to the Starlette
-application. If the pipeline has a cached response, the request needs no task.
+application. If the pipeline has a cached response, the request needs no task. Otherwise it may have
+to wait for its task, or be refused (`registry.runtime.pacing.admission`).
 
 uvicorn's own protocol class serves the same application (`http_config.protocol`), but it is slower,
 and limits neither the number of a client's connections nor their time and memory.
@@ -17,7 +18,7 @@ import asyncio
 import logging
 import time
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NoReturn
@@ -36,10 +37,13 @@ from registry.http.host_header import host_of
 from registry.http.memory import FREE_BYTES, ClientMemory, ConnectionMemory
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.http.routing import Match
+from registry.http.urgency import urgency_of
+from registry.runtime.fair_queue import Ticket
 from registry.runtime.listener import Accepted
+from registry.runtime.pacing.admission import Lanes
 from registry.runtime.pacing.bursts import WAITING_MAX, BurstQueue
 from registry.runtime.pacing.step_queue import call_in_turn, take_turn
-from registry.runtime.shares import current_caller
+from registry.runtime.shares import Urgency, current_caller
 from registry.values import limits
 
 logger = logging.getLogger("registry.http")
@@ -73,6 +77,10 @@ _EXCHANGE_BYTES = 512
 _BUFFERED_BODY_BYTES_MAX = 8 << 20
 
 _RETRY_AFTER = "Retry-After: 1\r\n"
+
+#: TCP does not tell a half-close from a disconnect. A client that ends its input this soon after
+#: its request has not given up, so it gets the response if that takes less than the second time.
+HALF_CLOSE_S, HALF_CLOSED_S_MAX = 0.1, 2.0
 
 
 @dataclass(slots=True)
@@ -117,13 +125,11 @@ class _Exchange(msgspec.Struct):
     has_started: bool = False  # whether the head of the response is written
     is_answered: bool = False
     held_bytes: int = 0  # its part of `ApiProtocol._queued_bytes`
+    half_closes_until_s: float = 0.0  # see `HALF_CLOSE_S`
 
 
 class ApiProtocol(asyncio.Protocol):
-    """One client connection. uvicorn passes `config` and `server_state`.
-
-    `admit` gets the transport, and returns the connection as its port has counted it.
-    """
+    """One client connection."""
 
     transport: asyncio.Transport
 
@@ -134,17 +140,17 @@ class ApiProtocol(asyncio.Protocol):
         deadlines: Deadlines,
         head_limit: limits.Limit,
         bursts: BurstQueue,
+        lanes: Lanes,
         memory: ClientMemory,
-        admit: Callable[[asyncio.Transport], Accepted],
+        accepted: Accepted,
         config: uvicorn.Config,
         server_state: Any,
-        **_: Any,
     ) -> None:
         self._limit, self._deadlines, self._bursts = limit, deadlines, bursts
-        self._head_limit = head_limit
+        self._head_limit, self._lanes = head_limit, lanes
         self._pipeline = pipeline
         self._app: ASGIApp = config.loaded_app
-        self._server, self._shared_memory, self._admit = server_state, memory, admit
+        self._server, self._shared_memory, self._accepted = server_state, memory, accepted
         self._is_counted = False  # by `_limit`
         self._over_limit = 0
         self._queued_bytes = 0  # of the requests in `_queue`
@@ -164,6 +170,7 @@ class ApiProtocol(asyncio.Protocol):
         #: Requests without a complete response. `_task` answers the first.
         self._queue: deque[_Exchange] = deque()
         self._task: asyncio.Task[None] | None = None
+        self._ticket: Ticket | None = None  # while the first waits for its task
         #: What to write after the last response, before closing. Once set, input is discarded.
         self._farewell: bytes | None = None
         self._reading_paused = self._writing_paused = False
@@ -180,7 +187,6 @@ class ApiProtocol(asyncio.Protocol):
 
     def connection_made(self, transport: Any) -> None:
         self.transport, self.is_open = transport, True
-        self._accepted = self._admit(transport)
         self._client = self._accepted.peer
         self._memory = ConnectionMemory(self._shared_memory, self._accepted.caller)
         self._server.connections.add(self)
@@ -192,7 +198,7 @@ class ApiProtocol(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the handler: a query must not outlive its client (compatibility.md, section 1.1).
 
-        The end of the client's input also leads here, because it has probably disconnected.
+        The end of the client's input also leads here, unless it looks like a half-close.
         """
         self.is_open = False
         self._server.connections.discard(self)
@@ -285,8 +291,25 @@ class ApiProtocol(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """Queue the close: thousands of clients may disconnect at once. TLS closes by itself."""
-        self._bursts.run(self.transport.close)
+        self._bursts.run(self._end_input)
         return self.transport.can_write_eof()
+
+    def _end_input(self) -> None:
+        if self._is_half_closed():
+            self._queue[-1].keep_alive = False
+            self.deadline_s = self._loop.time() + HALF_CLOSED_S_MAX
+            return
+        if self._ticket is not None:
+            self._shed()
+        self.transport.close()
+
+    def _is_half_closed(self) -> bool:
+        if not self._queue or self._is_parsing or self._queue[0].has_started:
+            return False
+        # Under overload, the client may have given up before its connection was accepted.
+        if self._ticket is not None and self._ticket.queue.is_overloaded:
+            return False
+        return self._loop.time() < self._queue[0].half_closes_until_s
 
     def pause_writing(self) -> None:
         self._writing_paused = True
@@ -434,8 +457,56 @@ class ApiProtocol(asyncio.Protocol):
             exchange.is_answered = True
             self._finish(self._queue.popleft())
         else:
-            self._task = self._loop.create_task(self._serve(exchange, path, query, cached))
-            self._server.tasks.add(self._task)
+            self._admit(exchange, path, query, cached)
+
+    def _admit(
+        self, exchange: _Exchange, path: bytes, query: bytes, cached: ApiResponse | None
+    ) -> None:
+        """Create the task of a request, now or when it is its turn."""
+        method, match, pattern, urgency = exchange.method, None, "", Urgency.USUAL
+        if len(exchange.target) <= _SHORT_URL_BYTES:
+            match = self._pipeline.router.route(method, path)
+            pattern = match.endpoint.pattern if match else ""
+            urgency = urgency_of(method, pattern, query, exchange.headers)
+        lane = self._lanes[urgency]
+        has_room = lane.has_room() or self._bursts.has_ended
+        # A read that starts at once is answered before the end of input is seen, unless it waits.
+        if method != "GET" or not (has_room or urgency is Urgency.BLOCKING):
+            exchange.half_closes_until_s = self._loop.time() + HALF_CLOSE_S
+        if has_room:
+            self._create_task(exchange, path, query, match, cached)
+            lane.count_start()
+        else:
+            token = exchange.headers.get("x-consul-token") or exchange.headers.get("authorization")
+            start = partial(self._create_task, exchange, path, query, match, None)
+            flow = self._accepted.caller, (method, pattern), token
+            self._ticket = lane.queue().add(flow, start, self._shed)
+
+    def _create_task(
+        self,
+        exchange: _Exchange,
+        path: bytes,
+        query: bytes,
+        match: Match | None,
+        cached: ApiResponse | None,
+    ) -> None:
+        self._end_wait()
+        self._task = self._loop.create_task(self._serve(exchange, path, query, match, cached))
+        self._server.tasks.add(self._task)
+
+    def _end_wait(self) -> None:
+        if self._ticket is not None:
+            self._ticket.withdraw()
+            self._ticket = None
+
+    def _shed(self) -> None:
+        """Refuse the waiting request. The connection stays, because a new one would cost more."""
+        self._end_wait()
+        exchange = self._queue[0]
+        if exchange is self._receiving:
+            exchange.keep_alive = False
+        exchange.is_answered = self._send_at_once(self._pipeline.waited_too_long)
+        self._finish(self._queue.popleft())
 
     def _serve_next(self) -> None:
         if self._queue:
@@ -482,7 +553,12 @@ class ApiProtocol(asyncio.Protocol):
         }
 
     async def _serve(
-        self, exchange: _Exchange, path: bytes, query: bytes, cached: ApiResponse | None
+        self,
+        exchange: _Exchange,
+        path: bytes,
+        query: bytes,
+        match: Match | None,
+        cached: ApiResponse | None,
     ) -> None:
         if not self._queue:
             return  # abandoned, perhaps for a broken body; the cancellation may come later
@@ -490,9 +566,10 @@ class ApiProtocol(asyncio.Protocol):
         try:
             if len(exchange.target) > _SHORT_URL_BYTES:
                 await take_turn(len(exchange.target))
+                match = self._pipeline.router.route(exchange.method, path)
             if cached is not None:
                 await self._respond(exchange, cached)
-            elif (match := self._pipeline.router.route(exchange.method, path)) is not None:
+            elif match is not None:
                 incoming = self._incoming(exchange, path, query, match)
                 await self._respond(exchange, await self._pipeline.respond(incoming))
             else:
@@ -640,9 +717,15 @@ class ApiProtocol(asyncio.Protocol):
 
     # Closing
 
+    def start_waiting(self) -> None:
+        """Give a waiting request its task: a server that stops waits only for those."""
+        if self._ticket is not None:
+            self._ticket.start()
+
     def shutdown(self) -> None:
         """Close the connection after the requests in progress. Called when the server stops."""
         self._release_held()
+        self.start_waiting()
         if self._queue:
             self._queue[-1].keep_alive = False
         else:
@@ -702,6 +785,7 @@ class ApiProtocol(asyncio.Protocol):
             self.transport.close()
 
     def _abandon_requests(self) -> None:
+        self._end_wait()
         self._queue.clear()
         self._farewell, self._unread_bytes, self._queued_bytes = b"", 0, 0
         self._memory.release_requests()

@@ -1,10 +1,11 @@
 """The HTTP server: listens on every configured address and closes connections that time out.
 
-uvicorn accepts connections and gives each to an `ApiProtocol`, or to its own protocol class if
-`http_config.protocol` says so. This module starts and stops it step by step, because
-`uvicorn.Server.serve` would take over the agent's signals, wake ten times a second and delay every
-restart. With `ApiProtocol`, HTTPS has a `Listener` instead: uvicorn neither counts a connection
-during its handshake, nor limits the time of that.
+A `Listener` accepts connections and gives each to an `ApiProtocol`. The event loop's own server
+would accept only one in each iteration, and would not count a connection during its handshake.
+
+uvicorn does both with its own classes if `http_config.protocol` says so. This module starts and
+stops it step by step, because `uvicorn.Server.serve` would take over the agent's signals, wake ten
+times a second and delay every restart.
 """
 
 from __future__ import annotations
@@ -37,8 +38,9 @@ from registry.http.protocol import ApiProtocol, ConnectionLimit
 from registry.http.relay import PipelineRelay
 from registry.http.tls import HttpsContext
 from registry.membership.addresses import format_address
-from registry.runtime.listener import Accepted, Listener, Port
+from registry.runtime.listener import Accepted, Listener
 from registry.runtime.open_files import BACKLOG
+from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.pacing.bursts import BurstQueue
 from registry.values import limits
 from registry.values.durations import SECOND
@@ -97,12 +99,10 @@ class HttpServer:
             self.deadlines,
             head_limit,
             self._bursts,
+            running_lanes(),
             self.memory,
         )
-        self._port = Port("HTTP", opening_per_address_max=self.limit.opening_max)
-        # Not uvicorn's class for httptools: it collects a head of any size.
-        protocol = "h11" if self._is_stock else partial(self._protocol, self._admit)
-        self._uvicorn = _create_uvicorn(self.application, protocol, head_limit, self.deadlines)
+        self._uvicorn = _create_uvicorn(self.application, head_limit, self.deadlines)
         #: The open connections, and the tasks of the requests in progress.
         self.state = self._uvicorn.server_state
         self.drain_s = DRAIN_S
@@ -173,12 +173,12 @@ class HttpServer:
         context = self._tls_context() if listener.tls else None
         sock = self._sockets.pop(listener, None) or open_socket(listener, config.unix_sockets)
         try:
-            if context is None or self._is_stock:
+            if self._is_stock:
                 self._uvicorn.config.ssl = context
                 await self._uvicorn.startup([sock])
                 self._servers.append(self._uvicorn.servers[-1])
             else:
-                self._servers.append(self._listen_with_tls(sock, context))
+                self._servers.append(self._listener(sock, context))
         except BaseException:
             sock.close()
             raise
@@ -190,13 +190,9 @@ class HttpServer:
             name = format_address(name[:2])
         logger.info("Started HTTP server: address=%s tls=%s", name, str(listener.tls).lower())
 
-    def _admit(self, transport: asyncio.Transport) -> Accepted:
-        """Count a connection that uvicorn has just accepted."""
-        return self._port.admit(transport.get_extra_info("peername"), transport.abort)
-
-    def _listen_with_tls(self, sock: socket.socket, context: ssl.SSLContext) -> Listener:
+    def _listener(self, sock: socket.socket, context: ssl.SSLContext | None) -> Listener:
         def make(accepted: Accepted) -> ApiProtocol:
-            return self._protocol(lambda _: accepted, self._uvicorn.config, self.state)
+            return self._protocol(accepted, self._uvicorn.config, self.state)
 
         return Listener(
             "HTTP",
@@ -219,6 +215,10 @@ class HttpServer:
         them. Endless responses end at once, which tells their clients to reconnect.
         """
         self._bursts.end()
+        if not self._is_stock:
+            connections: list[Any] = list(self.state.connections)
+            for connection in connections:
+                connection.start_waiting()
         for task in self.request_pipeline.endless:
             task.cancel()
         if under_way := set(self.state.tasks):
@@ -281,12 +281,12 @@ def _head_limit(max_header_bytes: int) -> limits.Limit:
 
 
 def _create_uvicorn(
-    application: Starlette, protocol: Any, head_limit: limits.Limit, deadlines: Deadlines
+    application: Starlette, head_limit: limits.Limit, deadlines: Deadlines
 ) -> uvicorn.Server:
     config = uvicorn.Config(
         application,
         interface="asgi3",
-        http=protocol,
+        http="h11",  # its class for httptools collects a head of any size
         ws="none",
         lifespan="off",
         log_config=None,

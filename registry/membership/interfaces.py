@@ -33,7 +33,7 @@ import msgspec
 from registry.membership.addresses import Address
 from registry.membership.swim.wire import SwimNode
 
-#: Streams that a node serves at a time. More are closed without an answer (2.7).
+#: Streams that a node serves at a time. More wait for their turn; pings never do.
 STREAMS_MAX = 128
 
 

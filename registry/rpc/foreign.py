@@ -23,7 +23,15 @@ from registry.errors import LocalProtocolError, RegistryError, Rejected, RemoteP
 from registry.rpc.security import RpcSecurity
 from registry.rpc.settings import CALLS_SCALE, RpcServerSettings
 from registry.runtime.listener import Accepted
-from registry.runtime.shares import Budget, CallBudget, CallerPath, Claim, current_caller, expire
+from registry.runtime.shares import (
+    Budget,
+    CallBudget,
+    CallerPath,
+    Claim,
+    Urgency,
+    current_caller,
+    expire,
+)
 from registry.runtime.tasks import run_on, task_group
 
 if TYPE_CHECKING:
@@ -306,9 +314,10 @@ class ForeignConnection:
     async def call(self, size: int, work: Callable[[], Awaitable[T]], *, blocks: bool = False) -> T:
         self._validate_established()
         before = current_caller.set(self._session.path)
+        urgency = Urgency.BLOCKING if blocks else Urgency.USUAL
         self._calls_open += 1
         try:
-            return await self._session.budgets.calls.run(size, work, blocks=blocks)
+            return await self._session.budgets.calls.run(size, work, urgency)
         finally:
             self._active_at = time.monotonic()
             self._calls_open -= 1

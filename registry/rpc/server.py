@@ -31,6 +31,7 @@ from registry.errors import (
     RegistryError,
     Rejected,
     RemoteProtocolError,
+    WaitedTooLong,
 )
 from registry.rpc import stream
 from registry.rpc.caller import NOT_A_SERVER
@@ -42,10 +43,20 @@ from registry.rpc.security import RpcSecurity
 from registry.rpc.settings import CALLS_SCALE
 from registry.rpc.settings import RpcServerSettings as RpcServerSettings
 from registry.rpc.stream import Hello, Side, Stream, StreamPhase
+from registry.runtime.fair_queue import Ticket
 from registry.runtime.listener import Accepted, Listener
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.open_files import BACKLOG
-from registry.runtime.shares import Budget, CallBudget, Claim, current_caller
+from registry.runtime.pacing.admission import running_lanes
+from registry.runtime.shares import (
+    QUEUED_BYTES_MAX,
+    Budget,
+    CallBudget,
+    Claim,
+    Urgency,
+    current_caller,
+    error_for_caller,
+)
 from registry.values.first_bytes import is_own_first_byte
 from registry.values.limits import CALL
 from registry.values.publisher import Publisher
@@ -82,8 +93,13 @@ Admit = Callable[[Hello], str]
 #: Checks that the caller at an IP address is the server that its Hello names. Returns "", or why it
 #: is refused. Only used for callers that sent a nonce; they get our Hello after the check.
 Identify = Callable[[Hello, str], Awaitable[str]]
-#: Returns whether a request, given by method and body, is a blocking read.
-IsBlocking = Callable[[str, bytes], bool]
+#: Returns the urgency and the kind of a request, given by method and body.
+Classify = Callable[[str, bytes], tuple[Urgency, str]]
+
+#: What a request without a task takes beside its own bytes.
+_TICKET_BYTES = 1024
+
+_WAITED_TOO_LONG = fault_of(WaitedTooLong())
 
 
 class RpcServer:
@@ -96,7 +112,7 @@ class RpcServer:
         *,
         admit: Admit,
         identify: Identify | None = None,
-        is_blocking: IsBlocking = lambda method, body: False,
+        classify: Classify = lambda method, body: (Urgency.USUAL, method),
         find_protocol: FindProtocol = lambda first_byte: None,
         settings: RpcServerSettings | None = None,
     ) -> None:
@@ -109,10 +125,13 @@ class RpcServer:
         self.count_request = recorder.counter("rpc.request").add
         #: None if callers need not be identified.
         self.identify = identify
-        self.is_blocking = is_blocking
+        self.classify = classify
         #: The calls of all agents together. Each server has its own, in `_reserves`.
         self.calls = CallBudget(CALLS_SCALE)
         self.unfinished = Budget(self.settings.unfinished_bytes_max, "unfinished requests")
+        self.waiting = Budget(
+            QUEUED_BYTES_MAX + self.settings.unfinished_bytes_max, "waiting requests"
+        )
         self.unsent = Budget(self.settings.unsent_bytes_max, "unread answers")
         self.log_limiter = LogLimiter()
         self.admit = admit
@@ -210,6 +229,8 @@ class RpcServer:
 
     async def drain(self, limit_s: float = DRAIN_S) -> None:
         """Wait until all open requests are answered, but not longer than `limit_s`."""
+        for session in self._sessions:
+            session.start_waiting()
         answering = [task for session in self._sessions for task in session.answering.values()]
         if working := [*answering, *self._foreign.sessions.values()]:
             await asyncio.wait(working, timeout=limit_s)
@@ -341,6 +362,9 @@ class _Session(asyncio.Protocol):
         self._is_writing_paused = False
         #: The tasks of the requests that are not answered yet.
         self.answering: dict[int, asyncio.Task[None]] = {}
+        self._lanes = running_lanes()
+        #: The requests that have no task yet, with their memory.
+        self._waiting: dict[int, tuple[Ticket, Claim]] = {}
         self._identifying: asyncio.Task[None] | None = None
         self._heard_at = self._pinged_at = self._loop.time()
         self._frame_deadline = math.inf
@@ -475,6 +499,8 @@ class _Session(asyncio.Protocol):
         self._unsent.release()
         if self._identifying is not None:
             self._identifying.cancel()
+        for number in list(self._waiting):
+            self._end_wait(number)
         for task in list(self.answering.values()):
             task.cancel()
         if self._caller is not None:
@@ -493,9 +519,10 @@ class _Session(asyncio.Protocol):
         elif isinstance(frame, stream.Cancel):
             if frame.id in self.answering:
                 self.answering.pop(frame.id).cancel()
+            self._end_wait(frame.id)
         elif isinstance(frame, Hello):
             self._handle_hello(frame)
-        elif isinstance(frame, stream.Goodbye) and not self.answering:
+        elif isinstance(frame, stream.Goodbye) and not (self.answering or self._waiting):
             self.end()
 
     def _handle_hello(self, hello: Hello) -> None:
@@ -559,7 +586,42 @@ class _Session(asyncio.Protocol):
         self._server.connected.publish(self.agent)
 
     def _handle_request(self, request: stream.RpcRequest) -> None:
-        self.answering[request.id] = self._server.spawn(self._answer(request))
+        assert self._caller is not None, "requests come after Hello"
+        self._server.count_request(1)
+        if self._caller.is_identified:
+            self._start(request, Urgency.VITAL, "")
+            return
+        urgency, kind = self._server.classify(request.method, request.body)
+        lane = self._lanes[urgency]
+        if lane.has_room():
+            self._start(request, urgency, kind)
+            lane.count_start()
+            return
+        start, shed = partial(self._start, request, urgency, kind), partial(self._shed, request.id)
+        memory = Claim(self._server.waiting, self._path, shed)
+        self._waiting[request.id] = lane.queue().add((self._path, kind), start, shed), memory
+        memory.resize(len(request.body) + _TICKET_BYTES)
+
+    def _start(self, request: stream.RpcRequest, urgency: Urgency, kind: str) -> None:
+        self._end_wait(request.id)
+        self.answering[request.id] = self._server.spawn(self._answer(request, urgency, kind))
+
+    def start_waiting(self) -> None:
+        """Give each request a task: a server that stops waits only for those."""
+        for ticket, _ in list(self._waiting.values()):
+            ticket.start()
+
+    def _shed(self, number: int) -> None:
+        self._end_wait(number)
+        self._server.count("rpc.request_error")
+        self._stream.fail(number, _WAITED_TOO_LONG)
+        self._flush_soon()
+
+    def _end_wait(self, number: int) -> None:
+        if number in self._waiting:
+            ticket, memory = self._waiting.pop(number)
+            ticket.withdraw()
+            memory.release()
 
     def _handle_notice(self, notice: stream.RpcNotice) -> None:
         assert self._caller is not None, "notices come after Hello"
@@ -573,9 +635,8 @@ class _Session(asyncio.Protocol):
             # The edge of a connection: a bad notice must not end the listener for all others.
             logger.exception("notice failed: peer=%s method=%s", self.host, notice.method)
 
-    async def _answer(self, request: stream.RpcRequest) -> None:
+    async def _answer(self, request: stream.RpcRequest, urgency: Urgency, kind: str) -> None:
         assert self._caller is not None, "requests come after Hello"
-        self._server.count_request(1)
         current_caller.set(() if self._caller.is_identified else self._path)
         body = b""
         try:
@@ -583,20 +644,17 @@ class _Session(asyncio.Protocol):
             handler = self._server.handlers.get(request.method)
             if handler is None:
                 raise self._server.unknown_method(request.method)
-            body = await self.calls.run(
-                len(request.body),
-                partial(handler, self._caller, request.body),
-                blocks=self._server.is_blocking(request.method, request.body),
-            )
+            work = partial(handler, self._caller, request.body)
+            body = await self.calls.run(len(request.body), work, urgency, kind)
         except RegistryError as error:
             self._server.count("rpc.request_error")
-            self._stream.fail(request.id, fault_of(error))
+            self._stream.fail(request.id, fault_of(error_for_caller(error)))
         except Exception as error:
             # The edge of a request: a bug is logged, and ends only this request.
             logger.exception("request failed: peer=%s method=%s", self.host, request.method)
             self._server.count("rpc.request_error")
-            node, kind = self._server.hello.node, type(error).__name__
-            bug = RegistryError(f"internal error: {kind}; the log of {node} has more")
+            node, name = self._server.hello.node, type(error).__name__
+            bug = RegistryError(f"internal error: {name}; the log of {node} has more")
             self._stream.fail(request.id, fault_of(bug))
         else:
             self._stream.respond(request.id, body)
@@ -604,7 +662,11 @@ class _Session(asyncio.Protocol):
             self.answering.pop(request.id, None)  # missing if it was cancelled
         if len(body) > GATHERED_BYTES_MAX or not self.answering:  # no answer could share the write
             self._flush()
-        elif not self._is_flush_due:
+        else:
+            self._flush_soon()
+
+    def _flush_soon(self) -> None:
+        if not self._is_flush_due:
             self._is_flush_due = True
             self._loop.call_soon(self._flush)
 

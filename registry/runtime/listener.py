@@ -6,7 +6,7 @@ many, a new connection displaces another: an opening one if there are many of th
 established one. It is taken from the port, network and address that has the most (`Budget`).
 
 A `Listener` accepts connections itself, because the servers of asyncio report a TLS connection only
-after its handshake. A server without TLS can report each connection to a `Port` instead.
+after its handshake.
 """
 
 from __future__ import annotations

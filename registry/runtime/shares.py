@@ -11,24 +11,29 @@ The numbers are in operations.md, "Fair shares".
 from __future__ import annotations
 
 import asyncio
+import enum
 import logging
 import sys
+import time
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from dataclasses import dataclass
 from functools import lru_cache, partial
 from typing import Final, Generic, TypeVar
 from weakref import WeakValueDictionary
 
-from registry.errors import Overloaded
+from registry.errors import OutcomeUnknown, Overloaded, WaitedTooLong
 from registry.runtime import open_files
+from registry.runtime.fair_queue import WAIT_S_MAX, FairQueue, Turn, totals
 from registry.runtime.log_limiter import LogLimiter
 
 logger = logging.getLogger("registry.runtime.shares")
 
 T = TypeVar("T")
 K = TypeVar("K")
+E = TypeVar("E", bound=Exception)
 
 #: A caller, from its widest group to itself: ("10.1", "10.1.2", "10.1.2.3"). Groups share fairly at
 #: each level, so a caller gains little from using many addresses.
@@ -36,6 +41,9 @@ CallerPath = tuple[str, ...]
 
 #: The caller for which the running task works. Empty for the agent's own work, which has no limit.
 current_caller: ContextVar[CallerPath] = ContextVar("current_caller", default=())
+
+#: Whether the request of the running task has executed a command. Some requests have several.
+has_written: ContextVar[bool] = ContextVar("has_written", default=False)
 
 #: What a call costs beside its own bytes: its task and its frames.
 CALL_BYTES: Final = 8 << 10
@@ -49,6 +57,32 @@ QUEUED_S_MAX: Final = 5.0
 
 #: Blocking reads on the sending side. A read counts once more for each KiB of its size.
 BLOCKING_MAX: Final = 16_384
+
+#: A larger request is never vital. This has room for the output of a check.
+VITAL_BYTES_MAX: Final = 8 << 10
+
+#: The longest wait of a vital request while such requests alone are an overload.
+VITAL_WAIT_S_MAX: Final = 2.0
+
+#: How long a sender backs off after a refusal.
+BACK_OFF_S: Final = 1.0
+
+
+class Urgency(enum.IntEnum):
+    """Requests wait only behind others of the same urgency."""
+
+    #: Cheap requests that keep something alive: renewals, reports of TTL checks, the status.
+    VITAL = enum.auto()
+    USUAL = enum.auto()
+    #: Blocking reads. Their clients wait anyway, so they are never refused for a wait.
+    BLOCKING = enum.auto()
+
+
+def error_for_caller(error: E) -> E | OutcomeUnknown:
+    """Return the error of a whole request. `Overloaded` would promise that it had no effect."""
+    if isinstance(error, Overloaded) and has_written.get():
+        return OutcomeUnknown("outcome unknown: overloaded after a part of the request was run")
+    return error
 
 
 @lru_cache(maxsize=1024)
@@ -265,92 +299,146 @@ class FairOrder(Generic[K]):
         return next(iter(self._shares[self._budget.largest().caller][1]))
 
 
+@dataclass(slots=True)
+class _Window:
+    """The slots that a caller may fill with a kind of call that was just refused."""
+
+    kind: Hashable
+    size: int
+    until_s: float
+
+
+class Slots:
+    """Limits the calls at work. One caller can have a quarter; further calls wait their turn.
+
+    If a later queue refuses a call, as that of the leader does, this side backs off: it sends three
+    such calls for each two that succeed. It refuses the others itself, which costs less.
+    Calls without a kind are all sent, since any of them may be vital.
+    """
+
+    def __init__(self, total: int, wait_s_max: float = WAIT_S_MAX) -> None:
+        self._free, self.share = total, total // 4
+        self.working: dict[CallerPath, int] = {}
+        self.queue = FairQueue(wait_s_max)
+        self._windows: dict[CallerPath, _Window] = {}
+
+    async def run(
+        self,
+        caller: CallerPath,
+        kind: Hashable,
+        size: int,
+        work: Callable[[], Awaitable[T]],
+        wait: Callable[[Turn], Awaitable[None]] | None = Turn.wait,
+    ) -> T:
+        """Take `size` slots during `work`; at once without `wait`. Raises `WaitedTooLong`."""
+        if self._windows and kind and self._backs_off(caller, kind):
+            totals["refused"] += 1
+            raise WaitedTooLong
+        fits = size <= self._free and self._is_within_share(caller, size)
+        if wait is None or (fits and caller not in self.queue.callers):
+            self._begin(caller, size)
+        else:
+            turn = Turn(self.queue, (caller, kind), partial(self._begin, caller, size))
+            try:
+                await wait(turn)
+            except BaseException:
+                if turn.has_started:
+                    self._end(caller, size)
+                else:
+                    self._give_turns()  # a smaller call may have waited behind this one
+                raise
+        try:
+            result = await work()
+        except WaitedTooLong:
+            until_s = time.monotonic() + BACK_OFF_S
+            self._windows[caller] = _Window(kind, self.working[caller] - size, until_s)
+            raise
+        else:
+            if self._windows and (window := self._windows.get(caller)) and window.kind == kind:
+                window.size += size // 2
+            if self.queue.tickets:
+                self.queue.shed()  # not after a failure: an outage is no overload
+            return result
+        finally:
+            self._end(caller, size)
+
+    def _backs_off(self, caller: CallerPath, kind: Hashable) -> bool:
+        if (window := self._windows.get(caller)) is None or window.kind != kind:
+            return False
+        return self.working[caller] >= window.size and time.monotonic() < window.until_s
+
+    def _is_within_share(self, caller: CallerPath, size: int = 1) -> bool:
+        working = self.working.get(caller)
+        return working is None or working + size <= self.share
+
+    def _begin(self, caller: CallerPath, size: int) -> None:
+        self._free -= size
+        self.working[caller] = self.working.get(caller, 0) + size
+
+    def _end(self, caller: CallerPath, size: int) -> None:
+        self._free += size
+        if left := self.working.pop(caller) - size:
+            self.working[caller] = left
+        elif self._windows:
+            self._windows.pop(caller, None)
+        if self.queue.tickets:
+            self._give_turns()
+
+    def _give_turns(self) -> None:
+        """Start one call of each caller in turn, while there is room. The last may exceed it."""
+        callers, passed = self.queue.callers, 0  # only a few callers can have their whole share
+        while self._free > 0 and passed < len(callers):
+            if self._is_within_share(caller := next(iter(callers))):
+                self.queue.start_next()
+                passed = 0
+            else:
+                callers.move_to_end(caller)
+                passed += 1
+
+
 class CallBudget:
     """The calls that are under way at one place.
 
     Blocking reads sleep for minutes, so they have a budget of their own. Other calls are never
-    interrupted, because a write may already have its effect. One caller can have a quarter of them
-    at work. Further calls wait, and the waiting callers take turns.
+    interrupted, because a write may already have its effect. They take a slot for each byte.
     """
 
-    def __init__(self, scale: int = 1) -> None:
-        """`scale` multiplies the limits. The side that answers must allow more than one sender."""
+    def __init__(self, scale: int = 1, *, is_patient: bool = False) -> None:
+        """`scale` multiplies the limits. The side that answers must allow more than one sender.
+
+        Unless it `is_patient`, a wait ends before the time limit of a call to another agent does.
+        """
+        self._is_patient = is_patient
         self.blocking = Budget(BLOCKING_MAX * scale, "blocking reads")
         self.queued = Budget(QUEUED_BYTES_MAX, "waiting calls")
-        self._free_bytes = WORKING_BYTES * scale
-        self._caller_bytes_max = self._free_bytes // 4
-        self._working_bytes: dict[CallerPath, int] = {}
-        #: The turns that each caller waits for, with their sizes. The first caller is next.
-        self._queues: OrderedDict[CallerPath, OrderedDict[asyncio.Event, int]] = OrderedDict()
+        self.slots = {
+            Urgency.USUAL: Slots(WORKING_BYTES * scale),
+            Urgency.VITAL: Slots(WORKING_BYTES * scale // 2, VITAL_WAIT_S_MAX),
+        }
 
-    async def run(self, size: int, work: Callable[[], Awaitable[T]], *, blocks: bool = False) -> T:
-        """Run a call of `size` bytes for `current_caller`.
+    async def run(
+        self,
+        size: int,
+        work: Callable[[], Awaitable[T]],
+        urgency: Urgency = Urgency.USUAL,
+        kind: Hashable = "",
+        weight: int = 1,
+    ) -> T:
+        """Run a call of `size` bytes for `current_caller`, whose kinds of calls take turns.
 
-        Raises `Overloaded` before `work` starts, or at any time if it `blocks`.
+        At work it counts like `weight` calls.
+        Raises `Overloaded` before `work` starts; for a blocking read, at any time.
         """
         if not (caller := current_caller.get()):
             return await work()
-        if blocks:
+        if urgency is Urgency.BLOCKING:
             return await self.blocking.run(caller, 1 + (size >> 10), work)
-        size += CALL_BYTES
-        # A large KV value may exceed the whole budget. It counts as half, so two can be at work.
-        held, size = size, min(size, 2 * self._caller_bytes_max)
+        slots, held, size = self.slots[urgency], size + CALL_BYTES, size + weight * CALL_BYTES
         # One small call of each caller never waits, even if the calls of others take long.
-        is_first = size <= 2 * CALL_BYTES and caller not in self._working_bytes
-        fits = size <= self._free_bytes and self._is_within_share(caller, size)
-        if is_first or (fits and caller not in self._queues):
-            self._begin(caller, size)
-        else:
-            await self._wait_for_turn(caller, size, held)
-        try:
-            return await work()
-        finally:
-            self._end(caller, size)
+        is_first = size <= 2 * CALL_BYTES and caller not in slots.working
+        wait = None if is_first else partial(self._wait, caller, held)
+        # A large KV value may exceed the whole budget. It counts as half, so two can be at work.
+        return await slots.run(caller, kind, min(size, 2 * slots.share), work, wait)
 
-    def _is_within_share(self, caller: CallerPath, size: int) -> bool:
-        working = self._working_bytes.get(caller)
-        return working is None or working + size <= self._caller_bytes_max
-
-    def _begin(self, caller: CallerPath, size: int) -> None:
-        self._free_bytes -= size
-        self._working_bytes[caller] = self._working_bytes.get(caller, 0) + size
-
-    def _end(self, caller: CallerPath, size: int) -> None:
-        self._free_bytes += size
-        if left := self._working_bytes.pop(caller) - size:
-            self._working_bytes[caller] = left
-        if self._queues:
-            self._give_turns()
-
-    async def _wait_for_turn(self, caller: CallerPath, size: int, held: int) -> None:
-        turn = asyncio.Event()
-        self._queues.setdefault(caller, OrderedDict())[turn] = size
-        try:
-            await self.queued.run(caller, held, turn.wait, QUEUED_S_MAX)
-        except BaseException:
-            if turn.is_set():
-                self._end(caller, size)
-            else:
-                self._leave_queue(caller, turn)
-                self._give_turns()
-            raise
-
-    def _leave_queue(self, caller: CallerPath, turn: asyncio.Event) -> None:
-        del self._queues[caller][turn]
-        if not self._queues[caller]:
-            del self._queues[caller]
-
-    def _give_turns(self) -> None:
-        """Start one call of each caller in turn, while there is room. The last may exceed it."""
-        passed = 0  # callers that have their whole share; there can be only a few
-        while self._free_bytes > 0 and passed < len(self._queues):
-            caller, queue = next(iter(self._queues.items()))
-            turn, size = next(iter(queue.items()))
-            self._queues.move_to_end(caller)
-            if self._is_within_share(caller, size):
-                self._leave_queue(caller, turn)
-                self._begin(caller, size)
-                turn.set()
-                passed = 0
-            else:
-                passed += 1
+    def _wait(self, caller: CallerPath, size: int, turn: Turn) -> Awaitable[None]:
+        return self.queued.run(caller, size, turn.wait, None if self._is_patient else QUEUED_S_MAX)

@@ -56,7 +56,7 @@ async def _validate_content(message: bytes, *, may_write: bool = False) -> None:
         return
     if not may_write:
         limits.CALL.validate(len(message))
-    await take_turn(len(message))
+    await take_turn(len(message), may_refuse=True)
     total = 0
 
     def count(container: Sized) -> None:

@@ -4,6 +4,7 @@ from mutations.discovery_rules import DISCOVERY_RULES
 from mutations.disk_rules import DISK_RULES
 from mutations.engine_rules import ENGINE_RULES
 from mutations.member_rules import MEMBER_RULES
+from mutations.overload_rules import OVERLOAD_RULES
 from mutations.pool_rules import POOL_RULES
 from mutations.raft_rules import RAFT_RULES
 from mutations.release_rules import RELEASE_RULES
@@ -23,6 +24,7 @@ RULES = (
     | STATE_RULES
     | DISCOVERY_RULES
     | TRAFFIC_RULES
+    | OVERLOAD_RULES
     | VIEW_RULES
     | RELEASE_RULES
     | WRITE_RULES

@@ -18,7 +18,7 @@ from mutations.table import RULES
 from simulation.cluster.engine import ENGINES
 from simulation.discovery.faults import DISCOVERY_FAULTS
 from simulation.faults import FAULTS
-from simulation.faults.drills import DRILLS
+from simulation.faults.drills import NAMED_DRILLS
 from simulation.faults.starts import STARTS
 from simulation.fleets.oracle import shortfall
 from simulation.scenario import Options, Outcome, simulate, start_of
@@ -40,7 +40,7 @@ def seed_range(text: str) -> range:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser("python -m simulation", description=__doc__)
     add = parser.add_argument
-    faults = [fault.__name__ for fault in (*FAULTS, *DRILLS, *STARTS, *DISCOVERY_FAULTS)]
+    faults = [fault.__name__ for fault in (*FAULTS, *NAMED_DRILLS, *STARTS, *DISCOVERY_FAULTS)]
     add("--seeds", type=seed_range, default="0-99", help="such as 7, 0-99 (default) or 100-")
     add("--minutes", type=float, default="inf", help="start no further seed after this time")
     add("--jobs", type=int, default=os.cpu_count(), help="processes; default: one per core")

@@ -26,7 +26,7 @@ from simulation.cluster.engine import ENGINES
 from simulation.discovery.run import DiscoveryRun
 from simulation.faults import FAULTS, Fault
 from simulation.faults.disks import empty_moved_copies
-from simulation.faults.drills import DRILLS, ENGINE_DRILLS
+from simulation.faults.drills import DRILLS, ENGINE_DRILLS, NAMED_DRILLS
 from simulation.faults.members import rolling_upgrade
 from simulation.faults.starts import STARTS, plain_start
 from simulation.fleets.on_state import StateSite
@@ -159,7 +159,7 @@ class Scenario:
         if self._options.drills == "engine":
             return ENGINE_DRILLS
         if named := self._options.faults:
-            return [each for each in DRILLS if each.__name__ in named]
+            return [each for each in NAMED_DRILLS if each.__name__ in named]
         # A restore with an unknown outcome could still undo the writes of a drill.
         return DRILLS if not self.cluster.has_restores and self._rng.random() < 0.1 else ()
 

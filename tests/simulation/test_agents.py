@@ -148,3 +148,13 @@ def test_a_deadlock_after_a_missed_seal_is_noticed() -> None:
     options = "--seeds 0-20 --seconds 1 --servers 3 --faults transfer missed_seal"
     simulate(options, "--until", "seal missed")
     assert "FAILED recovery" in simulate(options, "--without", "seal-snapshot", status=1)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_a_flood_costs_the_service_only_without_refusals() -> None:
+    catcher = RULES["overload-refusal"].catcher
+    assert isinstance(catcher, Seed)
+    options = f"{catcher.options} --seeds 0"
+    simulate(options, "--until", "flood checked")
+    assert "FAILED overload" in simulate(options, "--without", "overload-refusal", status=1)

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -554,3 +555,23 @@ def test_events_continue_after_failures(monkeypatch: pytest.MonkeyPatch) -> None
 
 def _answer(index: int) -> Response:
     return Response(200, {"x-consul-index": str(index)}, b"[]")
+
+
+def test_a_refused_request_is_repeated_after_the_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses: list[float] = []
+
+    class Busy(Echo):
+        def send_response(self, code: int, message: str | None = None) -> None:
+            super().send_response(code if len(pauses) == 2 else 429)
+            self.send_header("Retry-After", "2")
+
+    clock = SimpleNamespace(sleep=pauses.append, monotonic=lambda: sum(pauses))
+    monkeypatch.setattr("registry.client.time", clock)
+    with running(server := HTTPServer(("127.0.0.1", 0), Busy)):
+        client = Client(Settings(address=f"127.0.0.1:{server.server_port}"))
+        assert client.get("/a", accept=(429,)).status == 429
+        assert client.put("/a", body=b"value").json()["body"] == "value"
+        assert [2 <= each <= 3 for each in pauses] == [True, True]
+        pauses.append(0)
+        with pytest.raises(ApiError, match="429"):
+            client.get("/a")

@@ -32,7 +32,7 @@ from registry.errors import (
     Unavailable,
 )
 from registry.plugin_api import Read, Result
-from registry.runtime.shares import CallBudget, CallerPath, current_caller
+from registry.runtime.shares import CallBudget, CallerPath, Urgency, current_caller
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused, WriteOrigin
 from registry.state.machine import decode_command, decode_query, encode_command, encode_query
 from registry.values.acl import HIDDEN
@@ -141,10 +141,11 @@ class Actor:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(admitted, self.loop))
 
     async def _admitted(self, work: Callable[[], Awaitable[T]], blocks: bool) -> T:
+        urgency = Urgency.BLOCKING if blocks else Urgency.USUAL
         before = current_caller.set(self.caller)
         try:
             with self.explaining_denials():
-                return await (self.budget.run(0, work, blocks=blocks) if self.budget else work())
+                return await (self.budget.run(0, work, urgency) if self.budget else work())
         except TokenNotFound as error:
             if self.is_server:
                 raise Unavailable("this server is not in the Raft configuration") from error

@@ -21,6 +21,7 @@ from typing import Any
 from registry.agent.telemetry import runtime as runtime_metrics
 from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.config.values import AgentConfig
+from registry.runtime import fair_queue
 
 INTERVAL_S = 10
 INTERVALS_KEPT = 6
@@ -304,6 +305,8 @@ def _aggregate_of(table: _Table, series: Series) -> Aggregate:
 def _runtime_gauges(metrics: Metrics) -> None:
     for name, value in runtime_metrics.measure().items():
         metrics.gauge(f"runtime.{name}", value)
+    for name, count in fair_queue.totals.items():
+        metrics.gauge(f"admission.{name}", count)
 
 
 def _row(item: tuple[Series, Aggregate]) -> dict[str, Any]:

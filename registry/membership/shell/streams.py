@@ -18,16 +18,16 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final
 
-from registry.errors import RemoteProtocolError
+from registry.errors import Overloaded, RemoteProtocolError
 from registry.membership.addresses import Address, format_address
 from registry.membership.interfaces import STREAMS_MAX, OpenStream, StreamContent
 from registry.membership.shell.live_core import LiveCore, now_ms
 from registry.membership.shell.measuring import PoolMetrics
 from registry.membership.swim.exchange import validate_reply
 from registry.membership.swim.stream_reading import NoReply, StreamBuffer, StreamResult
-from registry.membership.swim.wire import PushPull, SwimNode, encode_push_pull
+from registry.membership.swim.wire import Ping, PushPull, SwimNode, encode_push_pull
 from registry.runtime.listener import Accepted, Listener, StreamProtocol
-from registry.runtime.shares import Budget, Claim, expire, outgoing_slots
+from registry.runtime.shares import Budget, CallerPath, Claim, Slots, expire, outgoing_slots
 from registry.values.source_address import source_address
 
 #: Longer messages are decoded in the thread. Decompressed they may be a hundred times as long.
@@ -38,6 +38,12 @@ LONG_BYTES_MAX: Final = 48 << 20
 
 #: Most incoming connections, including those whose message has not arrived yet.
 CONNECTIONS_MAX: Final = 4 * STREAMS_MAX
+
+#: Long requests that the thread holds at a time. The others wait where they can be refused.
+_DECODING_MAX: Final = 4
+
+#: The longest wait in each of the two queues under overload. A peer gives up after 10 s.
+_WAIT_S_MAX: Final = 4.0
 
 _CHUNK_BYTES = 64 << 10
 
@@ -51,7 +57,8 @@ _thread = ThreadPoolExecutor(1, thread_name_prefix="gossip-streams")
 class Streams:
     def __init__(self, live: LiveCore) -> None:
         self._live = live
-        self._serving = 0
+        self._decoding = Slots(_DECODING_MAX, _WAIT_S_MAX)
+        self._serving = Slots(STREAMS_MAX, _WAIT_S_MAX)
         self._gather_until_ms = 0.0
         self._memory = Budget(LONG_BYTES_MAX, "long gossip messages")
 
@@ -84,25 +91,29 @@ class Streams:
                     request = await read_message(reader, received, swim.envelope.refuses_stream)
                     if request:
                         accepted.establish()
-                        await self._answer(request, writer)
+                        await self._answer(accepted.caller, request, writer)
                 writer.close()
                 await writer.wait_closed()
-        except (OSError, TimeoutError, RemoteProtocolError) as error:
+        except (OSError, TimeoutError, RemoteProtocolError, Overloaded) as error:
             self._live.metrics.count("memberlist.tcp.failed")
             log.debug("a stream failed: peer=%s reason=%s", format_address(accepted.peer), error)
 
-    async def _answer(self, request: bytes, writer: asyncio.StreamWriter) -> None:
-        if self._serving >= STREAMS_MAX:
-            raise RemoteProtocolError("too many messages at a time")
-        self._serving += 1
-        try:
-            reply = await self._reply_to(await self._decode(request))
-            if reply and not writer.is_closing():
-                self._live.metrics.count("memberlist.tcp.sent", len(reply))
-                writer.write(reply)
-                await writer.drain()
-        finally:
-            self._serving -= 1
+    async def _answer(self, caller: CallerPath, data: bytes, writer: asyncio.StreamWriter) -> None:
+        if len(data) <= SHORT_BYTES:
+            request = await self._decode(data)
+        else:
+            request = await self._decoding.run(caller, "", 1, partial(self._decode, data))
+        if isinstance(request, Ping):
+            await self._send_reply(request, writer)  # a late one would fail a probe
+        else:
+            await self._serving.run(caller, "", 1, partial(self._send_reply, request, writer))
+
+    async def _send_reply(self, request: StreamResult, writer: asyncio.StreamWriter) -> None:
+        reply = await self._reply_to(request)
+        if reply and not writer.is_closing():
+            self._live.metrics.count("memberlist.tcp.sent", len(reply))
+            writer.write(reply)
+            await writer.drain()
 
     async def _reply_to(self, request: StreamResult) -> bytes:
         steps = self._live.running.swim.handle_request(request)

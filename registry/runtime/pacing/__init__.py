@@ -3,6 +3,7 @@
 Choose by what is known about the work:
 
     module      the work                           one iteration runs     the next one is
+    admission   new requests, which may be refused 4 ms for each lane     of the next caller
     bursts      many short calls; each must run    64 calls               the oldest
     backlog     items that may be added again      a given number, each   of the next owner
                 while they wait, or be withdrawn   item once

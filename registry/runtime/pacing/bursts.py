@@ -23,21 +23,21 @@ class BurstQueue:
         self._after_iteration = after_iteration
         self._count = 0  # of this iteration
         self.waiting: deque[Callable[[], object]] = deque()
-        self._has_ended = False
+        self.has_ended = False
 
     def run(self, step: Callable[[], object]) -> None:
         """Call `step` now, or in a later iteration if this one is full. The order is kept."""
         if not self._count:
             asyncio.get_running_loop().call_soon(self._next_iteration)
         self._count += 1
-        if self._count > STEPS_PER_ITERATION and not self._has_ended:
+        if self._count > STEPS_PER_ITERATION and not self.has_ended:
             self.waiting.append(step)
         else:
             step()
 
     def end(self) -> None:
         """Call all waiting steps, and delay no more: a server that stops waits only for tasks."""
-        self._has_ended = True
+        self.has_ended = True
         while self.waiting:
             self.waiting.popleft()()
 

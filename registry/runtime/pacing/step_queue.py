@@ -2,20 +2,23 @@
 
 A request within the limits may still need tens of milliseconds. If hundreds of them ran in one
 iteration of the loop, a leader would miss its heartbeats. So the loop is free after each such step,
-for as long as the step took. A step runs at once if no other one has run just before.
+for as long as it computed. A step runs at once if no other one has run just before.
 
 Small steps overtake large ones, so a flood of the largest requests delays ordinary ones little.
+Steps of about the same size share a `FairQueue`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import heapq
-import itertools
+import math
 import time
 from collections.abc import Callable
 from typing import Final
 from weakref import WeakKeyDictionary
+
+from registry.runtime.fair_queue import WAIT_S_MAX, FairQueue, Turn
+from registry.runtime.shares import current_caller
 
 #: A step of this many bytes lets smaller ones overtake it for one second.
 _BYTES_PER_S: Final = 10_000
@@ -25,37 +28,44 @@ _PAUSE_S_MIN: Final = 0.005
 
 _Step = Callable[[], object]
 
-#: The waiting steps of each loop that runs a step or pauses, as a heap.
-_waiting: WeakKeyDictionary[asyncio.AbstractEventLoop, list[tuple[float, int, _Step]]]
+#: The queues of each loop that runs a step or pauses, by rounded size and longest wait.
+_waiting: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[tuple[int, float], FairQueue]]
 _waiting = WeakKeyDictionary()
-_arrivals = itertools.count()
 
 
 def call_in_turn(size_bytes: int, step: _Step) -> None:
     """Call `step` now, or when it is its turn."""
     loop = asyncio.get_running_loop()
     if loop in _waiting:
-        due_s = loop.time() + size_bytes / _BYTES_PER_S
-        heapq.heappush(_waiting[loop], (due_s, next(_arrivals), step))
+        _queue(loop, size_bytes, math.inf).add((current_caller.get(),), step, step)
     else:
-        _waiting[loop] = []
+        _waiting[loop] = {}
         _run(loop, step)
 
 
-async def take_turn(size_bytes: int) -> None:
-    """Return when it is the caller's turn. The turn lasts until the caller waits again."""
-    turn = asyncio.get_running_loop().create_future()
+async def take_turn(size_bytes: int, *, may_refuse: bool = False) -> None:
+    """Return when it is the caller's turn. The turn lasts until the caller waits again.
 
-    def wake() -> None:
-        if not turn.cancelled():
-            turn.set_result(None)
+    A request that has had no effect yet passes `may_refuse`, and may get `WaitedTooLong`.
+    """
+    loop = asyncio.get_running_loop()
+    if loop in _waiting:
+        queue = _queue(loop, size_bytes, WAIT_S_MAX if may_refuse else math.inf)
+        await Turn(queue, (current_caller.get(),)).wait()
+    else:
+        call_in_turn(size_bytes, lambda: None)
 
-    call_in_turn(size_bytes, wake)
-    await turn
+
+def _queue(loop: asyncio.AbstractEventLoop, size_bytes: int, wait_s_max: float) -> FairQueue:
+    low_bits = max(0, size_bytes.bit_length() - 2)
+    queues, key = _waiting[loop], (size_bytes >> low_bits << low_bits, wait_s_max)
+    if key not in queues:
+        queues[key] = FairQueue(wait_s_max)
+    return queues[key]
 
 
 def _run(loop: asyncio.AbstractEventLoop, step: _Step) -> None:
-    began_s = time.perf_counter()
+    began_s = time.thread_time()
     try:
         step()
     finally:
@@ -63,14 +73,20 @@ def _run(loop: asyncio.AbstractEventLoop, step: _Step) -> None:
 
 
 def _pause(loop: asyncio.AbstractEventLoop, began_s: float) -> None:
-    if (took_s := time.perf_counter() - began_s) < _PAUSE_S_MIN:
+    if (took_s := time.thread_time() - began_s) < _PAUSE_S_MIN:
         _run_next(loop)
     else:
         loop.call_later(took_s, _run_next, loop)
 
 
 def _run_next(loop: asyncio.AbstractEventLoop) -> None:
-    if _waiting[loop]:
-        _run(loop, heapq.heappop(_waiting[loop])[2])
+    due_s = {}
+    for (size_bytes, _), queue in _waiting[loop].items():
+        if queue.tickets:
+            due_s[queue] = queue.oldest.arrived_s + size_bytes / _BYTES_PER_S
+    if due_s:
+        _run(loop, min(due_s, key=due_s.__getitem__).start_next)
+        for queue in due_s:
+            queue.shed()  # after the step, so that the refusals do not count as its time
     else:
         del _waiting[loop]

@@ -8,14 +8,40 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import partial
+from typing import Final
+
+import msgspec
 
 from registry.calls.base import WITH_TOKEN, CallTarget, TokenEnvelope, decode
 from registry.calls.datacenters import RelayCall
-from registry.calls.state import NEXT, READ, ReadCall
+from registry.calls.state import NEXT, READ, WRITE, ReadCall, WriteCall
 from registry.calls.syncs import SyncReportCall
 from registry.errors import RemoteProtocolError
 from registry.rpc.connection import Connection
-from registry.runtime.shares import CallBudget
+from registry.runtime.fair_queue import Turn
+from registry.runtime.pacing.admission import running_lanes
+from registry.runtime.shares import VITAL_BYTES_MAX, CallBudget, Urgency, current_caller
+from registry.state.base import Command
+
+#: Methods of calls, and tags of commands and queries. A renewal may need the lookup of its token.
+VITAL: Final = frozenset(
+    (
+        "facts",
+        "ready",
+        "ping-agents",
+        "leaving",
+        "prober-heartbeat",
+        "session-renew",
+        "lease-renew",
+        "acl-resolve",
+    )
+)
+
+
+class _Tagged(msgspec.Struct, frozen=True):
+    """Any command or query."""
+
+    type: str
 
 
 @dataclass(slots=True)
@@ -29,11 +55,20 @@ class FairTarget:
         send = partial(self.target.call, method, body)
         if method == SyncReportCall.method and isinstance(self.target, Connection):
             send = partial(self.target.call, method, body, is_long_poll=True)
-        return await self.budget.run(len(body), send, blocks=is_blocking(method, body))
+        return await self.budget.run(len(body), send, *classify(method, body))
 
 
-def is_blocking(method: str, body: bytes) -> bool:
-    """Return whether a message is a blocking read, perhaps with a token or for a relay."""
+async def continue_in_turn(command: Command) -> None:
+    """Keep writes that have waited together from all going on at once. Raises `WaitedTooLong`."""
+    if caller := current_caller.get():
+        tag = command.__struct_config__.tag
+        lane = running_lanes()[Urgency.VITAL if tag in VITAL else Urgency.USUAL]
+        await Turn(lane.queue(), (caller, type(command))).wait()
+
+
+def classify(method: str, body: bytes) -> tuple[Urgency, str]:
+    """Return the urgency and the kind of a message, which may have a token or be for a relay."""
+    is_small = len(body) <= VITAL_BYTES_MAX
     try:
         if method == RelayCall.method:
             relay = RelayCall.from_body(body)
@@ -42,7 +77,15 @@ def is_blocking(method: str, body: bytes) -> bool:
             envelope = decode(body, TokenEnvelope)
             method, body = envelope.method, envelope.body
         if method in (NEXT, SyncReportCall.method):
-            return True
-        return method == READ and decode(body, ReadCall).options.min_index != 0
-    except RemoteProtocolError:
-        return False  # its handler reports the error
+            return Urgency.BLOCKING, method
+        if method == READ:
+            read = decode(body, ReadCall)
+            if read.options.min_index:
+                return Urgency.BLOCKING, method
+            if is_small:
+                method = decode(read.query, _Tagged).type
+        elif method == WRITE and is_small:
+            method = decode(decode(body, WriteCall).command, _Tagged).type
+    except (RemoteProtocolError, RecursionError):
+        return Urgency.USUAL, ""  # its handler reports the error
+    return Urgency.VITAL if is_small and method in VITAL else Urgency.USUAL, method

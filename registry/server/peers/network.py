@@ -16,7 +16,7 @@ from registry.rpc.server import RpcServer, RpcServerSettings
 from registry.rpc.stream import Hello
 from registry.server.peers import peer_authenticator, raft_transport
 from registry.server.peers.addresses import AddressBook
-from registry.server.peers.fair_calls import is_blocking
+from registry.server.peers.fair_calls import classify
 from registry.server.peers.members import server_of
 from registry.server.peers.peer_authenticator import PeerAuthenticator
 from registry.server.peers.raft_transport import RpcTransport, wrong_server
@@ -82,7 +82,7 @@ class ServerNetwork:
             recorder,
             admit=self._admit,
             identify=self._identify,
-            is_blocking=is_blocking,
+            classify=classify,
             find_protocol=find_protocol,
             settings=settings.rpc,
         )

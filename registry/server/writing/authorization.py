@@ -18,6 +18,7 @@ from registry.server.acl.mixed import AclModeCheck
 from registry.server.acl.secondary import SecondaryAcl
 from registry.server.consensus import Consensus
 from registry.server.host import ReplicatedState
+from registry.server.peers.fair_calls import continue_in_turn
 from registry.server.secrets.keeper import SecretKeeper
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state.acl.rechecked import CheckedPermissions
@@ -48,6 +49,7 @@ class Authorization:
         """Pass on what the token allows, and return what it may see. Raises `PermissionDenied`."""
         if not self.consensus.try_lease_read():
             await self.state.admit(ReadOptions())  # a new leader may not have applied a revocation
+            await continue_in_turn(write.command)
         command, authorizer = write.command, self.authorizer
         if self.primary is not None and self.primary.is_for_primary(command):
             return await self.primary.write_in_primary(command, write.token)

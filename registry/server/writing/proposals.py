@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import cache
 from typing import Any, TypeGuard
 
-from registry.runtime.shares import CallBudget
+from registry.runtime.shares import CallBudget, has_written
 from registry.runtime.tasks import shielded
 from registry.server.consensus import Consensus
 from registry.server.writing.large_nodes import propose_in_groups
@@ -33,7 +33,7 @@ from registry.state.limits import (
     validate_size_without_values,
 )
 from registry.state.machine import StateMachine, encode_command
-from registry.state.txn import TxnOutcome
+from registry.state.txn import Txn, TxnOutcome
 from registry.values.recorder import Recorder
 
 #: Receives a stamped command at the moment it is submitted, and the future of its result.
@@ -48,7 +48,7 @@ class Proposer:
     ) -> None:
         self._consensus, self._machine, self._levels = consensus, machine, levels
         #: Three quarters of what consensus takes. The rest is for the leader's own commands.
-        self._budget = CallBudget(scale=3)
+        self._budget = CallBudget(scale=3, is_patient=True)
         self._timer = cache(recorder.timer)
         self._observers: dict[type[Command], list[Observer]] = {}
 
@@ -71,7 +71,13 @@ class Proposer:
             await propose_in_groups(command, self._machine, self.propose)
         stamped = command.stamped(time.time_ns() // 1_000_000)
         data = self._encode(stamped, checked)
-        result = await self._budget.run(len(data), lambda: self._submit(stamped, data))
+        result = await self._budget.run(
+            len(data),
+            lambda: self._submit(stamped, data),
+            kind=type(command),
+            weight=_weight(command),
+        )
+        has_written.set(True)
         if command.timer:
             self._timer(command.timer).add((time.perf_counter() - began_s) * 1000)
         return result
@@ -116,6 +122,13 @@ class Proposer:
         for observe in observers:
             observe(command, applied)
         return shielded(applied) if observers else applied
+
+
+def _weight(command: Command) -> int:
+    """Keeps few costly commands in the log, where nothing can overtake or refuse them."""
+    if isinstance(command, Txn):
+        return 2 * len(command.operations) or 1
+    return 4 if isinstance(command, Register | Deregister) else 1
 
 
 def _may_change_whole_node(command: Command) -> TypeGuard[Register | Deregister]:

@@ -88,6 +88,11 @@ class HttpClient:
         agent.scheduler.note(f"http {reply.status}", detail)
         return reply
 
+    def close(self) -> None:
+        for connections in self._idle.values():
+            for connection in connections:
+                connection.transport.close()
+
     async def _connect(self, ip: str) -> _Connection:
         while self._idle[ip]:
             if not (connection := self._idle[ip].pop()).transport.is_closing():

@@ -14,6 +14,7 @@ from simulation.faults import (
     differences,
     disks,
     firewalls,
+    floods,
     foreign,
     forgeries,
     installations,
@@ -124,3 +125,6 @@ DRILLS = (
     upgrades.second_failure,
     upgrades.slow_upgrade,
 )
+
+#: Those that `--faults` can name. A flood costs too much to be drawn by chance.
+NAMED_DRILLS = (*DRILLS, floods.flood)

@@ -22,6 +22,8 @@ class Host:
         self.has_power = True
         #: The longest time of one job in a thread, such as a sync.
         self.job_s_max = JOB_S_MAX
+        #: Computing takes no time, but for `Process.compute`.
+        self.cpu_s = 0.0
         self.wall_offset_s = _FIRST_WALL_S
         self.clock_rate = clock_rate
         self.first_uptime_s = self.rng.uniform(10, 10_000)

@@ -76,6 +76,7 @@ class Process(SocketCalls):
     def iterate(self) -> None:
         """Run the callbacks that are ready now."""
         ready, running.process = self._ready, self
+        cpu_s = self.host.cpu_s
         for _ in range(len(ready)):
             if self.is_paused:
                 break
@@ -89,10 +90,16 @@ class Process(SocketCalls):
                 if not self._countdown:
                     self._interruption()
         running.process = None
-        if ready and not self.is_paused:
+        if took_s := self.host.cpu_s - cpu_s:
+            self.scheduler.at(self.scheduler.now_s + took_s, self.scheduler.runnable.append, self)
+        elif ready and not self.is_paused:
             self.scheduler.runnable.append(self)
         else:
             self._is_runnable = False
+
+    def compute(self, seconds: float) -> None:
+        """Let the running callback take CPU time. It delays the next iteration."""
+        self.host.cpu_s += seconds
 
     def interrupt_after(self, callbacks: int, action: Callable[[], object]) -> None:
         """Call `action` after this many callbacks. It replaces an earlier action."""

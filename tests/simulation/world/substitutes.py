@@ -40,7 +40,7 @@ _CLOCKS: dict[str, Callable[[Host], float]] = {
     "perf_counter": Host.monotonic,
     "clock_gettime": Host.monotonic,
     "time": Host.wall,
-    "thread_time": lambda host: 0.0,  # computing takes no time
+    "thread_time": lambda host: host.cpu_s,
 }
 
 FILE_CALLS: dict[object, list[str]] = {

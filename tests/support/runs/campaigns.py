@@ -56,6 +56,11 @@ def _engine_simulation(scale: float) -> Iterator[str]:
         yield f"simulation --seeds {first}-{first + count - 1} {options}"
 
 
+def _overload(scale: float) -> Iterator[str]:
+    options = "--seconds 1 --servers 3 --engine raft --faults transfer guarded_start flood"
+    yield f"simulation --seeds 0-{math.ceil(20 * scale) - 1} {options} --keep-going"
+
+
 def _rollouts(scale: float) -> Iterator[str]:
     for depth, count in (("state", 2000), ("agents", 200)):
         last = math.ceil(count * scale) - 1
@@ -148,6 +153,9 @@ CAMPAIGNS = {
     "eureka": Campaign(
         "Spring's clients list the same with two agents as with two Eureka peers, through faults",
         _tests("tests/clients/test_eureka_peers.py -s"),
+    ),
+    "overload": Campaign(
+        "20 simulated clusters get four times their capacity, beside a bystander", _overload
     ),
     "rollouts": Campaign(
         "2,200 simulated fleets get good, fatal and withdrawn releases while servers fail",

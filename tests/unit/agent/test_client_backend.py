@@ -7,6 +7,7 @@ import random
 import time
 from collections.abc import AsyncIterator, Awaitable
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -23,9 +24,11 @@ from registry.errors import (
     OutcomeUnknown,
     Overloaded,
     RegistryError,
+    WaitedTooLong,
 )
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
+from registry.runtime.shares import current_caller
 from registry.server.peers.server_list import ServerList
 from registry.state.base import ReadOptions, Refused
 from registry.state.key_listings import KvList
@@ -402,3 +405,12 @@ def test_the_bucket_fills_at_its_rate() -> None:
     limit.configure(-1, 0)
     for _ in range(100):
         limit.take()
+
+
+async def test_only_the_agents_own_calls_are_repeated_after_an_overload(
+    client: ClientBackend, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(FactsCall, "send", AsyncMock(side_effect=[WaitedTooLong(), "facts"] * 2))
+    assert await outcome(client.ask(FactsCall())) == "facts"
+    current_caller.set(("a client",))
+    assert isinstance(await outcome(client.ask(FactsCall())), WaitedTooLong)

@@ -31,6 +31,7 @@ from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
 from registry.rpc.server import Caller, RpcServer, RpcServerSettings
 from registry.rpc.stream import PREFACE, ConnectionLimits, Hello, Side, Stream
 from registry.runtime import shares
+from registry.runtime.shares import Urgency
 from registry.values.recorder import NullRecorder
 from support.http_api.wire import outcome_of
 from support.timing.waiting import until
@@ -881,12 +882,12 @@ async def test_a_caller_hears_the_server_while_a_large_request_arrives(handlers:
             assert stream.data_to_send(), "the answer to a ping"
 
 
-def waits(method: str, body: bytes) -> bool:
-    return method == "wait"
+def waits(method: str, body: bytes) -> tuple[Urgency, str]:
+    return Urgency.BLOCKING if method == "wait" else Urgency.USUAL, method
 
 
 async def test_blocking_reads_of_one_agent_leave_room_for_all_others(handlers: Handlers) -> None:
-    server, address = make_server(handlers, is_blocking=waits)
+    server, address = make_server(handlers, classify=waits)
     async with running(server), AsyncExitStack() as stack:
         group = await stack.enter_async_context(asyncio.TaskGroup())
         greedy, other = [stack.enter_context(closing(await dial(address, CLIENT))) for _ in "ab"]
@@ -917,7 +918,7 @@ async def test_a_known_server_has_a_reserve(
 
     monkeypatch.setattr(shares, "BLOCKING_MAX", 4)
     settings = RpcServerSettings(connections_per_address_max=11)
-    server, address = make_server(handlers, is_blocking=waits, identify=identify, settings=settings)
+    server, address = make_server(handlers, classify=waits, identify=identify, settings=settings)
     async with running(server), AsyncExitStack() as stack:
         group = await stack.enter_async_context(asyncio.TaskGroup())
 

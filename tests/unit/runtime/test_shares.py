@@ -9,9 +9,14 @@ from functools import partial
 
 import pytest
 
-from registry.errors import Overloaded
+from registry.calls.base import WITH_TOKEN, TokenEnvelope, encode
+from registry.calls.state import WRITE, WriteCall
+from registry.errors import Overloaded, WaitedTooLong
 from registry.runtime import shares
 from registry.runtime.shares import Budget, CallBudget, Claim, caller_at, current_caller
+from registry.server.peers.fair_calls import classify
+from registry.state.machine import encode_command
+from registry.state.sessions import SessionRenew
 from support.http_api.wire import outcome_of
 from support.timing.waiting import until
 
@@ -75,7 +80,8 @@ class Calls:
 
         current_caller.set((caller,) if caller else ())
         self.tasks += [
-            self.group.create_task(outcome_of(self.budget.run(size, work))) for _ in range(count)
+            self.group.create_task(outcome_of(self.budget.run(size, work, kind="write")))
+            for _ in range(count)
         ]
         await asyncio.sleep(0)
 
@@ -86,7 +92,8 @@ async def calls() -> AsyncIterator[Calls]:
         yield (made := Calls(group))
         for task in made.tasks:
             task.cancel()
-    assert (made.budget._working_bytes, made.budget._queues) == ({}, {})
+    for slots in made.budget.slots.values():
+        assert (slots.working, slots.queue.callers) == ({}, {})
 
 
 async def test_one_caller_gets_a_quarter(calls: Calls) -> None:
@@ -127,3 +134,25 @@ async def test_waiting_calls_are_bounded(calls: Calls) -> None:
     await calls.send("greedy", 200)
     assert isinstance(await calls.tasks[4], Overloaded)
     assert calls.budget.queued.held <= shares.QUEUED_BYTES_MAX
+
+
+async def test_a_vital_call_passes_the_other_calls_of_its_caller(calls: Calls) -> None:
+    await calls.send("greedy", 300, size=0)
+    renewal = encode(WriteCall(0, encode_command(SessionRenew(id="a"))))
+    urgency, _ = classify(WITH_TOKEN, encode(TokenEnvelope("token", WRITE, renewal)))
+    assert await calls.budget.run(0, lambda: asyncio.sleep(0, "renewed"), urgency) == "renewed"
+
+
+async def test_a_sender_backs_off_after_a_refusal(
+    calls: Calls, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refused() -> None:
+        raise WaitedTooLong
+
+    monkeypatch.setattr(shares, "BACK_OFF_S", 3600)
+    await calls.send("loud", 2, size=0)
+    await outcome_of(calls.budget.run(0, refused, kind="write"))
+    await calls.send("loud", size=0)
+    await calls.send("quiet", size=0)
+    assert calls.started == ["loud", "loud", "quiet"]
+    assert isinstance(await calls.tasks[2], WaitedTooLong)

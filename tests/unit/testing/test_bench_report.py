@@ -108,7 +108,7 @@ def test_a_loss_is_as_long_as_the_inverse_win() -> None:
 
 
 def test_rows_are_chosen_by_patterns(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--list", "--only=required,put_c*", "--skip=*dns*,c*,pool_*,outage_*"]) == 0
+    assert main(["--list", "--only=required,put_c*", "--skip=*dns*,c*,pool_*,o*"]) == 0
     assert capsys.readouterr().out.split() == [
         "list_folders",
         "put_cas",

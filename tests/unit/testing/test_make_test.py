@@ -145,6 +145,7 @@ def test_the_files_of_a_campaign_exist(name: str) -> None:
     assert paths or name in (
         "simulation",
         "engine-simulation",
+        "overload",
         "rollouts",
         "discovery",
         "mutations",

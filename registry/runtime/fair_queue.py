@@ -1,0 +1,194 @@
+"""The queue in which requests wait, with the one rule that refuses them under overload.
+
+Callers take turns, and so do the kinds of requests of each caller. So only requests beyond a fair
+share wait long. A request is refused if it has waited too long *and* the queue is overloaded.
+
+A long wait alone proves no overload. A pause, a hanging disk or an election causes one too, and so
+do many clients that each wait for their answer. Such a queue grows once, or while nothing starts.
+An overloaded queue keeps falling behind while it works. So its *excess* is compared once in each
+round: the requests that have arrived since it was last empty, less those that have started.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from registry.errors import WaitedTooLong
+from registry.runtime.log_limiter import LogLimiter
+
+logger = logging.getLogger("registry.runtime.shares")
+
+#: The longest wait in an overloaded queue. A request may pass several queues.
+WAIT_S_MAX: Final = 0.4
+
+#: A round lasts this long at least. A stall, however long, is one round.
+ROUND_S: Final = 0.25
+
+#: Overload begins after this many rounds with a new record of the excess. Others count against it.
+GROWING_ROUNDS: Final = 4
+
+#: It ends after this time without a record. Senders that back off empty the queue for a moment.
+CALM_S: Final = 1.5
+
+#: This excess is no overload: by default, one address can have no more requests at work.
+EXCESS_MAX: Final = 256
+
+#: A client that gives up after a long wait adds this much. Few costly requests can overload too.
+_GIVEN_UP_EXCESS: Final = 32
+
+#: Refusals cost less in groups. A full group takes a few milliseconds.
+_REFUSED_AT_ONCE: Final = 128
+_REFUSAL_PAUSE_S: Final = 0.05
+
+#: The requests of this process, for its metrics.
+totals = Counter({"waiting": 0, "refused": 0, "abandoned": 0})
+
+#: A caller, then ever narrower kinds of its requests.
+Flow = tuple[Hashable, ...]
+
+
+@dataclass(slots=True, eq=False)
+class Ticket:
+    """A waiting request. Unless it is withdrawn, one of its two functions is called, once."""
+
+    queue: FairQueue
+    flow: Flow
+    start: Callable[[], object]
+    refuse: Callable[[], object]
+    arrived_s: float
+
+    def withdraw(self) -> None:
+        self.queue.withdraw(self)
+
+
+class FairQueue:
+    """Its owner calls `start_next` when it has room, and `shed` when it has made progress."""
+
+    def __init__(self, wait_s_max: float = WAIT_S_MAX) -> None:
+        self._wait_s_max = wait_s_max
+        #: Oldest first.
+        self.tickets: OrderedDict[Ticket, None] = OrderedDict()
+        #: A tree with a level for each part of a flow, and tickets as leaves. The first is next.
+        self.callers: OrderedDict[Any, Any] = OrderedDict()
+        self._excess = self._record = self._growing_rounds = 0
+        self._round_ends_s = self._overload_ends_s = self._next_refusals_s = 0.0
+        self._log_limiter = LogLimiter()
+
+    @property
+    def oldest(self) -> Ticket:
+        return next(iter(self.tickets))
+
+    @property
+    def is_overloaded(self) -> bool:
+        return time.monotonic() < self._overload_ends_s
+
+    def add(self, flow: Flow, start: Callable[[], object], refuse: Callable[[], object]) -> Ticket:
+        ticket = Ticket(self, flow, start, refuse, time.monotonic())
+        if not self.tickets and not self.is_overloaded:
+            self._excess = self._record = self._growing_rounds = 0
+            self._round_ends_s = ticket.arrived_s + ROUND_S
+        branch = self.callers
+        for name in flow:
+            if name not in branch:
+                branch[name] = OrderedDict()
+            branch = branch[name]
+        branch[ticket] = self.tickets[ticket] = None
+        self._excess += 1
+        totals["waiting"] += 1
+        return ticket
+
+    def start_next(self) -> None:
+        branch: Any = self.callers
+        while branch is not None:
+            first = next(iter(branch))
+            branch.move_to_end(first)
+            branch = branch[first]
+        self._remove(first)
+        self._excess -= 1
+        first.start()
+
+    def withdraw(self, ticket: Ticket) -> None:
+        """Remove a request whose client has left, if it still waits."""
+        if ticket in self.tickets:
+            self._remove(ticket)
+            totals["abandoned"] += 1
+            if time.monotonic() - ticket.arrived_s > self._wait_s_max:
+                self._excess += _GIVEN_UP_EXCESS
+
+    def shed(self) -> None:
+        """If the queue is overloaded, refuse the requests that have waited too long."""
+        now_s = time.monotonic()
+        if now_s >= self._round_ends_s and self._wait_s_max < math.inf:
+            self._end_round(now_s)
+        if not self._next_refusals_s <= now_s < self._overload_ends_s:
+            return
+        for _ in range(_REFUSED_AT_ONCE):
+            if not self.tickets or now_s - self.oldest.arrived_s <= self._wait_s_max:
+                self._next_refusals_s = now_s + _REFUSAL_PAUSE_S
+                return
+            self._refuse(self.oldest)
+
+    def _end_round(self, now_s: float) -> None:
+        self._round_ends_s = now_s + ROUND_S
+        if self._excess <= self._record:
+            self._growing_rounds = max(0, self._growing_rounds - 1)
+            return
+        self._record = self._excess
+        self._growing_rounds = min(self._growing_rounds + 1, GROWING_ROUNDS)
+        begins = self._growing_rounds == GROWING_ROUNDS and self._excess > EXCESS_MAX
+        if begins or self.is_overloaded:
+            self._overload_ends_s = now_s + CALM_S
+
+    def _refuse(self, ticket: Ticket) -> None:
+        if self._log_limiter.admits():
+            caller: Any = ticket.flow[0]
+            text = "overloaded, refusing requests that have waited too long: caller=%s"
+            logger.warning(text, "".join(caller[-1:]))
+        self._remove(ticket)
+        totals["refused"] += 1
+        ticket.refuse()
+
+    def _remove(self, ticket: Ticket) -> None:
+        del self.tickets[ticket]
+        totals["waiting"] -= 1
+        # Cut at the last fork, so that no empty branch stays.
+        fork = branch = self.callers
+        cut = ticket.flow[0]
+        for name in (*ticket.flow, ticket):
+            if len(branch) > 1:
+                fork, cut = branch, name
+            branch = branch[name]
+        del fork[cut]
+
+
+class Turn:
+    """The place of a task in a queue. `on_start` is called before the task wakes."""
+
+    def __init__(
+        self, queue: FairQueue, flow: Flow, on_start: Callable[[], object] = lambda: None
+    ) -> None:
+        self.has_started = False
+        self._on_start, self._decided = on_start, asyncio.Event()
+        self._ticket = queue.add(flow, self._start, self._decided.set)
+
+    def _start(self) -> None:
+        self.has_started = True
+        self._on_start()
+        self._decided.set()
+
+    async def wait(self) -> None:
+        """Call this once. Raises `WaitedTooLong`."""
+        try:
+            await self._decided.wait()
+        finally:
+            self._ticket.withdraw()
+            del self._ticket  # it refers back to this object
+        if not self.has_started:
+            raise WaitedTooLong

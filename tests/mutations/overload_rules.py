@@ -1,0 +1,48 @@
+"""Rules that keep the service going under overload."""
+
+from mutations.rule import Rule, Seed
+from registry.http.protocol import ApiProtocol
+from registry.runtime.fair_queue import FairQueue
+from registry.runtime.pacing.admission import Lane
+from registry.runtime.shares import Slots, error_for_caller
+
+_FLOOD = Seed(0, "--seconds 1 --servers 3 --engine raft --faults transfer guarded_start flood")
+_QUEUE, _HTTP = "runtime/test_fair_queue.py::", "http/test_overload.py::"
+
+OVERLOAD_RULES = {
+    "overload-refusal": Rule(
+        "each request starts when its client is about to give up",
+        [(FairQueue._end_round, "begins or self.is_overloaded", "False")],
+        _FLOOD,
+    ),
+    "overload-window": Rule(
+        "a new connection waits behind all requests",
+        [(Lane._resize, "self._window = fitting", "pass")],
+        _FLOOD,
+    ),
+    "overload-turns": Rule(
+        "a quiet caller waits behind a loud one",
+        [(FairQueue.start_next, "branch.move_to_end(first)", "pass")],
+        f"{_QUEUE}test_only_the_excess_of_the_loud_caller_is_refused",
+    ),
+    "overload-growth": Rule(
+        "requests are refused after a pause",
+        [(FairQueue._end_round, "self._excess <= self._record", "False")],
+        f"{_QUEUE}test_a_long_wait_is_no_overload",
+    ),
+    "overload-back-off": Rule(
+        "an agent sends all that the leader will refuse",
+        [(Slots.run, "self._backs_off(caller, kind)", "False")],
+        "runtime/test_shares.py::test_a_sender_backs_off_after_a_refusal",
+    ),
+    "overload-half-close": Rule(
+        "a client that half-closes while it waits gets no answer",
+        [(ApiProtocol._end_input, "self._shed()", "pass")],
+        f"{_HTTP}test_the_write_of_a_client_that_gives_up_is_dropped",
+    ),
+    "overload-no-effect": Rule(
+        "a client repeats a request of which a part was run",
+        [(error_for_caller, "has_written.get()", "False")],
+        f"{_HTTP}test_429_is_only_for_a_request_without_effect",
+    ),
+}
