@@ -16,18 +16,19 @@ import logging
 import sys
 import time
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Hashable, Iterator
+from collections.abc import Awaitable, Callable, Generator, Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import lru_cache, partial
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from registry.errors import OutcomeUnknown, Overloaded, WaitedTooLong
 from registry.runtime import open_files
 from registry.runtime.fair_queue import WAIT_S_MAX, FairQueue, Turn, totals
 from registry.runtime.log_limiter import LogLimiter
+from registry.runtime.tasks import shielded
 
 logger = logging.getLogger("registry.runtime.shares")
 
@@ -300,6 +301,16 @@ class FairOrder(Generic[K]):
 
 
 @dataclass(slots=True)
+class Irrevocable:
+    """Work that goes on if its caller is cancelled. It keeps its `Slots` until its end."""
+
+    result: asyncio.Future[Any]
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return shielded(self.result).__await__()
+
+
+@dataclass(slots=True)
 class _Window:
     """The slots that a caller may fill with a kind of call that was just refused."""
 
@@ -338,17 +349,10 @@ class Slots:
         if wait is None or (fits and caller not in self.queue.callers):
             self._begin(caller, size)
         else:
-            turn = Turn(self.queue, (caller, kind), partial(self._begin, caller, size))
-            try:
-                await wait(turn)
-            except BaseException:
-                if turn.has_started:
-                    self._end(caller, size)
-                else:
-                    self._give_turns()  # a smaller call may have waited behind this one
-                raise
+            await self._wait_for_turn(caller, kind, size, wait)
+        pending = None
         try:
-            result = await work()
+            result = await (pending := work())
         except WaitedTooLong:
             until_s = time.monotonic() + BACK_OFF_S
             self._windows[caller] = _Window(kind, self.working[caller] - size, until_s)
@@ -360,7 +364,28 @@ class Slots:
                 self.queue.shed()  # not after a failure: an outage is no overload
             return result
         finally:
-            self._end(caller, size)
+            if isinstance(pending, Irrevocable) and not pending.result.done():
+                pending.result.add_done_callback(partial(self._end_late, caller, size))
+            else:
+                self._end(caller, size)
+
+    async def _wait_for_turn(
+        self, caller: CallerPath, kind: Hashable, size: int, wait: Callable[[Turn], Awaitable[None]]
+    ) -> None:
+        turn = Turn(self.queue, (caller, kind), partial(self._begin, caller, size))
+        try:
+            await wait(turn)
+        except BaseException:
+            if turn.has_started:
+                self._end(caller, size)
+            else:
+                self._give_turns()  # a smaller call may have waited behind this one
+            raise
+
+    def _end_late(self, caller: CallerPath, size: int, result: asyncio.Future[Any]) -> None:
+        if not (result.cancelled() or result.exception()):
+            self.queue.shed()
+        self._end(caller, size)
 
     def _backs_off(self, caller: CallerPath, kind: Hashable) -> bool:
         if (window := self._windows.get(caller)) is None or window.kind != kind:

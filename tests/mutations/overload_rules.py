@@ -35,6 +35,11 @@ OVERLOAD_RULES = {
         [(Slots.run, "self._backs_off(caller, kind)", "False")],
         "runtime/test_shares.py::test_a_sender_backs_off_after_a_refusal",
     ),
+    "overload-slot": Rule(
+        "the log fills with the writes of clients that have left",
+        [(Slots.run, "isinstance(pending, Irrevocable)", "False")],
+        "runtime/test_shares.py::test_a_write_in_the_log_keeps_its_slot_when_its_caller_leaves",
+    ),
     "overload-half-close": Rule(
         "a client that half-closes while it waits gets no answer",
         [(ApiProtocol._end_input, "self._shed()", "pass")],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final, NotRequired, TypedDict
 
 import msgspec
@@ -47,6 +48,7 @@ from registry.http.schemas.catalog_objects import (
 from registry.http.schemas.objects import ApiObject, derived_from
 from registry.http.targets import parse_options, warning_headers, write_or_try
 from registry.runtime.background import Throttle, in_background
+from registry.runtime.shares import Slots, current_caller
 from registry.state.base import ReadResult
 from registry.state.kv import SecretValue, plain_value
 from registry.state.txn import (
@@ -139,6 +141,16 @@ class TxnObject(TypedDict):
     ConsistencyLevel: NotRequired[str]
 
 
+_SHORT_BYTES, _COUNTED_BYTES_MAX = 1 << 10, 4 << 10
+
+
+class _LongTransactions(Slots):
+    """Decoding is a third of their cost, so they wait, and are refused, before it."""
+
+    def __init__(self) -> None:
+        super().__init__(64 * _COUNTED_BYTES_MAX)
+
+
 @routes.put(
     "/v1/txn",
     DATACENTER,
@@ -161,6 +173,14 @@ async def run(request: ApiRequest) -> ApiResponse:
     limits = request.agent.config.limits
     limit = max(limits.txn_max_req_len, limits.kv_max_value_size)
     body = await body_within(request, limit, _LENGTH_LIMIT_HELP)
+    if len(body) <= _SHORT_BYTES or "index" in request.query.names:
+        return await _answer(request, body)
+    slots, size = request.agent.part(_LongTransactions), min(len(body), _COUNTED_BYTES_MAX)
+    work = partial(_answer, request, body)
+    return await slots.run(current_caller.get(), ("txn", request.agent.token), size, work)
+
+
+async def _answer(request: ApiRequest, body: bytes) -> ApiResponse:
     await wait_if_large(body)
     validate_shape(body, _UNREADABLE)
     operations = _operations(request, _decoded(body))

@@ -12,8 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import cache
 from typing import Any, TypeGuard
 
-from registry.runtime.shares import CallBudget, has_written
-from registry.runtime.tasks import shielded
+from registry.runtime.shares import CallBudget, Irrevocable, has_written
 from registry.server.consensus import Consensus
 from registry.server.writing.large_nodes import propose_in_groups
 from registry.server.writing.levels import FeatureLevels
@@ -116,12 +115,12 @@ class Proposer:
             self._consensus.validate_size(len(data))
         return data
 
-    def _submit(self, command: Command, data: bytes) -> asyncio.Future[Any]:
+    def _submit(self, command: Command, data: bytes) -> Awaitable[Any]:
         applied = self._consensus.submit(data)
         observers = self._observers.get(type(command), ())
         for observe in observers:
             observe(command, applied)
-        return shielded(applied) if observers else applied
+        return Irrevocable(applied) if observers or _weight(command) > 1 else applied
 
 
 def _weight(command: Command) -> int:

@@ -156,3 +156,14 @@ async def test_a_sender_backs_off_after_a_refusal(
     await calls.send("quiet", size=0)
     assert calls.started == ["loud", "loud", "quiet"]
     assert isinstance(await calls.tasks[2], WaitedTooLong)
+
+
+async def test_a_write_in_the_log_keeps_its_slot_when_its_caller_leaves(calls: Calls) -> None:
+    slots, applied = shares.Slots(4), asyncio.Future[None]()
+    write = calls.group.create_task(slots.run(("a",), "", 1, lambda: shares.Irrevocable(applied)))
+    await asyncio.sleep(0)
+    write.cancel()
+    await asyncio.wait([write])
+    assert slots.working
+    applied.set_result(None)
+    await until(lambda: not slots.working)

@@ -34,8 +34,8 @@ def transactions(times: int, cores: float = 1) -> Row:
     """With less than one of `cores`, the leader is stopped for the rest of each period."""
 
     def measure(side: Side) -> Figures:
-        throttle = partial(_stop_for_a_while, side.back.pid, cores)
-        with _repeating(throttle, _PERIOD_S * cores) if cores < 1 else nullcontext():
+        throttle = partial(_run_one_period, side.back.pid, cores)
+        with _repeating(throttle, 0) if cores < 1 else nullcontext():
             return _measure(side, times)
 
     return Row(measure)
@@ -84,9 +84,16 @@ def _wait_s(agent: Agent, method: str, path: str, body: bytes | None = None) -> 
     return limit_s
 
 
-def _stop_for_a_while(pid: int, cores: float) -> None:
+def _run_one_period(pid: int, cores: float) -> None:
+    """Let the process use its part of the CPU time, and stop it for the rest of the period."""
+    cpu_s = partial(time.clock_gettime, ~pid << 3 | 2)  # as in `cpu_seconds`
+    before_s, start_s = cpu_s(), time.monotonic()
+    while (left_s := _PERIOD_S * cores - (cpu_s() - before_s)) > 0:
+        if time.monotonic() > start_s + _PERIOD_S:
+            return
+        time.sleep(max(left_s, 0.001))
     os.kill(pid, signal.SIGSTOP)
-    time.sleep(_PERIOD_S * (1 - cores))
+    time.sleep(max(0, start_s + (cpu_s() - before_s) / cores - time.monotonic()))
     os.kill(pid, signal.SIGCONT)
 
 
