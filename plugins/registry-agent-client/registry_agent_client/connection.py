@@ -162,10 +162,15 @@ class Connection:
             try:
                 async with self._requests:
                     return await self.send(method, path, parameters, body, accept=accept)
-            except retried:
+            except retried as error:
                 if now() >= deadline:
                     raise
-            await pause(next(failures), deadline - now())
+                asked_s = _asked_pause_s(error)
+            await pause(next(failures), deadline - now(), asked_s)
+
+
+def _asked_pause_s(error: RegistryError) -> float:
+    return error.retry_after_s if isinstance(error, NotApplied) else 0
 
 
 def _raise_if_cancelled(task: asyncio.Task[Any], cancellations_before: int) -> None:
@@ -223,7 +228,7 @@ class Watch:
         self._index = 0
         self._etag, self._body = "", b""  # of the last answer; other writes then end no wait
         self._failures = 0  # reads since the last blocking one that succeeded
-        self._has_failed = False
+        self._has_failed, self._asked_s = False, 0.0
         self._outage = Outage(f"follow {path}")
 
     async def first(self, *, retries: bool = True) -> httpx.Response:
@@ -240,7 +245,8 @@ class Watch:
         After an error, the next call pauses first, and then reads without waiting.
         """
         if self._has_failed:
-            await pause(self._failures)
+            await pause(self._failures, at_least_s=self._asked_s)
+            self._asked_s = 0
         # After an error the agent may have another state, with lower indexes.
         index, self._index = self._index, 0
         self._failures, self._has_failed = self._failures + 1, True
@@ -259,6 +265,7 @@ class Watch:
         except RegistryError as error:
             self.freshness.failed(error)
             self._outage.begin(error)
+            self._asked_s = _asked_pause_s(error)
             raise
         self._outage.end()
         found = index_of(response)
@@ -320,7 +327,9 @@ def status_error(response: httpx.Response) -> RegistryError:
     status, reason = response.status_code, response.text.strip()[:500]
     text = f"the agent answered {status}: {reason or response.reason_phrase}"
     if status == 429 or (status >= 500 and reason == "No cluster leader"):
-        return NotApplied(text)
+        error, seconds = NotApplied(text), response.headers.get("retry-after", "")
+        error.retry_after_s = float(seconds) if seconds.isdecimal() else 0
+        return error
     if status >= 500 and not any(each in reason for each in _PERMANENT):
         return Unavailable(text)
     return Refused(text, status)

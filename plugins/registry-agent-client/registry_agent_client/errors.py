@@ -12,6 +12,9 @@ class Unavailable(RegistryError):
 class NotApplied(Unavailable):
     """The request is known to have had no effect, so even a write can be repeated."""
 
+    #: The pause that the agent has asked for.
+    retry_after_s = 0.0
+
 
 class Refused(RegistryError):
     """The agent refused the request, and would refuse it again. `status` is the HTTP status."""

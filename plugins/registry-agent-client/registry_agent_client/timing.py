@@ -41,7 +41,8 @@ def now() -> float:
     return time.monotonic()
 
 
-async def pause(failures: int, limit_s: float = PAUSE_MAX_S) -> None:
+async def pause(failures: int, limit_s: float = PAUSE_MAX_S, at_least_s: float = 0) -> None:
     """Sleep after some failures in a row. The time is random, so that clients spread out."""
     longest_s = min(PAUSE_FIRST_S * 2 ** min(failures - 1, 16), PAUSE_MAX_S)
+    longest_s = max(longest_s, 2 * min(at_least_s, limit_s))
     await asyncio.sleep(min(random.uniform(longest_s / 2, longest_s), limit_s))

@@ -6,6 +6,7 @@ import ast
 import asyncio
 import sys
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import httpx
 import pytest
@@ -175,3 +176,16 @@ def test_only_a_leader_takes_a_watch_back_to_a_lower_index() -> None:
     with pytest.raises(Unavailable):
         error_after(8, "false")
     assert error_after(8, "true") == ""
+
+
+async def test_a_retry_waits_as_long_as_the_agent_asks(monkeypatch: pytest.MonkeyPatch) -> None:
+    answers = [httpx.Response(429, headers={"Retry-After": "2"}), httpx.Response(200)]
+    monkeypatch.setattr(Connection, "_exchange", AsyncMock(side_effect=answers * 2))
+    monkeypatch.setattr("registry_agent_client.timing.asyncio", clock := AsyncMock())
+    connection = Connection("agent:8500", "", 3600)
+    await connection.request("PUT", "/v1/kv/a")
+    watch = Watch(connection, "/v1/kv/a", {})
+    with pytest.raises(NotApplied):
+        await watch.next()
+    await watch.next()
+    assert [2 <= each.args[0] <= 4 for each in clock.sleep.call_args_list] == [True, True]
