@@ -29,7 +29,7 @@ from registry.agent.views.stored import AGE_S_MAX, Known, StoredViews, ViewFile,
 from registry.agent.views.table import ViewKey
 from registry.agent.views.view import AGE_S_MIN, View
 from registry.config.values import AgentConfig
-from registry.errors import NoLeader, RegistryError
+from registry.errors import NoLeader, RegistryError, WaitedTooLong
 from registry.runtime.background import in_background
 from registry.runtime.tasks import task_group
 from registry.server.views.messages import TokenTerms, Updates
@@ -156,12 +156,12 @@ class OutageViews(RemoteViews):
                 patience = group.create_task(self._end_for_substitute(limit, query, key))
                 view = await super()._load(query, key)
                 patience.cancel()
-        except (NoLeader, TimeoutError) as error:
+        except (NoLeader, WaitedTooLong, TimeoutError) as error:
             if (loaded := self.find(query, key[1])) is not None:
                 return loaded
             if (known := self._substitute(query, key)) is not None:
                 return self._begin_with(known, key)
-            if isinstance(error, NoLeader):
+            if not isinstance(error, TimeoutError):
                 raise
             return await super()._load(query, key)  # a server has just returned
         if isinstance(view, RemoteView) and not view.result.known_leader:

@@ -11,7 +11,7 @@ from typing import Final
 
 from registry.calls.base import decode, encode
 from registry.calls.state import FOLLOW, NEXT
-from registry.errors import NoLeader, RateLimited
+from registry.errors import NoLeader, RateLimited, WaitedTooLong
 from registry.rpc.connection import LONG_POLL_PING_S, Connection
 from registry.runtime.tasks import task_group
 from registry.server.views.messages import FOLLOWS_MAX, HEARTBEAT_S, Follow, FollowCall, Updates
@@ -28,7 +28,7 @@ SILENT_S: Final = LONG_POLL_PING_S + 2.0
 #: Time limit of a call, for a server that answers pings but no calls.
 CALL_LIMIT_S: Final = 2 * HEARTBEAT_S
 
-#: The longest pause after a rate limit has refused a call.
+#: The longest pause after a rate limit or an overload has refused a call.
 _REFUSED_PAUSE_S: Final = 2.0
 #: A call is full when its queries and tokens have this size.
 _CALL_BYTES: Final = 64 << 10
@@ -111,8 +111,15 @@ class Subscription:
                 call = FollowCall(False, [], call.follow[added:])
                 if not call.follow:
                     return
-            await asyncio.sleep(self._random.uniform(0.5, 1) * _REFUSED_PAUSE_S)
+            await self._pause()
 
     async def _call(self, method: str, body: bytes) -> bytes:
+        """Repeat what an overloaded server refuses: a new subscription would cost it more."""
         async with asyncio.timeout(CALL_LIMIT_S):
-            return await self._connection.call(method, body, is_long_poll=method == NEXT)
+            while True:
+                with suppress(WaitedTooLong):
+                    return await self._connection.call(method, body, is_long_poll=method == NEXT)
+                await self._pause()
+
+    async def _pause(self) -> None:
+        await asyncio.sleep(self._random.uniform(0.5, 1) * _REFUSED_PAUSE_S)

@@ -25,7 +25,14 @@ from registry.agent.views.view import Views
 from registry.calls.base import CallTarget, decode, encode
 from registry.calls.state import FOLLOW, NEXT
 from registry.config.values import Acl, AgentConfig, Performance
-from registry.errors import NotFound, RateLimited, ServerTooOld, TokenNotFound, Unavailable
+from registry.errors import (
+    NotFound,
+    RateLimited,
+    ServerTooOld,
+    TokenNotFound,
+    Unavailable,
+    WaitedTooLong,
+)
 from registry.rpc.connection import Connection, dial
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
@@ -644,3 +651,21 @@ async def test_a_view_does_not_move_to_a_server_that_is_too_old_for_its_query(
         await until(lambda: new.is_dropped and known.is_confirmed)
         with pytest.raises(ServerTooOld, match="too old for KvList"):
             await views.open(KEYS, "")
+
+
+async def test_a_subscription_outlasts_the_refusals_of_an_overloaded_server(
+    member: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.agent.views.subscription._REFUSED_PAUSE_S", 0)
+    call, is_refused = Connection.call, cycle([True, False])
+
+    async def overloaded(connection: Connection, method: str, body: bytes, **more: Any) -> bytes:
+        if method == FOLLOW and next(is_refused):
+            raise WaitedTooLong
+        return await call(connection, method, body, **more)
+
+    monkeypatch.setattr(Connection, "call", overloaded)
+    monkeypatch.setattr(RemoteViews, "_note_failure", failure := Mock())
+    async with views_at([member.address]) as views:
+        await followed(views, KEY)
+        failure.assert_not_called()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import nullcontext
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,7 +16,7 @@ from registry.agent.views.outage import OutageViews
 from registry.agent.views.own_node import OwnNode
 from registry.agent.views.stored import AGE_S_MAX, Known, StoredViews, ViewFile
 from registry.config.values import AgentConfig
-from registry.errors import NoLeader
+from registry.errors import NoLeader, WaitedTooLong
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
 from registry.runtime.background import Unthrottled
@@ -98,3 +99,18 @@ async def test_a_stored_view_ends_with_its_token_or_cluster(
     clusters.append(cluster)
     with nullcontext() if is_served else pytest.raises(NoLeader):
         assert (await restarted.open(NodeChecks(node="a"), "")).age_s >= 1000
+
+
+async def test_a_stored_view_answers_if_an_overloaded_server_refuses(
+    file: ViewFile, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kept, config = StoredViews(views={stored.token_digest(""): views("a")}), AgentConfig()
+    file.write("ours dc1 off", kept, Unthrottled())
+    monkeypatch.setattr(ClientBackend, "ask", AsyncMock(side_effect=WaitedTooLong))
+    pool = Pool(Hello("dc1", "client"), RpcPoolSettings())
+    backend = ClientBackend(pool, hold_timeout_s=30, count=lambda name: None)
+    restarted = OutageViews(backend, config, NullRecorder(), tmp_path, lambda: "ours")
+    await restarted.start(OwnNode(LocalState(config, lambda kind: pytest.fail(kind)), ""), None)
+    assert (await restarted.open(NodeChecks(node="a"), "")).age_s >= 1000
+    with pytest.raises(WaitedTooLong):
+        await restarted.open(NodeChecks(node="unknown"), "")
