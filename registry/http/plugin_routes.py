@@ -44,7 +44,7 @@ from registry.http.routing import TokenSources, clean_path
 from registry.http.targets import origin_of, validate_datacenter
 from registry.plugin_api import Api
 from registry.plugins.applications import IsolatedRoute
-from registry.runtime.shares import current_caller
+from registry.runtime.shares import current_caller, has_written
 from registry.runtime.tasks import run_on
 
 T = TypeVar("T")
@@ -96,18 +96,22 @@ async def _handle(
     if state is None:
         raise HttpError(503, f"the application of plugin {given.record.name} is not started")
     copy = _request_for_plugin(request, asyncio.get_running_loop())
-    response = await call.response(
-        given.serve,
-        request,
-        given.body_bytes_max,
-        auth=await request.agent.permissions(),
-        state={**state, "api": caller_api(copy), "api_request": copy, "context": context},
-    )
+    agent = cast("PluginAgent", copy.agent)
+    try:
+        response = await call.response(
+            given.serve,
+            request,
+            given.body_bytes_max,
+            auth=await request.agent.permissions(),
+            state={**state, "api": caller_api(copy), "api_request": copy, "context": context},
+        )
+    finally:
+        has_written.set(agent.has_written)
     response.headers = [
         (name, _public_location(request, text) if name == "Location" else text)
         for name, text in response.headers
     ]
-    if (age_ms := cast("PluginAgent", copy.agent).age_ms) is not None:
+    if (age_ms := agent.age_ms) is not None:
         response.headers.append(("Age", str(age_ms // 1000)))
     if response.stream is None:
         # `?pretty` is a parameter of all operations in the API document.
@@ -164,7 +168,11 @@ async def on_agent_loop(request: ApiRequest, work: Awaitable[T]) -> T:
     return await run_on(work, cast("PluginAgent", request.agent).loop)
 
 
-def _api_of_client(request: ApiRequest, note_age: Callable[[int], None] | None = None) -> Api:
+def _api_of_client(
+    request: ApiRequest,
+    note_age: Callable[[int], None] | None = None,
+    note_write: Callable[[], None] | None = None,
+) -> Api:
     """Call it on the agent's event loop."""
 
     def reaches(subject: Subject, name: str) -> None:
@@ -187,6 +195,7 @@ def _api_of_client(request: ApiRequest, note_age: Callable[[int], None] | None =
         options=replace(request.options, datacenter=request.agent.datacenter),
         is_cached=request.is_cached,
         note_age=note_age,
+        note_write=note_write,
     )
     return AgentApi(actor)
 
@@ -196,13 +205,17 @@ class PluginAgent:
 
     def __init__(self, request: ApiRequest) -> None:
         agent = request.agent
-        self.loop, self.api = asyncio.get_running_loop(), _api_of_client(request, self._note_age)
+        self.loop, self.has_written = asyncio.get_running_loop(), False
+        self.api = _api_of_client(request, self._note_age, self._note_write)
         #: The greatest age of the request's cached reads; None without any.
         self.age_ms: int | None = None
         self.config, self.token = agent.config, agent.token
         self.node_name, self.node_id = agent.node_name, agent.node_id
         self.datacenter = agent.datacenter
         self.permissions = self.api.permissions
+
+    def _note_write(self) -> None:
+        self.has_written = True
 
     def _note_age(self, age_ms: int) -> None:
         self.age_ms = max(age_ms, self.age_ms or 0)

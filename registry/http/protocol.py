@@ -300,6 +300,7 @@ class ApiProtocol(asyncio.Protocol):
             self.deadline_s = self._loop.time() + HALF_CLOSED_S_MAX
             return
         if self._ticket is not None:
+            self._queue[0].keep_alive = False  # or the request behind it would start
             self._shed()
         self.transport.close()
 

@@ -1,6 +1,9 @@
 """Rules that keep the service going under overload."""
 
 from mutations.rule import Rule, Seed
+from registry.agent.views.outage import OutageViews
+from registry.agent.views.subscription import Subscription
+from registry.http.plugin_routes import PluginAgent
 from registry.http.protocol import ApiProtocol
 from registry.runtime.fair_queue import FairQueue
 from registry.runtime.pacing.admission import Lane
@@ -44,6 +47,22 @@ OVERLOAD_RULES = {
         "a client that half-closes while it waits gets no answer",
         [(ApiProtocol._end_input, "self._shed()", "pass")],
         f"{_HTTP}test_the_write_of_a_client_that_gives_up_is_dropped",
+    ),
+    "overload-subscription": Rule(
+        "one refusal ends the updates of all views",
+        [(Subscription._call, "suppress(WaitedTooLong)", "suppress()")],
+        "agent/views/test_remote_views.py::"
+        "test_a_subscription_outlasts_the_refusals_of_an_overloaded_server",
+    ),
+    "overload-stored-view": Rule(
+        "a known name fails after a restart of its agent",
+        [(OutageViews._load, "self._substitute(query, key)", "None")],
+        "agent/views/test_stored.py::test_a_stored_view_answers_if_an_overloaded_server_refuses",
+    ),
+    "overload-plugin-write": Rule(
+        "a client repeats a request to a plugin that has written",
+        [(PluginAgent._note_write, "True", "False")],
+        "agent/api/test_plugin_api.py::test_a_route_that_has_written_gets_no_429",
     ),
     "overload-no-effect": Rule(
         "a client repeats a request of which a part was run",

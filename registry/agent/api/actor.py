@@ -32,7 +32,7 @@ from registry.errors import (
     Unavailable,
 )
 from registry.plugin_api import Read, Result
-from registry.runtime.shares import CallBudget, CallerPath, Urgency, current_caller
+from registry.runtime.shares import CallBudget, CallerPath, Urgency, current_caller, has_written
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused, WriteOrigin
 from registry.state.machine import decode_command, decode_query, encode_command, encode_query
 from registry.values.acl import HIDDEN
@@ -68,6 +68,8 @@ class Actor:
     is_shared: bool = False
     #: Is told the age of each cached result, in milliseconds.
     note_age: Callable[[int], None] | None = None
+    #: Is told when a call has executed a command. `has_written` stays in the task of that call.
+    note_write: Callable[[], None] | None = None
 
     # Permissions
 
@@ -152,6 +154,8 @@ class Actor:
             raise
         finally:
             current_caller.reset(before)
+            if self.note_write is not None and has_written.get():
+                self.note_write()
 
     def target(self) -> AgentFacade:
         """Return the facade for the token and the datacenter. Call it on the agent's event loop."""

@@ -49,7 +49,8 @@ async def test_the_write_of_a_client_that_gives_up_is_dropped(
     async with connect(server.port) as wire:
         await wire.send(PUT)
         wire.writer.write_eof()
-        assert (await wire.response()).status == 429
+        refusal = await wire.response()
+        assert (refusal.status, refusal.header("Connection")) == (429, "close")
     assert not queue.tickets
 
 

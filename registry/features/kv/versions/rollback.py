@@ -27,6 +27,7 @@ from registry.http.api import ApiRequest, HttpError
 from registry.http.errors import accepted, to_response
 from registry.http.operations import ErrorResponse
 from registry.http.reads import ask
+from registry.runtime.shares import error_for_caller
 from registry.state.base import WOULD_SUCCEED, WriteOrigin
 from registry.state.kv import KvEntry, KvValue
 from registry.state.txn import KvOperation, TxnOutcome
@@ -90,7 +91,7 @@ class Rollback:
                 done = outcome.count
         except RegistryError as error:
             text = f"{error} ({done} of {plan.count} keys were rolled back before)"
-            raise HttpError(to_response(error).status, text) from error
+            raise HttpError(to_response(error_for_caller(error)).status, text) from error
         return outcome
 
     async def _chunks(self, outcome: Outcome) -> AsyncIterator[list[Difference]]:

@@ -23,6 +23,7 @@ from registry.errors import (
     TooLarge,
     TransactionFailed,
     Unavailable,
+    WaitedTooLong,
 )
 from registry.hooks import HttpRoute, hookimpl
 from registry.plugin_api import Api, KeyOperation, Rule
@@ -395,3 +396,20 @@ async def test_a_route_has_the_permissions_of_its_client_and_not_those_of_the_pl
         assert await agent.status("PUT /v1/mine/a3", token) == 403
         assert await agent.status("PUT /v1/mine/a1", "") == 403
         assert await agent.status("PUT /v1/mine/blocked") == 403
+
+
+async def test_a_route_that_has_written_gets_no_429() -> None:
+    async def refused(request: Request) -> Response:
+        for key in request.query_params:
+            await request.state.api.kv.put(key, b"")
+        raise WaitedTooLong
+
+    class Plugin:
+        @hookimpl
+        def registry_http_routes(self) -> list[HttpRoute]:
+            route = Route("/mine", refused, methods=["PUT"])
+            return [HttpRoute(route, needs=("key", "a", "write"))]
+
+    async with agent_in_process({"mine": Plugin()}) as agent:
+        assert "outcome unknown" in (await agent.http.put("/mine?a=1")).text
+        assert (await agent.http.put("/mine")).status_code == 429

@@ -11,7 +11,7 @@ import pytest
 
 from registry.acl.permissions import Permissions
 from registry.acl.rules import parse_rules
-from registry.errors import Rejected
+from registry.errors import Rejected, WaitedTooLong
 from registry.features.kv.versions import rollback
 from registry.features.kv.versions.recording import PIECE
 from registry.features.kv.versions.restoring import RestoreKeys
@@ -191,3 +191,22 @@ async def test_versions_begin_after_the_restore_of_an_older_snapshot(agent: Guar
     await agent.http.put(f"/v1/snapshot?token={ROOT}", content=snapshot)
     found = await agent.until("/v1/history/config/old", lambda page: page["Versions"])
     assert found["Versions"][0]["Time"] is None
+
+
+async def test_a_rollback_that_is_refused_halfway_gets_no_429(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write = rollback.Rollback._write
+
+    async def write_once(*arguments: Any) -> None:
+        await write(*arguments)
+        raise WaitedTooLong
+
+    for name in "ab":
+        await agent.ok(f"PUT /v1/kv/config/half/{name}", body=1)
+    index = (await agent.ok("GET /v1/kv/config/half/b"))[0]["ModifyIndex"]
+    await agent.ok("DELETE /v1/kv/config/half/?recurse")
+    monkeypatch.setattr(rollback, "KEYS_MAX", 1)
+    monkeypatch.setattr(rollback.Rollback, "_write", write_once)
+    answer = await agent.send(f"PUT /v1/history-rollback/config/half/?recurse&chunked&to={index}")
+    assert (answer.status_code, "rolled back before" in answer.text) == (500, True)
