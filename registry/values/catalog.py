@@ -207,6 +207,8 @@ class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     definition: CheckSpec = NO_DEFINITION
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
+    #: Only in answers: the server has found that the reader may see the whole definition.
+    shows_credentials: Annotated[bool, Since(4)] = False
 
     name_limit = CHECK_NAME
 

@@ -7,12 +7,14 @@ from registry.agent.outbound.dialer import Dialer
 from registry.agent.views.own_node import OwnNode
 from registry.features.console.state.overview import RebuildTime
 from registry.features.external_checks.dispatcher import Dispatcher
+from registry.features.external_checks.esm import completed
 from registry.features.leases.leader import LeaseKeeper
 from registry.features.leases.relay import LeaseRelay, RestoreLeases, _Entry
 from registry.features.leases.timers import LeaseTimers
 from registry.features.overrides.leader import expire
 from registry.features.overrides.state import _make_room, _moved
 from registry.state.catalog.commands import _is_reserved
+from registry.state.catalog.credentials import may_be_esm
 from registry.state.recent_queries import _readable
 from registry.values.traffic import is_weightless, nearest
 
@@ -152,6 +154,18 @@ TRAFFIC_RULES = {
         "a probe reaches an address that the operator has not listed",
         [(Dialer.resolve, "self.networks.among(addresses)", "addresses")],
         "features/external_checks/test_probers.py::test_no_probe_leaves_the_listed_networks",
+    ),
+    "esm-write-back": Rule(
+        "a write-back erases fields of a definition",
+        [(completed, "definition=stored.definition, ", "")],
+        "features/external_checks/test_probers.py"
+        "::test_consul_esm_has_only_assigned_checks_that_it_understands",
+    ),
+    "esm-credentials": Rule(
+        "a token that cannot be that of consul-esm reads credentials",
+        [(may_be_esm, "may_register and ", "")],
+        "features/external_checks/test_probers.py"
+        "::test_only_a_token_for_consul_esm_reads_credentials",
     ),
     "probe-moves": Rule(
         "the checks of a lost prober stand still",

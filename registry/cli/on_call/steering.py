@@ -30,6 +30,7 @@ from registry.cli.on_call.overrides import PATH, TARGET_FIELDS, effect_text, exp
 from registry.cli.on_call.reading import DEGRADED, TIMEOUT_S, Reader, refusal_text
 from registry.cli.output import warn
 from registry.client import ApiError
+from registry.membership.agent_tags import has_level
 from registry.values.catalog import fold
 from registry.values.goflags import Flag, pair, switch, unsigned
 from registry.values.overrides import FORCE_HINT, Target, without_tags
@@ -38,6 +39,9 @@ from registry.values.overrides import FORCE_HINT, Target, without_tags
 ATTEMPTS_MAX = 5
 #: The leader's clock sets an expiry. A repeated command must not seem to shorten it.
 CLOCK_SKEW_S = 60
+_ALIVE = 1
+#: From this feature level on, A answers follow weights.
+_WEIGHTS_LEVEL = 4
 
 _TARGET = (
     Flag("id", "Only the instance of SERVICE with this ID.", default="", once=True),
@@ -143,6 +147,9 @@ def list_overrides(call: Invocation) -> None:
 
 def _set(call: Invocation, edit: _Edit) -> int:
     _, outcome = _change(call, lambda old: _with_expiry(call, old, edit))
+    if "weight" in call.flags.given and (count := _old_agents(call)):
+        agents = screen.counted(count, "agent")
+        warn(f"Warning! A answers ignore weights, even 0, at {agents} of Consul or of 1.0.")
     if not outcome["Instances"]:
         warn("Warning! No instance matches yet. For a wrong name, use `registry override remove`.")
     elif "weight" in call.flags.given and (count := outcome["Shadowed"]):
@@ -150,6 +157,14 @@ def _set(call: Invocation, edit: _Edit) -> int:
     else:
         return 0
     return DEGRADED
+
+
+def _old_agents(call: Invocation) -> int:
+    """Count those in the asked agent's pool that the token may see."""
+    with _failing("The override is set. Error listing the members"):
+        members = call.client.get("/v1/agent/members", timeout=TIMEOUT_S).json() or []
+    alive = (each for each in members if each["Status"] == _ALIVE)
+    return sum(not has_level(each["Tags"], _WEIGHTS_LEVEL) for each in alive)
 
 
 def _unset(call: Invocation, edit: _Edit) -> int:

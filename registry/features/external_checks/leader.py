@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from registry.errors import NotLeader, Rejected, Unavailable
+from registry.features.external_checks import esm
 from registry.features.external_checks.calls import (
     HEARTBEAT_S,
     ExternalCheck,
@@ -31,12 +32,9 @@ from registry.state.catalog.records import (
     CHECKS,
     DEFINED_CHECK,
     NODES,
-    checks_of_instance,
     get_check,
     get_node,
     instances_of,
-    node_level_checks,
-    service_topic,
 )
 from registry.state.tables import Table
 from registry.state.topics import ALL, Topic, table_topic
@@ -57,13 +55,10 @@ SCAN_STEP = 512
 #: A new leader gives the probers this time to call, before it lists a check as not run.
 ARRIVAL_S = 3.0
 
-#: The default name under which consul-esm registers itself.
-ESM_SERVICE = "consul-esm"
-#: The check that it writes for a node that asks for pings.
+#: The check that consul-esm writes for a node that asks for pings.
 _PING_ID = "externalNodeHealth"
 _NO_PING = "only consul-esm sends pings: replace the metadata external-probe by a TCP check"
-_ESM_TOPIC = service_topic(ESM_SERVICE)
-_TOPICS = frozenset((ALL, _ESM_TOPIC, table_topic("checks"), table_topic("nodes")))
+_TOPICS = frozenset((ALL, table_topic("checks"), table_topic("nodes")))
 
 
 class ExternalChecks:
@@ -75,7 +70,7 @@ class ExternalChecks:
         server.state.machine.topics.listen(self._note)
 
     def _note(self, topics: frozenset[Topic]) -> None:
-        if self._leadership and not _TOPICS.isdisjoint(topics):
+        if self._leadership:
             self._leadership.note(topics)
 
     async def run(self) -> None:
@@ -91,10 +86,28 @@ class ExternalChecks:
         return self._leadership
 
     def keep_statuses(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
-        """A step of writes: a repeated registration does not replace what the probers found."""
-        if self._leadership and (command := self._leadership.with_statuses(write.command)):
-            write = replace(write, command=command)
-        return proceed(write)
+        """A step of writes: keeps what the probers found, and what a write-back drops."""
+        return proceed(replace(write, command=self._with_checks(write.command)))
+
+    def _with_checks(self, command: Command) -> Command:
+        if isinstance(command, Register):
+            checks = (self._checked(command.node, each) for each in command.checks)
+            return replace(command, checks=tuple(checks))
+        assert isinstance(command, Txn)
+        operations = (
+            replace(each, check=self._checked(each.check.node, each.check))
+            if isinstance(each, CheckOperation)
+            else each
+            for each in command.operations
+        )
+        return replace(command, operations=tuple(operations))
+
+    def _checked(self, node: str, given: Check) -> Check:
+        if given.modify_index:
+            stored = get_check(self._server.state.machine.reader, node, given.check_id)
+            if stored and has_kind(stored.definition):
+                given = esm.completed(given, stored)
+        return self._leadership.with_status(node, given) if self._leadership else given
 
     async def heartbeat(self, call: HeartbeatCall) -> Work:
         return self._current().heartbeat(call)
@@ -113,7 +126,7 @@ class _Leadership:
         #: The checks that must be read again.
         self._stale: dict[Key, None] = {}
         self._must_scan, self._is_ready = True, False
-        self._has_esm = _has_esm(self._reader)
+        self._esm = esm.Assignments(self._reader)
         self._has_work, self._has_probers = asyncio.Event(), asyncio.Event()
 
     @property
@@ -122,11 +135,16 @@ class _Leadership:
 
     def note(self, topics: frozenset[Topic]) -> None:
         """Remember which checks these changes of the state concern."""
+        concerns_esm = not self._esm.topics.isdisjoint(topics)
+        if not concerns_esm and _TOPICS.isdisjoint(topics):
+            return
         keys = [(str(each[1]), str(each[2])) for each in topics if each[0] == DEFINED_CHECK]
         nodes = [str(each[1]) for each in topics if each[0] == "node"]
         self._must_scan |= ALL in topics
-        if ALL in topics or (_ESM_TOPIC in topics and self._has_esm != _has_esm(self._reader)):
-            self._has_esm, nodes = _has_esm(self._reader), list(self._defined)
+        if concerns_esm:
+            before, self._esm = self._esm, esm.Assignments(self._reader)
+            moved = before.nodes ^ self._esm.nodes
+            nodes += self._defined if ALL in topics else self._defined.keys() & moved
         keys += [(node, each) for node in nodes for each in self._defined.get(node, ())]
         keys += [(node, fold(_PING_ID)) for node in nodes]
         self._stale |= dict.fromkeys(sorted(keys))
@@ -139,22 +157,7 @@ class _Leadership:
         self._wake()
         return work
 
-    def with_statuses(self, command: Command) -> Command | None:
-        if not self._dispatcher.entries:
-            return None
-        if isinstance(command, Register):
-            checks = (self._with_status(command.node, each) for each in command.checks)
-            return replace(command, checks=tuple(checks))
-        assert isinstance(command, Txn)
-        operations = (
-            replace(each, check=self._with_status(each.check.node, each.check))
-            if isinstance(each, CheckOperation)
-            else each
-            for each in command.operations
-        )
-        return replace(command, operations=tuple(operations))
-
-    def _with_status(self, node: str, given: Check) -> Check:
+    def with_status(self, node: str, given: Check) -> Check:
         key = fold(node), fold(given.check_id or given.name)
         entry = self._dispatcher.entries.get(key)
         if entry is None or entry.obstacle or not (stored := get_check(self._reader, *key)):
@@ -232,8 +235,7 @@ class _Leadership:
             self._forget(key)
             return
         self._defined.setdefault(name, {})[check_id] = None
-        is_of_esm = self._has_esm and _has_flag(node, "external-node")
-        if is_of_esm and (is_ping or check.definition.http or check.definition.tcp):
+        if name in self._esm.nodes and (is_ping or esm.can_run(check.definition)):
             self._dispatcher.remove(key)
         elif is_ping:
             self._dispatcher.put(key, check, _NO_PING)
@@ -292,7 +294,8 @@ class _Leadership:
             if (node := fold(each.node)) in self._defined:
                 keys[node, fold(_PING_ID)] = None
                 keys |= {
-                    (node, fold(check.check_id)): None for check in _checks_of(self._reader, each)
+                    (node, fold(check.check_id)): None
+                    for check in esm.checks_of(self._reader, each)
                 }
         return list(keys)
 
@@ -322,18 +325,6 @@ def _write_of(check: Check, result: Result, *, must_reap: bool) -> Txn:
 
 def _has_flag(node: Node | None, key: str) -> bool:
     return node is not None and (node.meta or {}).get(key) == "true"
-
-
-def _checks_of(reader: Reader, instance: Service) -> list[Check]:
-    return [*node_level_checks(reader, instance.node), *checks_of_instance(reader, instance)]
-
-
-def _has_esm(reader: Reader) -> bool:
-    """consul-esm gives work only to its passing instances."""
-    return any(
-        all(check.status == PASSING for check in _checks_of(reader, each))
-        for each in instances_of(reader, ESM_SERVICE)
-    )
 
 
 async def _in_steps(items: Iterable[T]) -> AsyncIterator[T]:

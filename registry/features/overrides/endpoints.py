@@ -86,6 +86,11 @@ _TARGET: Final = (
     Parameter("node", "Its `Node`."),
     Parameter("zone", "Its `Zone`."),
 )
+#: To ignore a misspelled name would remove the override of a wider target.
+_DELETE_NAMES: Final = {
+    *(each.name for each in (*_TARGET, DATACENTER, CAS, REASON, _FORCE)),
+    *("token", "pretty", "ns", "partition"),
+}
 
 
 def _override_object(stored: StoredOverride) -> InstanceOverrideObject:
@@ -131,6 +136,8 @@ async def set_override(request: ApiRequest) -> OverrideOutcomeObject:
 @routes.delete(PATH, *_WRITE, _FORCE, *_TARGET)
 async def remove_override(request: ApiRequest) -> OverrideOutcomeObject:
     """Remove the override with exactly this target, if there is one."""
+    if any(name not in _DELETE_NAMES for name, _ in request.query.pairs()):
+        raise _INVALID.error("unknown parameter; a target has service, service-id, node and zone")
     target = Target(*(each.text_of(request) for each in _TARGET))
     command = SetOverride(
         override=Override(target=target), force=_FORCE.of(request), cas=CAS.of(request)

@@ -57,7 +57,7 @@ SERVICE_KIND = ObjectKind(_SERVICE_FIELDS, _service)
 _DEFINITION_KIND = ObjectKind(
     fields_of(CheckSpec, output_max_size=unsigned), _definition, ignores=ignore_unknown
 )
-CHECK_KIND = ObjectKind(fields_of(Check, definition=_DEFINITION_KIND), Check)
+CHECK_KIND = ObjectKind(fields_of(Check, "shows_credentials", definition=_DEFINITION_KIND), Check)
 
 REGISTER_FIELDS = fields_of(
     Register,

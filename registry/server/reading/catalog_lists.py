@@ -11,6 +11,7 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.server.long_reads import LongReader
 from registry.server.reading.paged_cache import CachedPage, NamedRow, PagedCache, SharedPages
+from registry.state.catalog.credentials import as_esm_reads
 from registry.state.catalog.health import ChecksInState
 from registry.state.catalog.queries import ListNodes, ListServices, merged_tags, tagged_instances
 from registry.state.catalog.records import fold, instances_topic, node_checks_topic, node_topic
@@ -39,13 +40,17 @@ class _RecordsByNode(PagedCache):
         pages: list[CachedPage],
     ) -> tuple[int, SharedPages]:
         reads_all = all(permissions.allows_all(each, "read") for each in query.filtered_by)
-        if reads_all and not query.node_meta:
+        is_for_esm = isinstance(query, ChecksInState) and query.is_for_esm(permissions, reader)
+        if reads_all and not query.node_meta and not is_for_esm:
             return query.index(reader), SharedPages(self.kind, pages)
         shown: list[CachedPage] = []
         for page in pages:
             rows: Iterable[Any] = reader.through(Pages(self.kind, [page.piece]).rows())
             chosen = query.visible(permissions, query.select(reader, rows))
             is_whole = len(chosen) == len(page.names)
+            if is_for_esm:
+                chosen = [as_esm_reads(permissions, reader, each) for each in chosen]
+                is_whole = is_whole and not any(each.shows_credentials for each in chosen)
             shown += [page] if is_whole else map(CachedPage, encode_pages(chosen))
         return query.index(reader), SharedPages(self.kind, shown)
 

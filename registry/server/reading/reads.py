@@ -32,7 +32,7 @@ from registry.server.reading.list_cache import ListCache
 from registry.server.reading.query_cache import QueryCache
 from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.state.catalog.health import NodeChecks
+from registry.state.catalog.health import ChecksInState, NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.state.catalog.records import WARM_TOPIC, get_node, shows_checks, shows_many_nodes
 from registry.state.machine import StateMachine, encode_query
@@ -284,6 +284,8 @@ class Reads:
             # again.
             view_id = self._consensus.cluster_id + resolved.fingerprint()
             return query.find_as(permissions, self._machine, view_id)
+        if isinstance(query, ChecksInState):  # only its `run_as` has credentials for consul-esm
+            permissions = permissions or ALL_PERMISSIONS
         self._first_slice.begin()
         try:
             if (cache := self._caches.get(type(query))) is not None and (

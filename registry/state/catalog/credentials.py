@@ -1,19 +1,24 @@
 """Keeps the credentials in the definition of a check out of the rows that reads return.
 
 Agents receive whole rows, so hiding them in HTTP responses is not enough. The complete definition
-is in a table that no query reads.
+is in a table that only probers and consul-esm get to read.
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
+from registry.acl.permissions import Permissions
 from registry.redaction import MASK, redact_url, redact_urls, sounds_secret
+from registry.state.acl.declarations import has_permission
 from registry.state.base import Transaction
-from registry.state.catalog.records import FULL_DEFINITIONS, fold
+from registry.state.catalog.records import FULL_DEFINITIONS, fold, instances_of
 from registry.state.level import RELEASE_LEVEL, has_level
 from registry.storage.store import Reader
-from registry.values.catalog import Check, CheckSpec
+from registry.values.catalog import NO_DEFINITION, Check, CheckSpec
+
+#: The default name under which consul-esm registers itself.
+ESM_SERVICE = "consul-esm"
 
 
 def without_credentials(spec: CheckSpec) -> CheckSpec:
@@ -31,6 +36,23 @@ def with_credentials(reader: Reader, check: Check) -> Check:
     """Return a stored check with the definition that was registered."""
     full = FULL_DEFINITIONS.get(reader, fold(check.node), fold(check.check_id))
     return check if full is None else replace(check, definition=full)
+
+
+def may_be_esm(permissions: Permissions, reader: Reader) -> bool:
+    """Whether consul-esm is registered, and could have this token."""
+    may_register = has_permission(permissions, "service", ESM_SERVICE, "write")
+    return may_register and any(instances_of(reader, ESM_SERVICE))
+
+
+def as_esm_reads(permissions: Permissions, reader: Reader, check: Check) -> Check:
+    """Add the credentials if the token may write the check's node and service."""
+    if check.definition == NO_DEFINITION or not has_permission(
+        permissions, "node", check.node, "write"
+    ):
+        return check
+    if check.service_id and not has_permission(permissions, "service", check.service_name, "write"):
+        return check
+    return replace(with_credentials(reader, check), shows_credentials=True)
 
 
 def store_credentials(tx: Transaction, check: Check, existing: Check | None) -> tuple[Check, bool]:

@@ -17,6 +17,7 @@ from registry.state.acl.declarations import (
 )
 from registry.state.base import DiscoveryQuery, Kept, Listing, max_index
 from registry.state.catalog import coordinates
+from registry.state.catalog.credentials import as_esm_reads, may_be_esm
 from registry.state.catalog.fail_open import mark_failing_open, may_fail_open
 from registry.state.catalog.lookup import (
     KEPT_BY_NODE,
@@ -166,6 +167,17 @@ class ChecksInState(DiscoveryQuery, tag="health-state", frozen=True, kw_only=Tru
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         checks = (CHECKS.decode(raw) for _, raw in self.stored_rows(reader, None))
         return self.index(reader), self.select(reader, checks)
+
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Check]]:
+        index, checks = self.run(reader)
+        checks = self.visible(permissions, checks)
+        if self.is_for_esm(permissions, reader):
+            checks = [as_esm_reads(permissions, reader, each) for each in checks]
+        return index, checks
+
+    def is_for_esm(self, permissions: Permissions, reader: Reader) -> bool:
+        """consul-esm takes the definitions that it runs from the list of all checks."""
+        return self.state == ANY_STATE and may_be_esm(permissions, reader)
 
     def index(self, reader: Reader) -> int:
         return _checks_index(reader, self)
