@@ -217,6 +217,40 @@ def test_stored_views_keep_to_their_tokens(tmp_path: Path) -> None:
             cached(agent, "web", weak)
 
 
+def test_unused_tokens_are_revalidated(tmp_path: Path) -> None:
+    with AgentCluster(tmp_path, servers=1, clients=1, config=ACL | SHORT_HOLD) as cluster:
+        server, agent = cluster.agents
+        rules = 'node_prefix "" { policy = "read" } service "web" { policy = "write" }'
+        policy, _ = (put(server, "acl/policy", Name=name, Rules=rules).json() for name in "ab")
+        tokens = [put(server, "acl/token", Policies=[{"Name": name}]).json() for name in "bab"]
+        deleted, narrowed, valid = secrets = [each["SecretID"] for each in tokens]
+        register(server, "web", 1)
+        run_locally(agent, "web")
+
+        def report(token: str) -> Response:
+            client = Client(Settings(address=agent.http_address, token=token))
+            return client.put("/v1/agent/check/pass/service:web")
+
+        def records() -> list[int]:
+            return [stored(agent).count(token_digest(each)) for each in secrets]
+
+        eventually(lambda: all(map(report, secrets)) and cached(agent, "web", valid), "the uses")
+        eventually(lambda: records() == [1, 1, 2], "the file")
+        server.client.delete(f"/v1/acl/token/{tokens[0]['AccessorID']}")
+        eventually(lambda: records() == [0, 1, 2], "the end of a kept grant")
+        agent.stop()
+        agent.start()
+        put(server, f"acl/policy/{policy['ID']}", Name="a", Rules="")
+        eventually(lambda: records() == [0, 0, 2], "the end of a stored grant")
+        server.kill()
+
+        report(valid)
+        assert "host1" in nodes(cached(agent, "web", valid))
+        for token in (deleted, narrowed):
+            with pytest.raises(ApiError, match="403"):
+                report(token)
+
+
 def test_a_server_restarts_without_a_quorum(tmp_path: Path) -> None:
     with AgentCluster(tmp_path, servers=2, config=ACL | SHORT_HOLD) as cluster:
         server = cluster.servers[0]

@@ -2,6 +2,7 @@
 
 from mutations.rule import Rule, Seed
 from registry.agent.acl.resolver import TokenResolver
+from registry.agent.acl.revalidation import Revalidation
 from registry.agent.checks.alias import AliasRunner
 from registry.agent.client_backend import ClientBackend
 from registry.agent.gossip.cluster_file import ClusterFile
@@ -322,6 +323,11 @@ DISCOVERY_RULES = {
         "an outage brings back a stored token that a server has denied",
         [(TokenResolver._keep, " or self._stored_grant(token)", "")],
         "agent/acl/test_resolver.py::test_a_stored_grant_holds_until_a_server_denies_it",
+    ),
+    "unused-token-revoked": Rule(
+        "an agent keeps a grant that the servers call outdated",
+        [(Revalidation._check, "latest.get(each) == held[each]", "False")],
+        "agent/acl/test_revalidation.py::test_only_outdated_grants_are_dropped",
     ),
     "flush-in-outage": Rule(
         "each local change waits for absent servers",

@@ -408,12 +408,14 @@ class TokenResolver:
 
     def _keep(self, token: str, grant: Grant | None) -> None:
         before = self._kept.pop(token, None)
+        if grant is not None:
+            self._kept[token] = self._renewed(token, grant, before)
         if before and before.grant == grant:
             self.confirmations.publish(token)
         elif before or grant or self._stored_grant(token):
             self.grant_changes.publish(token)
-        if grant is None:
-            return
+
+    def _renewed(self, token: str, grant: Grant, before: _Kept | None) -> _Kept:
         permissions = (
             before.permissions if before and before.grant == grant else self._compile(grant, token)
         )
@@ -421,7 +423,7 @@ class TokenResolver:
         fresh_until = now_s + self._ttl_s(grant)
         if token in self._prefetching:
             fresh_until = before.fresh_until if before else -math.inf
-        self._kept[token] = _Kept(grant, permissions, now_s, fresh_until)
+        return _Kept(grant, permissions, now_s, fresh_until)
 
     def _ttl_s(self, grant: Grant) -> float:
         acl = self._acl

@@ -20,7 +20,8 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.agent.acl.resolver import TokenResolver
+from registry.agent.acl.resolver import KEPT_MAX, TokenResolver
+from registry.agent.acl.revalidation import Revalidation
 from registry.agent.client_backend import ClientBackend
 from registry.agent.views.own_node import OwnNode, select
 from registry.agent.views.remote import RemoteView, RemoteViews
@@ -34,7 +35,7 @@ from registry.runtime.background import in_background
 from registry.runtime.tasks import task_group
 from registry.server.views.messages import TokenTerms, Updates
 from registry.server.views.rows import Version
-from registry.state.acl.grants import Grant
+from registry.state.acl.grants import PROOFS_MAX, Grant
 from registry.state.base import Query, ReadResult
 from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.queries import NodeServices, ServiceNodes
@@ -69,7 +70,7 @@ class OutageViews(RemoteViews):
         super().__init__(backend, config.performance.view_cache_mb << 20, recorder, config.acl)
         self._config, self._cluster_id = config, cluster_id
         self._file = ViewFile(data_dir) if data_dir and self._is_enabled else None
-        #: What the last run has stored, until views have taken it or a server is back.
+        #: What the last run has stored, until views have taken it or its token has changed.
         self._stored, self._stored_cluster = StoredViews(), cluster_id()
         self._followed_cluster = cluster_id()
         self._tokens_in_file: set[bytes] = set()
@@ -78,6 +79,9 @@ class OutageViews(RemoteViews):
         self._live_since_s = -math.inf
         self._became_live, self._correction_due = asyncio.Event(), asyncio.Event()
         self._corrected: dict[int, RemoteView] = {}
+        self._revalidation = Revalidation(
+            backend, self._held_grants, self._drop_grants, self._drop_stored_grants
+        )
         self.token_changes.subscribe(self._forget_stored)
 
     async def start(self, own: OwnNode, resolver: TokenResolver | None) -> None:
@@ -91,6 +95,8 @@ class OutageViews(RemoteViews):
             self._stored = await in_background(partial(self._file.read, self._owner()))
             self.position = self._stored.position
             self._tokens_in_file = {*self._stored.views, *self._stored.grants}
+            for digest in list(self._stored.grants)[PROOFS_MAX - KEPT_MAX :]:
+                self._forget_digest(digest)
             if self._tokens_in_file:
                 self._needs_subscription.set()
             own.local.take_adjustments(self._stored.adjustments)
@@ -100,6 +106,8 @@ class OutageViews(RemoteViews):
         async with task_group() as group:
             for work in (self._saver.run(), self._keep_correcting(), self._replace_stored()):
                 group.create_task(work)
+            if self._resolver is not None:
+                group.create_task(self._revalidation.run())
             await super().run()
 
     async def stop(self) -> None:
@@ -301,12 +309,13 @@ class OutageViews(RemoteViews):
     # The file
 
     def stored_grant(self, token: str) -> tuple[Grant, float] | None:
-        return self._stored_now().grants.get(token_digest(token))
+        found = self._stored_now().grants.get(token_digest(token))
+        return found if found and time.monotonic() - found[1] <= AGE_S_MAX else None
 
     def age_in_outage_s(self, token: str) -> float | None:
         age_s = super().age_in_outage_s(token)
         # Until a view has begun, an outage is only likely.
-        return 0.0 if age_s is None and self.stored_grant(token) else age_s
+        return 0.0 if age_s is None and not self._is_live and self.stored_grant(token) else age_s
 
     def _owner(self) -> str:
         acl = self._config.acl
@@ -322,32 +331,59 @@ class OutageViews(RemoteViews):
         return [""] if self._resolver is None else self._resolver.implicit_tokens()
 
     def _forget_stored(self, token: str) -> None:
-        digest = token_digest(token)
+        self._forget_digest(token_digest(token))
+
+    def _forget_digest(self, digest: bytes) -> None:
         self._stored.views.pop(digest, None)
         self._stored.grants.pop(digest, None)
         if digest in self._tokens_in_file:  # any client can send unknown tokens
             self._saver.request(URGENT)
 
     def _grant_changed(self, token: str) -> None:
-        self._stored.grants.pop(digest := token_digest(token), None)
+        stored = self._stored.grants.get(digest := token_digest(token))
+        kept = self._resolver.grant_of(token) if self._resolver else None
+        if kept is None or (stored and stored[0] != kept[0]):
+            self._forget_digest(digest)
+        self._revalidation.has_new_grants.set()
         self._saver.request(URGENT if digest in self._tokens_in_file else CHANGED)
 
-    async def _replace_stored(self) -> None:
-        """Once a server is back, open the stored views whose token is known, and drop the others.
+    def _held_grants(self) -> dict[bytes, Grant]:
+        assert self._resolver is not None
+        held = {digest: found[0] for digest, found in self._stored_now().grants.items()}
+        for token in self._resolver.known_tokens():
+            if found := self._resolver.grant_of(token):
+                held[token_digest(token)] = found[0]
+        return held
 
-        Nothing would report that their instances or their tokens are gone.
+    def _drop_grants(self, digests: set[bytes]) -> None:
+        assert self._resolver is not None
+        for digest in digests:
+            self._forget_digest(digest)
+        for token in self._resolver.known_tokens():
+            if token_digest(token) in digests:
+                self._resolver.forget(token)
+
+    def _drop_stored_grants(self) -> None:
+        for digest in self._stored.grants.keys() - map(token_digest, self._own_tokens()):
+            self._forget_digest(digest)
+
+    async def _replace_stored(self) -> None:
+        """Once a server is back, open the stored views whose token is known.
+
+        The others stay only with a grant: without one, nothing reports that their token is gone.
         """
         while self._stored.views or self._stored.grants:
             await self._became_live.wait()
             self._became_live.clear()
             tokens = {token_digest(each): each for each in (*self._own_tokens(), *self._terms)}
             views = {it: each for it, each in self._stored_now().views.items() if it in tokens}
-            self._stored = StoredViews(views=views)
+            for digest in self._stored.views.keys() - views.keys() - self._stored.grants.keys():
+                self._forget_digest(digest)
             self._saver.request(URGENT)
             with suppress(NoLeader):
-                for digest, of_token in list(views.items()):
+                for digest, of_token in views.items():
                     await self._open_all(list(of_token.values()), tokens[digest])
-                    views.pop(digest, None)
+                    self._stored.views.pop(digest, None)
 
     async def _open_all(self, stored: list[Known], token: str) -> None:
         try:

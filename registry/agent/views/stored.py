@@ -6,7 +6,6 @@ of tokens, and checks without their output and definition, which may quote crede
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import time
 from collections.abc import Iterable, Iterator
@@ -26,6 +25,7 @@ from registry.runtime.private_files import replace_private_file, sync_directory
 from registry.server.views.messages import VIEWS_MAX, TokenTerms
 from registry.server.views.rows import row_decoder, rows_of, value_of
 from registry.state.acl.grants import Grant
+from registry.state.acl.grants import token_digest as token_digest
 from registry.state.base import Query, ReadResult
 from registry.state.catalog.health import InstanceSelection
 from registry.state.machine import decode_query, encode_query
@@ -92,10 +92,6 @@ class _File(msgspec.Struct):
     views: list[bytes]
     contact_age_s: float | None
     adjustments: dict[str, Adjustment] = {}
-
-
-def token_digest(token: str) -> bytes:
-    return hashlib.sha256(_FORMAT + token.encode(errors="replace")).digest()
 
 
 class ViewFile:

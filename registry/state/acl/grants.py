@@ -2,18 +2,34 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterator
+from typing import Annotated, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.acl.rules import AclRule, parse_rules
 from registry.acl.templates import rendered_policies
 from registry.errors import InvalidRules
 from registry.state.acl.tables import PERMISSIONS_TOPIC as PERMISSIONS_TOPIC
-from registry.state.acl.tables import POLICIES, ROLES, AclQuery, acl_index, token_with_secret
+from registry.state.acl.tables import (
+    POLICIES,
+    ROLES,
+    AclQuery,
+    accessor_topic,
+    acl_index,
+    find_token,
+    token_with_secret,
+)
+from registry.state.level import RELEASE_LEVEL
+from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, AclRole, Token
+
+#: The most grants that one `OutdatedGrants` asks about.
+PROOFS_MAX: Final = 8192
 
 
 class RuleText(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -93,3 +109,47 @@ class ResolveToken(AclQuery, tag="acl-resolve", frozen=True):
 
     def run(self, reader: Reader) -> tuple[int, Grant | None]:
         return acl_index(reader), grant_of(reader, self.secret)
+
+
+def token_digest(token: str) -> bytes:
+    """The name of a token in a file that must not have its secret."""
+    return hashlib.sha256(b"views 1\n" + token.encode(errors="replace")).digest()
+
+
+def proof_of(digest: bytes, grant: Grant) -> bytes:
+    """Shows that an agent has had this grant for the token with that digest."""
+    encoded = msgspec.msgpack.encode(replace(grant, denies_by_default=False))
+    return hashlib.sha256(digest + encoded).digest()
+
+
+class OutdatedGrants(AclQuery, tag="acl-outdated", frozen=True):
+    """The positions in `proofs` of the tokens that are gone, or have another grant now."""
+
+    level = RELEASE_LEVEL
+    is_rate_limited = False
+    ignores_token = True
+    reads_tokens = True
+    is_slow = True
+
+    #: Each is an accessor with its `proof_of`.
+    proofs: Annotated[tuple[tuple[str, bytes], ...], msgspec.Meta(max_length=PROOFS_MAX)]
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        """Without a valid proof, every token is outdated."""
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (POLICIES.topic, ROLES.topic, *(accessor_topic(each) for each, _ in self.proofs))
+
+    def run(self, reader: Reader) -> tuple[int, list[int]]:
+        outdated = [at for at, each in enumerate(self.proofs) if not _is_current(reader, *each)]
+        return acl_index(reader), outdated
+
+
+def _is_current(reader: Reader, accessor: str, proof: bytes) -> bool:
+    if accessor == ANONYMOUS_ACCESSOR:
+        secrets, grant = ["", ANONYMOUS_SECRET], grant_of(reader, "")
+    elif (token := find_token(reader, accessor)) is not None:
+        secrets, grant = [token.secret_id], grant_of_token(reader, token)
+    else:
+        return False
+    return grant is not None and any(proof == proof_of(token_digest(it), grant) for it in secrets)

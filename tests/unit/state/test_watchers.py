@@ -211,6 +211,13 @@ ACL_LINKS = (AclLink(ACL_IDS[0]), AclLink(name=ACL_NAMES[0]))
 #: Access control shares no table with the rest, so it has histories of its own.
 ACL_QUERIES = (
     *asked(grants.ResolveToken, secret=ACL_SECRETS),
+    grants.OutdatedGrants(
+        proofs=tuple(
+            (each, grants.proof_of(grants.token_digest(secret), grants.Grant(each)))
+            for each in ACL_IDS
+            for secret in ACL_SECRETS
+        )
+    ),
     *asked(tokens.GetOwnToken, secret=ACL_SECRETS),
     *asked(tokens.GetToken, accessor=ACL_IDS),
     *asked(tokens.GetExpandedToken, accessor=ACL_IDS),

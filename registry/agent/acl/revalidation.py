@@ -1,0 +1,72 @@
+"""Finds out which grants of a client agent are outdated, also those that no request uses.
+
+Otherwise an outage would bring back the permissions of a revoked token. One blocking read covers
+all grants. It wakes for their tokens, and for policies and roles, but not for other logins.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from registry.agent.protocols import Backend
+from registry.errors import RegistryError, ServerTooOld
+from registry.runtime.tasks import is_set_within, task_group
+from registry.state.acl.grants import Grant, OutdatedGrants, proof_of
+from registry.state.base import ReadOptions
+
+#: Shortest time between two reads.
+PAUSE_S = 1.0
+_WAIT_S: Final = 300
+
+
+class Revalidation:
+    """Use: `await run()` in a task, and set `has_new_grants` when `held` has more."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        held: Callable[[], dict[bytes, Grant]],
+        drop: Callable[[set[bytes]], None],
+        drop_stored: Callable[[], None],
+    ) -> None:
+        """Tokens are named by `token_digest`. `drop_stored` is for servers that cannot tell."""
+        self._backend, self._held, self._drop, self._drop_stored = backend, held, drop, drop_stored
+        self.has_new_grants = asyncio.Event()
+
+    async def run(self) -> None:
+        while True:
+            self.has_new_grants.clear()
+            has_asked = asyncio.Event()
+            async with task_group() as group:
+                following = group.create_task(self._follow(has_asked))
+                await self.has_new_grants.wait()
+                await is_set_within(has_asked, _WAIT_S)  # new tokens must not starve the read
+                await asyncio.sleep(PAUSE_S)
+                following.cancel()
+
+    async def _follow(self, has_asked: asyncio.Event) -> None:
+        index = 0
+        while held := self._held():
+            seen, index, pause_s = index, 0, PAUSE_S
+            with suppress(RegistryError):
+                try:
+                    index = await self._check(held, seen)
+                except ServerTooOld:
+                    self._drop_stored()
+                    pause_s = _WAIT_S
+            has_asked.set()
+            await asyncio.sleep(pause_s)
+        has_asked.set()
+
+    async def _check(self, held: dict[bytes, Grant], index: int) -> int:
+        proofs = tuple((grant.accessor, proof_of(digest, grant)) for digest, grant in held.items())
+        options = ReadOptions(min_index=index, wait_ms=_WAIT_S * 1000)
+        found = await self._backend.read(OutdatedGrants(proofs=proofs), options)
+        if found.value:
+            digests, latest = list(held), self._held()
+            outdated = (digests[position] for position in found.value)
+            self._drop({each for each in outdated if latest.get(each) == held[each]})
+        return found.index or 1
