@@ -30,7 +30,7 @@ from registry.acl.permissions import Permissions
 from registry.state import kv
 from registry.state.acl.declarations import (
     any_token,
-    has_permission,
+    hides_name,
     rows_where,
     validate_stored,
 )
@@ -330,7 +330,7 @@ class SessionsOfNode(Query, tag="session-node", frozen=True, kw_only=True):
     visible = rows_where(_may_read)
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        return is_empty and not has_permission(permissions, "session", self.node, "read")
+        return is_empty and hides_name(permissions, "session", self.node)
 
     def run(self, reader: Reader) -> tuple[int, list[Session]]:
         return max_index(reader, _INDEX), list(sessions_of_node(reader, self.node))

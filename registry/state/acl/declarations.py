@@ -56,6 +56,11 @@ def has_permission(permissions: Permissions, resource: str, name: str, access: s
     return permissions.explain(Permission(resource, name, access)).allowed
 
 
+def hides_name(permissions: Permissions, resource: str, name: str) -> bool:
+    """Rules respect letter case and the catalog ignores it, so `DB` also asks for `db`."""
+    return not all(has_permission(permissions, resource, it, "read") for it in (name, name.lower()))
+
+
 def validate_stored(permissions: Permissions, resource: str, name: str, access: str) -> None:
     """Like `Permissions.validate`, for a name that comes from the state and not from the caller.
 

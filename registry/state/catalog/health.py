@@ -12,7 +12,7 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.state.acl.declarations import (
     any_token,
-    has_permission,
+    hides_name,
     rows_where,
 )
 from registry.state.base import DiscoveryQuery, Kept, Listing, max_index
@@ -113,11 +113,7 @@ class NodeChecks(DiscoveryQuery, tag="health-node", frozen=True, kw_only=True):
     visible = rows_where(may_read_check)
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        return (
-            is_empty
-            and self.node != ""
-            and not has_permission(permissions, "node", self.node, "read")
-        )
+        return is_empty and self.node != "" and hides_name(permissions, "node", self.node)
 
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         return max_index(reader, "checks"), list(checks_of_node(reader, self.node))
@@ -140,7 +136,7 @@ class ServiceChecks(DiscoveryQuery, tag="health-checks", frozen=True, kw_only=Tr
     visible = rows_where(may_read_check)
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        return is_empty and not has_permission(permissions, "service", self.name, "read")
+        return is_empty and hides_name(permissions, "service", self.name)
 
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         found = _resolved(reader, CHECKS_BY_SERVICE.scan(reader, fold(self.name)))
@@ -378,11 +374,7 @@ class NodeHealth(Listing, tag="health-nodes", frozen=True, kw_only=True):
         ]
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        return (
-            is_empty
-            and self.node != ""
-            and not has_permission(permissions, "node", self.node, "read")
-        )
+        return is_empty and self.node != "" and hides_name(permissions, "node", self.node)
 
     def rows(self, reader: Reader) -> Generator[NodeOverview, None, int]:
         one = get_node(reader, self.node) if self.node else None

@@ -15,7 +15,7 @@ import msgspec
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.acl.declarations import (
     any_token,
-    has_permission,
+    hides_name,
     rows_where,
     unfiltered,
 )
@@ -273,11 +273,7 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         if is_empty and _ID_PREFIX.fullmatch(fold(self.node)) and permissions.hides_some("node"):
             return True  # it may be the id of any node
-        return (
-            is_empty
-            and self.node != ""
-            and not has_permission(permissions, "node", self.node, "read")
-        )
+        return is_empty and self.node != "" and hides_name(permissions, "node", self.node)
 
     def run(self, reader: Reader) -> tuple[int, NodeServicesResult | None]:
         index = max_index(reader, "nodes", "services")
