@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator
+from functools import cache, partial
 from typing import Annotated, Final
 
 import msgspec
@@ -141,15 +142,16 @@ class OutdatedGrants(AclQuery, tag="acl-outdated", frozen=True):
         return (POLICIES.topic, ROLES.topic, *(accessor_topic(each) for each, _ in self.proofs))
 
     def run(self, reader: Reader) -> tuple[int, list[int]]:
-        outdated = [at for at, each in enumerate(self.proofs) if not _is_current(reader, *each)]
+        current = cache(partial(_proofs_now, reader))  # a caller may repeat a large grant
+        outdated = [at for at, (it, proof) in enumerate(self.proofs) if proof not in current(it)]
         return acl_index(reader), outdated
 
 
-def _is_current(reader: Reader, accessor: str, proof: bytes) -> bool:
+def _proofs_now(reader: Reader, accessor: str) -> list[bytes]:
     if accessor == ANONYMOUS_ACCESSOR:
         secrets, grant = ["", ANONYMOUS_SECRET], grant_of(reader, "")
     elif (token := find_token(reader, accessor)) is not None:
         secrets, grant = [token.secret_id], grant_of_token(reader, token)
     else:
-        return False
-    return grant is not None and any(proof == proof_of(token_digest(it), grant) for it in secrets)
+        return []
+    return [proof_of(token_digest(each), grant) for each in secrets] if grant else []
