@@ -305,8 +305,9 @@ def _aggregate_of(table: _Table, series: Series) -> Aggregate:
 def _runtime_gauges(metrics: Metrics) -> None:
     for name, value in runtime_metrics.measure().items():
         metrics.gauge(f"runtime.{name}", value)
-    for name, count in fair_queue.totals.items():
-        metrics.gauge(f"admission.{name}", count)
+    metrics.gauge("admission.waiting", fair_queue.totals["waiting"])
+    metrics.gauge("admission.refused", fair_queue.totals["refused"])
+    metrics.gauge("admission.abandoned", fair_queue.totals["abandoned"])
 
 
 def _row(item: tuple[Series, Aggregate]) -> dict[str, Any]:

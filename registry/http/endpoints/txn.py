@@ -22,7 +22,15 @@ from registry.http.endpoints.kv import (
 )
 from registry.http.errors import denial_headers
 from registry.http.operations import ErrorResponse, SuccessResponse
-from registry.http.params import BLOCKING, CONSISTENCY, DATACENTER, DRY_RUN, REASON, WOULD_WRITE
+from registry.http.params import (
+    BLOCKING,
+    CONSISTENCY,
+    DATACENTER,
+    DRY_RUN,
+    INDEX,
+    REASON,
+    WOULD_WRITE,
+)
 from registry.http.reads import ask
 from registry.http.schemas.body_readers import (
     BodyError,
@@ -173,7 +181,7 @@ async def run(request: ApiRequest) -> ApiResponse:
     limits = request.agent.config.limits
     limit = max(limits.txn_max_req_len, limits.kv_max_value_size)
     body = await body_within(request, limit, _LENGTH_LIMIT_HELP)
-    if len(body) <= _SHORT_BYTES or "index" in request.query.names:
+    if len(body) <= _SHORT_BYTES or INDEX.is_in(request):
         return await _answer(request, body)
     slots, size = request.agent.part(_LongTransactions), min(len(body), _COUNTED_BYTES_MAX)
     work = partial(_answer, request, body)
