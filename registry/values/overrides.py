@@ -78,6 +78,7 @@ def is_drain(check: Check) -> bool:
 
 
 def adjustment_of(service: Service | None) -> Adjustment | None:
+    """Return what overrides do to this instance, or None."""
     return service.overridden.by if service and service.overridden else None
 
 
