@@ -36,6 +36,9 @@ logger = logging.getLogger("registry.agent")
 #: This many refusals in a row are retried quickly: the leader's gossip may only be late.
 QUICK_RETRIES = 20
 
+#: After this many, the agent syncs unasked: a leader that does not know it may lack its records.
+SYNC_AT_REFUSALS = 4
+
 #: If the leader knows no agent, about this many tell it the members after each round of refusals.
 INTRODUCERS = 3
 
@@ -97,6 +100,9 @@ class SyncReports:
                     self.is_unknown.publish(None)
                 is_outage = isinstance(error, Unavailable) and not isinstance(error, ServerTooOld)
                 self._refusals += not is_outage
+                if isinstance(error, Rejected) and self._refusals == SYNC_AT_REFUSALS:
+                    await self._wait_for_turn()
+                    self.sync.trigger_full()
                 is_quick = is_outage or self._refusals < QUICK_RETRIES
                 await asyncio.sleep(retry_pause_s(failures, self.rng, is_outage=is_quick))
                 failures += 1
@@ -105,11 +111,14 @@ class SyncReports:
             if epoch.needs_sync_after(synced):
                 concerns_all = epoch.id != synced.id
                 if concerns_all:
-                    await asyncio.sleep(self.rng.uniform(0, spread_s(self.cluster_size())))
+                    await self._wait_for_turn()
                 await self.sync.next_full(at_once=concerns_all)
             elif epoch != synced:
                 await asyncio.sleep(ADJUSTMENTS_PAUSE_S)
             synced = epoch
+
+    async def _wait_for_turn(self) -> None:
+        await asyncio.sleep(self.rng.uniform(0, spread_s(self.cluster_size())))
 
     def _is_introducer(self) -> bool:
         return self.rng.random() * self.cluster_size() < INTRODUCERS

@@ -101,3 +101,20 @@ async def test_a_few_agents_introduce_themselves_to_a_leader_that_does_not_know_
     with pytest.raises(EOFError):
         await reports.run()
     assert introduce.call_count == count
+
+
+@pytest.mark.parametrize(
+    ("error", "times", "count"), [(Rejected, 3, 0), (Rejected, 9, 1), (NoLeader, 9, 0)]
+)
+async def test_an_agent_that_stays_unknown_syncs_once(
+    monkeypatch: pytest.MonkeyPatch, error: type[Exception], times: int, count: int
+) -> None:
+    monkeypatch.setattr(sync_reports, "retry_pause_s", Mock(return_value=0))
+    sync = Mock(blocked=(), blocked_changed=asyncio.Event())
+    backend, rng = (
+        Mock(ask=AsyncMock(side_effect=[error("no")] * times + [EOFError])),
+        random.Random(1),
+    )
+    with pytest.raises(EOFError):
+        await sync_reports.SyncReports(sync, backend, AgentProof(), lambda: 20, rng, Mock()).run()
+    assert sync.trigger_full.call_count == count
