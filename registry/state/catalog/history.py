@@ -15,11 +15,11 @@ import msgspec
 
 from registry.state.base import Listener, Transaction
 from registry.state.catalog.records import fold
-from registry.state.level import HISTORY_LEVEL, has_level
+from registry.state.level import HISTORY_LEVEL, RELEASE_LEVEL, has_level
 from registry.state.tables import Table
 from registry.storage.store import Reader
 from registry.values.capacity import CheckPast
-from registry.values.catalog import CRITICAL, PASSING, Check
+from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node
 from registry.values.times import time_of
 
 HOUR_MS: Final = 3_600_000
@@ -108,6 +108,15 @@ def update_histories(tx: Transaction, changes: list[tuple[Any, Any]]) -> None:
     for old, new in changes:
         if type(new or old) is Check and has_level(tx, HISTORY_LEVEL):
             _update(tx, old, new)
+        elif type(old) is Node and new and old.id and new.id and fold(old.id) != fold(new.id):
+            _forget_former_agent(tx, new)
+
+
+def _forget_former_agent(tx: Transaction, node: Node) -> None:
+    """The leader fails a node to free its name. That is no failure of the node that takes it."""
+    key = fold(node.node), fold(SERF_CHECK_ID)
+    if has_level(tx, RELEASE_LEVEL) and _HISTORIES.get(tx, *key):
+        _HISTORIES.put(tx, CheckHistory(tx.now_ms, tx.now_ms), *key)
 
 
 def _update(tx: Transaction, old: Check | None, new: Check | None) -> None:

@@ -32,7 +32,7 @@ from registry.state.acl.tables import save_token
 from registry.state.authors import Author
 from registry.state.base import Command, ReadOptions, Transaction, WriteOrigin
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
-from registry.state.catalog.history import HOUR_MS
+from registry.state.catalog.history import HOUR_MS, history_of
 from registry.state.kv import KvDelete, KvDeleteTree, KvSet
 from registry.state.level import HISTORY_LEVEL, RELEASE_LEVEL, RaiseLevel
 from registry.state.locks import KvLock
@@ -415,3 +415,14 @@ def test_a_token_with_many_services_pushes_out_only_its_own_entries(
     names = [each.service for each in entries(replica, kinds=("service",))]
     assert (names.count("calm"), names[-1]) == (kept, "loud199")
     assert 20 <= len(names) < 20 + storage.TRIMMED_AT_ONCE
+
+
+@pytest.mark.parametrize(("digit", "changes"), [("2", 1), ("1", 2)], ids=["new id", "same id"])
+def test_a_rebuilt_node_has_not_failed(digit: str, changes: int) -> None:
+    replica = newest_replica()
+    for text, last in (("passing", "1"), ("critical", "1"), ("passing", digit)):
+        node_id = f"11111111-2222-3333-4444-55555555555{last}"
+        replica.apply(replace(status(text, SERF_CHECK_ID), id=node_id))
+    history = history_of(replica.machine.reader, Check(node="n", check_id=SERF_CHECK_ID))
+    assert history is not None
+    assert len(history.changes_ms) == changes
