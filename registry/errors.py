@@ -137,6 +137,10 @@ class Unavailable(RegistryError):
     """The request is valid but cannot be served now. It may succeed when repeated."""
 
 
+#: The cause of a `NoLeader` that concerns only the catalog: there is a leader.
+WARMING_UP = "the servers wait until the agents have synced their services"
+
+
 class NoLeader(Unavailable):
     """No leader is known, so writes and default reads are impossible."""
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from registry.client import Client, Settings
+from registry.client import ApiError, Client, Settings
 from registry.testing.agent_cluster import AgentCluster, rpc_address
 from registry.testing.process import AgentProcess, wait_until
 from support.agents.answers import always, over_dns, over_http, read
@@ -86,6 +86,7 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
 
 def test_a_blank_server_waits_for_blocked_and_restarting_agents(tmp_path: Path) -> None:
     config = RARE_SYNCS | {"acl": {"enabled": True}, "restart_grace": "10m"}
+    config |= {"performance": {"rpc_hold_timeout": "2s"}}
     cluster = AgentCluster(tmp_path, servers=1, clients=2, config=config)
     server, blocked, restarting = cluster.agents
     tokens = {"initial_management": ROOT, "default": ROOT}
@@ -108,6 +109,13 @@ def test_a_blank_server_waits_for_blocked_and_restarting_agents(tmp_path: Path) 
         server.client.put("/v1/kv/key", body=b"new")
         watch = threads.submit(server.client.get, "/v1/kv/key", {"index": 1 << 40, "wait": "10m"})
 
+        warning = "all services are refused"
+        wait_until(lambda: warning in server.log_path.read_text(), server.log_tail, seconds=60)
+        with pytest.raises(ApiError, match="the servers wait"):
+            server.client.get("/v1/health/service/web")
+        assert "registry snapshot restore" in command(server, "status", status=3)
+
+        register(server.client, "accepted")
         warning = "some agents have not synced: agents=2"
         wait_until(lambda: warning in server.log_path.read_text(), server.log_tail, seconds=60)
         assert watch.result(60).json()[0]["Key"] == "key"

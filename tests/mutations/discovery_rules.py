@@ -31,6 +31,7 @@ from registry.server.cluster.warm_up import WarmUp
 from registry.server.reading.reads import Reads
 from registry.server.views.subscriptions import _Subscription
 from registry.state.catalog.fail_open import _last_good, mark_failing_open
+from registry.state.catalog.history import update_histories
 
 _REMOTE = "agent/views/test_remote_views.py"
 _LOCAL = "agent/views/test_local_views.py"
@@ -136,6 +137,21 @@ DISCOVERY_RULES = {
         "blank servers that elect a leader before any agent calls deny all services",
         [(WarmUp._warm_up, "await self._wait_for_first_call()", "pass")],
         "server/cluster/test_warm_up.py::test_a_blank_leader_waits_for_a_first_call",
+    ),
+    "all-refused": Rule(
+        "blank servers deny the services whose tokens they have lost",
+        [(WarmUp._wait_for_limit, "await self._wait_for_a_service()", "pass")],
+        "server/cluster/test_warm_up.py::test_blank_servers_that_refuse_all_services_deny_none",
+    ),
+    "unknown-syncs": Rule(
+        "blank servers whose gossip is blocked lack the services of an agent that calls them",
+        [(SyncReports.run, "self.sync.trigger_full()", "pass")],
+        "agent/local/test_sync_reports.py::test_an_agent_that_stays_unknown_syncs_once",
+    ),
+    "former-agent": Rule(
+        "a rebuilt node seems to have failed",
+        [(update_histories, "_forget_former_agent(tx, new)", "pass")],
+        "features/timeline/test_timeline_state.py::test_a_rebuilt_node_has_not_failed",
     ),
     "warm-up-syncs": Rule(
         "a warm-up ends before the agents have synced",

@@ -10,7 +10,7 @@ from registry.values.capacity import Fact
 TITLE = "Not synced to the catalog"
 
 _CAUSES = {
-    "unknown-token": "its token was deleted or has expired: {renew}",
+    "unknown-token": "its token was deleted or has expired: {renew}, or restore lost data",
     "denied": "its token lacks a permission, usually {needed}: grant it, or {renew}",
     "old-server": "finish the upgrade of the servers: {error}",
     "rejected": "the servers reject it, so correct its definition: {error}",

@@ -154,6 +154,7 @@ def _read_catalog(reader: Reader) -> tuple[list[ServiceState] | None, list[Check
         if not error.is_transient:
             raise
         reader.notes.append(f"The catalog cannot be read: {error.text}.")
+        reader.has_failed = True
         return None, [], {}
     is_hidden = not entries and reader.incomplete
     if is_hidden:

@@ -35,11 +35,11 @@ from registry.server.host import Gossip, ReplicatedState
 from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.forwarding import Forwarding
 from registry.state.base import ReadOptions
-from registry.state.catalog.records import WARM_TOPIC, get_check
+from registry.state.catalog.records import SERVICES, WARM_TOPIC, get_check
 from registry.state.cluster import RaiseIndexes, cluster_identity
 from registry.state.topics import ALL, Topic
 from registry.storage.store import Reader
-from registry.values.catalog import PASSING, SERF_CHECK_ID
+from registry.values.catalog import PASSING, SERF_CHECK_ID, SERVERS_SERVICE_ID
 from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.server")
@@ -47,6 +47,9 @@ logger = logging.getLogger("registry.server")
 #: The longest warm-up once there is a leader. After a start, usually nothing is missing. After a
 #: known loss, the time over which the fleet spreads its syncs is added.
 AFTER_START_S, AFTER_LOSS_S = 5.0, 15.0
+
+#: Blank servers that have refused all services wait this much longer, for a restore or new tokens.
+ALL_REFUSED_S = 3600.0
 
 #: An agent that has no server finds a returned one within this time.
 ARRIVAL_S = 3.0
@@ -131,6 +134,7 @@ class WarmUp:
         self.trust.is_warm.clear()
         self.trust.lost_at_s = time.monotonic()
         self._is_due.set()
+        self._changed.set()
 
     # Agents of Consul and of 1.0 may find a blank server only after the hint of its election
 
@@ -238,8 +242,26 @@ class WarmUp:
         if self.trust.lost_at_s is not None:
             await is_set_within(self._is_due, AFTER_LOSS_S)
             await is_set_within(self._is_due, spread_s(len(self._reporting)))
+            # Only the leader has the reports. The end of its warm-up ends a follower's.
+            if not self._has_restored and (self._blocked or not self.consensus.is_leader):
+                await self._wait_for_a_service()
         else:
             await is_set_within(self._is_due, AFTER_START_S)
+
+    async def _wait_for_a_service(self) -> None:
+        """Without any service, discovery could only deny those that run."""
+        if self.consensus.is_leader and not self._has_service():
+            logger.warning(
+                "discovery waits: all services are refused; restore a snapshot or tokens"
+            )
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ALL_REFUSED_S):
+                while not (self._is_due.is_set() or self._has_service()):
+                    self._changed.clear()
+                    await self._changed.wait()
+
+    def _has_service(self) -> bool:
+        return any(each.id != SERVERS_SERVICE_ID for each in SERVICES.scan(self._machine.reader))
 
     def _end(self, *, is_complete: bool) -> None:
         if not is_complete and self.consensus.is_leader:

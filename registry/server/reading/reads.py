@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from registry.acl.filtering import Filtered, FilteringPermissions
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.errors import NoLeader, NotLeader, RegistryError, StorageError, TooLarge
+from registry.errors import WARMING_UP, NoLeader, NotLeader, RegistryError, StorageError, TooLarge
 from registry.raft.shell.reports import NEVER_MS
 from registry.runtime.background import in_background
 from registry.runtime.single_flight import SingleFlight
@@ -241,7 +241,7 @@ class Reads:
             ):
                 assert self._trust is not None
                 if not await is_set_within(self._trust.is_warm, self._hold_timeout_s):
-                    raise NoLeader("the servers wait until the agents have synced their services")
+                    raise NoLeader(WARMING_UP)
                 continue
             generation = self._machine.generation
             try:

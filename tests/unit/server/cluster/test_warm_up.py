@@ -43,3 +43,32 @@ async def test_a_blank_leader_waits_for_a_first_call(
         await ManualClock().settle()
         task.cancel()
     assert trust.is_warm.is_set() == is_warm
+
+
+@pytest.mark.parametrize(
+    ("leads", "blocked", "service", "is_warm"),
+    [
+        (True, ["web"], "consul", False),
+        (False, [], "consul", False),
+        (True, [], "consul", True),
+        (True, ["web"], "db", True),
+    ],
+)
+async def test_blank_servers_that_refuse_all_services_deny_none(
+    monkeypatch: pytest.MonkeyPatch, leads: bool, blocked: list[str], service: str, is_warm: bool
+) -> None:
+    monkeypatch.setattr(warm_up, "is_set_within", AsyncMock())  # the usual bound is over
+    monkeypatch.setattr(warm_up, "cluster_identity", lambda _: Mock(id=""))
+    monkeypatch.setattr(warm_up, "SERVICES", Mock(scan=lambda _: [Mock(id=service)]))
+    forwarding, trust = Mock(to_leader=lambda *_, token: asyncio.Future()), CatalogTrust()
+    warming = warm_up.WarmUp(
+        "s1", AsyncMock(is_leader=leads), Mock(), Mock(), forwarding, "", trust
+    )
+    warming.agent_called(Mock(server_id="", former_cluster="former"))
+    records = [Mock(service=name) for name in blocked]
+    warming.agent_synced(Mock(proof=Mock(node="c1"), blocked=records, absent=()))
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(warming.run())
+        await ManualClock().settle()
+        task.cancel()
+    assert trust.is_warm.is_set() == is_warm
