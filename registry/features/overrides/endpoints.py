@@ -138,6 +138,10 @@ async def remove_override(request: ApiRequest) -> OverrideOutcomeObject:
     """Remove the override with exactly this target, if there is one."""
     if any(name not in _DELETE_NAMES for name, _ in request.query.pairs()):
         raise _INVALID.error("unknown parameter; a target has service, service-id, node and zone")
+    if any(each.is_in(request) and not each.text_of(request) for each in _TARGET):
+        raise _INVALID.error("a parameter of the target is empty; omit it for the wider target")
+    if request.headers.get("content-length", "0") != "0":
+        raise _INVALID.error("name the target by parameters, not in a body")
     target = Target(*(each.text_of(request) for each in _TARGET))
     command = SetOverride(
         override=Override(target=target), force=_FORCE.of(request), cas=CAS.of(request)

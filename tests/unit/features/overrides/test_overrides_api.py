@@ -48,6 +48,8 @@ async def test_a_drain_outlives_its_program_until_it_expires() -> None:
         assert done == {"Written": True, "Instances": 1, "Drained": 1, "Shadowed": 0}
         for wrong_name in ("id", "ServiceID"):
             assert await agent.status(f"DELETE overrides?service=web&{wrong_name}=a") == 400
+        assert await agent.status("DELETE overrides?service=web&service-id=") == 400
+        assert await agent.status("DELETE overrides?service=web", body={"ServiceID": "a"}) == 400
 
         await agent.ok("PUT agent/service/deregister/web")
         await agent.ok("PUT agent/service/register", body={"Name": "web"})
