@@ -38,7 +38,7 @@ def spread_s(nodes: int) -> float:
 class Epoch(msgspec.Struct, frozen=True, array_like=True):
     """Changes whenever the catalog may have lost records of a node, or overrides change them."""
 
-    #: New for each leadership, and after each restore.
+    #: New for each leadership, after each restore, and when lost tokens are back.
     id: str = ""
     #: The `create_index` of the node; 0 if the catalog lacks it.
     node_index: int = 0

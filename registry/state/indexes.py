@@ -20,6 +20,11 @@ class Indexes(msgspec.Struct, frozen=True, array_like=True):
     offset: int = 0
     floor: int = 1
 
+    @property
+    def rebuilt_ms(self) -> int:
+        """When blank servers replaced a former cluster; 0 if not, or after a restore."""
+        return 0 if self.floor > 1 else self.offset
+
 
 _decode_indexes = msgspec.msgpack.Decoder(Indexes).decode
 

@@ -109,16 +109,18 @@ def test_a_blank_server_waits_for_blocked_and_restarting_agents(tmp_path: Path) 
         server.client.put("/v1/kv/key", body=b"new")
         watch = threads.submit(server.client.get, "/v1/kv/key", {"index": 1 << 40, "wait": "10m"})
 
-        warning = "all services are refused"
+        warning = "tokens are lost"
         wait_until(lambda: warning in server.log_path.read_text(), server.log_tail, seconds=60)
         with pytest.raises(ApiError, match="the servers wait"):
             server.client.get("/v1/health/service/web")
-        assert "registry snapshot restore" in command(server, "status", status=3)
-
-        register(server.client, "accepted")
-        warning = "some agents have not synced: agents=2"
-        wait_until(lambda: warning in server.log_path.read_text(), server.log_tail, seconds=60)
+        assert "registry snapshot save" in command(server, "status", status=3)
         assert watch.result(60).json()[0]["Key"] == "key"
+
+        for step in ("save", "restore"):  # the way out without a former snapshot
+            command(server, "snapshot", step, str(tmp_path / "now.snap"))
+        warning = f"some agents have not synced: agents=1 first={restarting.name}"
+        wait_until(lambda: warning in server.log_path.read_text(), server.log_tail, seconds=60)
+        wait_until(lambda: read(server, "catalog/services"), "discovery")
 
 
 def test_a_restore_waits_for_a_restarting_agent(tmp_path: Path) -> None:

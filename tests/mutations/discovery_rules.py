@@ -138,10 +138,15 @@ DISCOVERY_RULES = {
         [(WarmUp._warm_up, "await self._wait_for_first_call()", "pass")],
         "server/cluster/test_warm_up.py::test_a_blank_leader_waits_for_a_first_call",
     ),
-    "all-refused": Rule(
+    "lost-tokens": Rule(
         "blank servers deny the services whose tokens they have lost",
-        [(WarmUp._wait_for_limit, "await self._wait_for_a_service()", "pass")],
-        "server/cluster/test_warm_up.py::test_blank_servers_that_refuse_all_services_deny_none",
+        [(WarmUp._wait_for_limit, "await self._wait_for_tokens()", "pass")],
+        "server/cluster/test_warm_up.py::test_lost_tokens_hold_restarted_servers",
+    ),
+    "tokens-back": Rule(
+        "the first agents whose tokens are back end the wait for all",
+        [(WarmUp._wait_for_tokens, "self._begin()", "pass")],
+        "server/cluster/test_warm_up.py::test_all_sync_again_when_most_tokens_are_back",
     ),
     "unknown-syncs": Rule(
         "blank servers whose gossip is blocked lack the services of an agent that calls them",

@@ -61,7 +61,7 @@ TRAFFIC_RULES = {
     ),
     "rebuild-notice": Rule(
         "status is green although blank servers have lost all overrides",
-        [(RebuildTime.run, "indexes.offset", "0")],
+        [(RebuildTime.run, "last_indexes(reader).rebuilt_ms", "0")],
         "features/console/test_overview.py::test_a_rebuild_is_reported_for_an_hour",
     ),
     "override-expiry": Rule(

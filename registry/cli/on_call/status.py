@@ -198,6 +198,8 @@ def _rebuild_problems(reader: Reader) -> list[str]:
         f"Blank servers replaced a former cluster at {at}. This notice lasts for an hour.",
         "Its keys, tokens, external instances and overrides are gone, so all drains have ended.",
         "Run `registry snapshot restore`, or write them again. Agents log each lost override.",
+        "If discovery waits for lost tokens, create them again. To end the wait without them,",
+        "run `registry snapshot save now.snap` and `registry snapshot restore now.snap`.",
     ]
 
 

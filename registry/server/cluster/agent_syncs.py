@@ -36,7 +36,7 @@ from registry.calls.syncs import (
 from registry.errors import NotLeader, Rejected, TooLarge
 from registry.membership.agent_tags import OUTDATED_TAG, PROOF_TAG, proof_tag
 from registry.runtime.tasks import is_set_within
-from registry.server.cluster.warm_up import WarmUp
+from registry.server.cluster.warm_up import SYNC_ROUND_TOPIC, WarmUp
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState
 from registry.state.base import Command, ReadOptions, WriteOrigin, max_index
@@ -192,11 +192,12 @@ class AgentSyncs:
         machine = self.state.machine
         node = get_node(machine.reader, name)
         of_state = f"{self._run_id}/{self.consensus.term}/{machine.restore_index}"
+        of_state += f"/{self.warm_up.sync_round}"
         adjusted_at = max_index(machine.reader, adjusted_index(name))
         return Epoch(of_state, node.create_index if node else 0, adjusted_at)
 
     async def _wait_for_change(self, name: str, limit_s: float) -> None:
-        topics = node_topic(name), adjusted_topic(name), LEADERSHIP
+        topics = node_topic(name), adjusted_topic(name), LEADERSHIP, SYNC_ROUND_TOPIC
         with self.state.machine.topics.waiting(topics) as changed:
             await is_set_within(changed.event, limit_s)
 

@@ -9,6 +9,7 @@ A warm-up begins
 On the leader it ends when all live agents have synced, and on a follower when the leader's has
 ended. So a new cluster, and a server that joins a running one, wait for no agent. After a loss,
 it also waits for agents that restart or just failed; on blank servers, for blocked services too.
+In the hour after a rebuild, a warm-up lasts for as long as the agents report lost tokens.
 """
 
 from __future__ import annotations
@@ -28,15 +29,18 @@ from registry.membership.agent_tags import PROOF_TAG, RESTART_TAG, is_client
 from registry.rpc.stream import Hello
 from registry.runtime.backoff import OUTAGE
 from registry.runtime.tasks import is_set_within, task_group
+from registry.runtime.wall_clock import now_ms
 from registry.server.catalog_trust import CatalogTrust
 from registry.server.cluster.reconcile import orphans
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import Gossip, ReplicatedState
 from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.forwarding import Forwarding
+from registry.state.acl.tables import acl_index
 from registry.state.base import ReadOptions
 from registry.state.catalog.records import SERVICES, WARM_TOPIC, get_check
 from registry.state.cluster import RaiseIndexes, cluster_identity
+from registry.state.indexes import last_indexes
 from registry.state.topics import ALL, Topic
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING, SERF_CHECK_ID, SERVERS_SERVICE_ID
@@ -48,8 +52,11 @@ logger = logging.getLogger("registry.server")
 #: known loss, the time over which the fleet spreads its syncs is added.
 AFTER_START_S, AFTER_LOSS_S = 5.0, 15.0
 
-#: Blank servers that have refused all services wait this much longer, for a restore or new tokens.
-ALL_REFUSED_S = 3600.0
+#: For this time after a rebuild, servers that lack the agents' tokens wait for them.
+LOST_TOKENS_S = 3600.0
+
+#: Published when `WarmUp.sync_round` rises.
+SYNC_ROUND_TOPIC: Topic = ("sync-round",)
 
 #: An agent that has no server finds a returned one within this time.
 ARRIVAL_S = 3.0
@@ -99,6 +106,10 @@ class WarmUp:
         self._missing: set[str] = set()
         #: The agents that may return, and those that have blocked services.
         self._absent, self._blocked = set[str](), set[str]()
+        #: The agents that use a token which the servers do not know.
+        self._refused: set[str] = set()
+        #: A part of each epoch, so all agents sync when it rises.
+        self.sync_round = 0
         self._changed, self._is_due = asyncio.Event(), asyncio.Event()
         #: The client agents without reports that a blank server has seen, and one that is new.
         self._hinted, self._late = set[str](), asyncio.Queue[Member](1)
@@ -172,6 +183,8 @@ class WarmUp:
         elif name != self.node_name:
             if name in self._awaited and RESTART_TAG in member.tags:
                 self._expect(name)
+            if RESTART_TAG not in member.tags or member.status is MemberStatus.REAPED:
+                self._refused.discard(name)
             self._blocked.discard(name)
             self._reporting.discard(name)
             self._awaited.discard(name)
@@ -186,6 +199,9 @@ class WarmUp:
         self._blocked.discard(name)
         if any(each.service for each in report.blocked):
             self._blocked.add(name)
+        self._refused.discard(name)
+        if name in self._reporting and any(it.cause == "unknown-token" for it in report.blocked):
+            self._refused.add(name)
         for other in report.absent[:ABSENT_MAX]:
             if other not in self._reporting:
                 self._expect(other)
@@ -198,8 +214,8 @@ class WarmUp:
     def _unsynced(self) -> tuple[set[str], ...]:
         if self._has_restored:
             return self._awaited, self._absent
-        if self._is_rebuilt():
-            return self._awaited, self._absent, self._blocked
+        if self.trust.lost_at_s is not None or self._lacks_tokens():
+            return self._awaited, self._absent, self._blocked, self._refused
         return (self._awaited,)
 
     async def answer(self, call: WarmUpCall) -> Warm:
@@ -242,23 +258,42 @@ class WarmUp:
         if self.trust.lost_at_s is not None:
             await is_set_within(self._is_due, AFTER_LOSS_S)
             await is_set_within(self._is_due, spread_s(len(self._reporting)))
-            # Only the leader has the reports. The end of its warm-up ends a follower's.
-            if not self._has_restored and (self._blocked or not self.consensus.is_leader):
-                await self._wait_for_a_service()
+            if self._lacks_tokens():
+                await self._wait_for_tokens()
         else:
             await is_set_within(self._is_due, AFTER_START_S)
+            if self._lacks_tokens():
+                self._begin()  # blank servers have restarted
 
-    async def _wait_for_a_service(self) -> None:
-        """Without any service, discovery could only deny those that run."""
-        if self.consensus.is_leader and not self._has_service():
-            logger.warning(
-                "discovery waits: all services are refused; restore a snapshot or tokens"
-            )
-        with suppress(TimeoutError):
-            async with asyncio.timeout(ALL_REFUSED_S):
-                while not (self._is_due.is_set() or self._has_service()):
-                    self._changed.clear()
-                    await self._changed.wait()
+    async def _wait_for_tokens(self) -> None:
+        """When most are back, the other agents get one more sync, within the usual bound."""
+        if self.consensus.is_leader and not self._is_due.is_set():
+            logger.warning("discovery waits: the agents' tokens are lost; see `registry status`")
+        while self._lacks_tokens() and not self._is_due.is_set():
+            self._changed.clear()
+            await is_set_within(self._changed, self._hold_s())
+        if self._hold_s() and not self._is_due.is_set():
+            self.sync_round += 1
+            self._machine.topics.publish(frozenset({SYNC_ROUND_TOPIC}))
+            self._begin()
+
+    def _hold_s(self) -> float:
+        """For how much longer lost tokens may hold discovery."""
+        reader = self._machine.reader
+        at_ms = last_indexes(reader).rebuilt_ms
+        if not (at_ms and acl_index(reader)):
+            return 0.0
+        return max(0.0, LOST_TOKENS_S - abs(now_ms() - at_ms) / 1000)
+
+    def _lacks_tokens(self) -> bool:
+        """Whether rebuilt servers refuse half of the client agents, or all services."""
+        if not self.consensus.is_leader:
+            return self._hold_s() > 0  # it has no reports, and ends its warm-up with the leader
+        if not (self._refused and self._hold_s()):
+            return False
+        heard = len(self._reporting) - len(self._awaited)
+        clients = heard - len(self.consensus.configuration.servers)
+        return 2 * len(self._refused) >= clients or not self._has_service()
 
     def _has_service(self) -> bool:
         return any(each.id != SERVERS_SERVICE_ID for each in SERVICES.scan(self._machine.reader))

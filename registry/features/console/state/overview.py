@@ -32,8 +32,7 @@ class RebuildTime(Query, tag="rebuild-time", frozen=True, kw_only=True):
     visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, int]:
-        indexes = last_indexes(reader)
-        return 0, 0 if indexes.floor > 1 else indexes.offset
+        return 0, last_indexes(reader).rebuilt_ms
 
 
 class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):

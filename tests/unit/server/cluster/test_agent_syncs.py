@@ -136,3 +136,9 @@ async def test_a_sync_counts_although_an_override_has_changed_since(syncs: Agent
     call = SyncReportCall(proof=OWN, synced=replace(epoch, adjusted_index=7))
     assert await syncs.report(call) == epoch
     warm_up.agent_synced.assert_called_once_with(call)
+
+
+async def test_a_new_round_asks_for_a_sync(syncs: AgentSyncs) -> None:
+    epoch = await syncs.report(SyncReportCall(proof=OWN))
+    syncs.warm_up.sync_round = 1
+    assert (await syncs.report(SyncReportCall(proof=OWN))).needs_sync_after(epoch)
