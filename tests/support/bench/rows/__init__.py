@@ -20,8 +20,8 @@ from support.bench.rows import (
     kv,
     large_catalog,
     leases,
-    pool,
     overload,
+    pool,
     processes,
     watches,
 )
