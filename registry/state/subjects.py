@@ -23,7 +23,17 @@ from registry.storage.store import Reader
 #: All of them together take about 7 MB.
 ROWS_MAX: Final = 1 << 18
 
-_WITHOUT_ROWS: Final = ("kv", "kv-tree", "authority", "feed", "names", "defined-check", ALL[0])
+_WITHOUT_ROWS: Final = (
+    "kv",
+    "kv-tree",
+    "authority",
+    "feed",
+    "names",
+    "defined-check",
+    "removed-node",
+    "removed-service",
+    ALL[0],
+)
 
 
 def _row(topic: Topic) -> str:
