@@ -138,6 +138,11 @@ DISCOVERY_RULES = {
         [(WarmUp._warm_up, "await self._wait_for_first_call()", "pass")],
         "server/cluster/test_warm_up.py::test_a_blank_leader_waits_for_a_first_call",
     ),
+    "warm-up-first-data": Rule(
+        "a wiped server that has a leader, but none of its entries yet, denies all services",
+        [(WarmUp._wait_after_start, "self.consensus.is_leader", "True")],
+        "server/cluster/test_warm_up.py::test_a_blank_follower_waits_for_its_first_data",
+    ),
     "lost-tokens": Rule(
         "blank servers deny the services whose tokens they have lost",
         [(WarmUp._wait_for_limit, "await self._wait_for_tokens()", "pass")],

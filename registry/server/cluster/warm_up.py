@@ -261,7 +261,7 @@ class WarmUp:
             if self._lacks_tokens():
                 await self._wait_for_tokens()
         else:
-            await is_set_within(self._is_due, AFTER_START_S)
+            await self._wait_after_start()
             if self._lacks_tokens():
                 self._begin()  # blank servers have restarted
 
@@ -297,6 +297,16 @@ class WarmUp:
 
     def _has_service(self) -> bool:
         return any(each.id != SERVERS_SERVICE_ID for each in SERVICES.scan(self._machine.reader))
+
+    async def _wait_after_start(self) -> None:
+        """A blank follower could only deny services, so its bound begins with its first data."""
+        await is_set_within(self._is_due, AFTER_START_S)
+        if self._cluster() or self.consensus.is_leader:
+            return
+        while not (self._cluster() or self._is_due.is_set()):
+            self._changed.clear()
+            await self._changed.wait()
+        await is_set_within(self._is_due, AFTER_START_S)
 
     def _end(self, *, is_complete: bool) -> None:
         if not is_complete and self.consensus.is_leader:

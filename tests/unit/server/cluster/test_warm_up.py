@@ -120,3 +120,14 @@ async def test_all_sync_again_when_most_tokens_are_back(monkeypatch: pytest.Monk
         assert server.sync_round == 1
         report(server, "b")
         assert not await is_held(server)
+
+
+async def test_a_blank_follower_waits_for_its_first_data(monkeypatch: pytest.MonkeyPatch) -> None:
+    server = restarted(monkeypatch, leads=False, indexes=Indexes())
+    identity = Mock(id="")
+    monkeypatch.setattr(warm_up, "cluster_identity", lambda _: identity)
+    async with running(server):
+        assert await is_held(server)
+        identity.id = "known"
+        server.state_changed(frozenset())
+        assert not await is_held(server)
