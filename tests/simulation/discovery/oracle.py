@@ -45,6 +45,9 @@ LAPSE_S = TTL_S + 15
 #: The same, if a server does not reach the leader.
 MOVED_S = LAPSE_S + 20
 
+#: On a log engine that server may lead next, and then judges no silence for up to this time.
+_AFTER_CUT_S = 60
+
 #: The same, if at least `_MANY` leases were late together.
 DOUBTED_S, _MANY = LAPSE_S + 130, 3
 
@@ -167,7 +170,9 @@ class Oracle:
         if sum(site.scheduler.now_s > it.renewed_s + TTL_S * 0.4 for it in site.leased) >= _MANY:
             return DOUBTED_S
         are_there = all(each in self._connected_s and is_sound(each) for each in site.servers)
-        return LAPSE_S if are_there and not site.guests else MOVED_S
+        if are_there and not site.guests:
+            return LAPSE_S
+        return MOVED_S if site.servers[0].keys["log_engine"] == "raft" else MOVED_S + _AFTER_CUT_S
 
     def _reported_s(self, program: Program) -> float:
         """Since when the leader can learn the program's state."""
