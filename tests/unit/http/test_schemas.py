@@ -94,7 +94,7 @@ def test_a_derived_object_has_the_fields_of_its_record_in_their_order() -> None:
     ("kind", "shown", "differences"),
     [
         (catalog.Node, catalog_objects.NodeObject, set()),
-        (catalog.Check, catalog_objects.CheckObject, set()),
+        (catalog.Check, catalog_objects.CheckObject, {"shows_credentials"}),
         (
             catalog.Service,
             catalog_objects.NodeServiceObject,
