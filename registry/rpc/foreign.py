@@ -227,6 +227,8 @@ class ForeignConnection:
                 task_group() as group,  # gives one error, also if `serve` raises a group
             ):
                 group.create_task(serve())
+            if self._is_established:
+                await self._linger()
         except (Rejected, RemoteProtocolError) as error:
             refusal = str(error)
         except (ConnectionError, TimeoutError):
@@ -236,6 +238,17 @@ class ForeignConnection:
             self._unsent.release()
             self._socket.close()
         return refusal
+
+    async def _linger(self) -> None:
+        """Wait for the caller to close its side, and discard its bytes (RFC 9112, section 9.6).
+
+        Closing a socket with unread bytes resets it, which discards the end of the reply.
+        """
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_WR)
+        async with asyncio.timeout(self._session.settings.handshake_timeout_s) as self._limit:
+            while await self._receive():
+                pass
 
     def _displaced(self) -> None:
         assert self._limit is not None, "claims are made within `run`"

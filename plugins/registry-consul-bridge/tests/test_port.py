@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import ssl
 import struct
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from random import Random
 from socket import SO_LINGER, SOL_SOCKET
 from typing import Any
 from unittest.mock import Mock
@@ -126,6 +128,23 @@ async def test_a_restore_that_breaks_off_is_rejected(
         await until(lambda: "url=/v1/snapshot" in caplog.text)
     assert "failed to restore" in caplog.text
     assert "Traceback" not in caplog.text
+
+
+async def test_late_bytes_of_the_client_do_not_cut_a_snapshot() -> None:
+    """Consul's client sends the closing alert of TLS after its request."""
+    async with agent_in_process(BRIDGE, config=turned_on()) as agent:
+        for number in range(4):
+            entry = {"Key": str(number), "Value": Random(number).randbytes(400_000)}
+            assert await call(agent, Kind.PLAIN, None, "KVS.Apply", Op="set", DirEnt=entry) is True
+        async with connected(agent, Kind.SNAPSHOT) as (reader, writer):
+            writer.write(codec.encode({"Op": 0}))
+            saved = await reader.read(1)
+            writer.write(b"late")
+            saved += await reader.read()
+    unpacker = msgpack.Unpacker()
+    unpacker.feed(saved)
+    unpacker.skip()
+    assert len(gzip.decompress(saved[unpacker.tell() :])) > 4 * 400_000
 
 
 async def test_a_bridge_that_is_not_enabled_serves_nothing() -> None:
