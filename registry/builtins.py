@@ -69,8 +69,7 @@ def register_state() -> None:
     """Add the state of all features to the schema. Call it before any state is opened or read."""
     from registry.state.machine import SCHEMA  # an agent opens its ports before it loads this
 
-    for modules in from_all_features(state_hook):
-        SCHEMA.add(*modules)
+    SCHEMA.add(*(module for modules in from_all_features(state_hook) for module in modules))
 
 
 @hookimpl

@@ -40,7 +40,7 @@ class Schema:
 
     def add(self, *modules: ModuleType) -> None:
         """Add the tables, commands and queries of these modules. Known modules are ignored."""
-        new = tuple(module for module in modules if module not in self.modules)
+        new = tuple(module for module in dict.fromkeys(modules) if module not in self.modules)
         if not new:
             return
         self.modules += new

@@ -8,6 +8,7 @@ import random
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from importlib import import_module
 from types import ModuleType
 from typing import Any
@@ -37,22 +38,23 @@ _ALIAS_TYPES = (RdataType.CNAME, RdataType.A, RdataType.AAAA)
 #: EDNS size of our own questions, so that a response can hold several addresses.
 _PAYLOAD = 1232
 
-_BACKEND = dns.asyncbackend.get_backend("asyncio")
+_backend = partial(dns.asyncbackend.get_backend, "asyncio")
 
 
 def load_transports() -> ModuleType:
     """Import them only for an agent with recursors: they load libraries for HTTP and QUIC."""
+    _backend()
     return import_module("dns.asyncquery")
 
 
 async def _over_tcp(*arguments: Any) -> Message:
-    answer: Message = await load_transports().tcp(*arguments, backend=_BACKEND)
+    answer: Message = await load_transports().tcp(*arguments, backend=_backend())
     return answer
 
 
 async def _over_udp(*arguments: Any, **options: bool) -> Message:
     answer: Message = await load_transports().udp(
-        *arguments, ignore_unexpected=True, ignore_errors=True, backend=_BACKEND, **options
+        *arguments, ignore_unexpected=True, ignore_errors=True, backend=_backend(), **options
     )
     return answer
 

@@ -29,6 +29,7 @@ from support.gossip.swim import SwimPool
 
 #: Large libraries that a server without security, checks and plugins does not need.
 UNUSED = {"cryptography", "dns.asyncquery", "grpc", "httpx", "jwt", "lark", "oauthlib", "re2"}
+UNUSED |= {"dns._asyncio_backend"}  # it loads an HTTP client, if one is installed
 
 
 def test_a_plain_agent_loads_no_large_library(tmp_path: Path) -> None:
