@@ -28,12 +28,13 @@ from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.lookups import InstanceLookup, LookupResult, read_for_lookup
 from registry.agent.reading import Found, read, unless_away
-from registry.agent.views.renderings import FromView, Renderings
+from registry.agent.views.renderings import FromView, Renderings, Source
 from registry.errors import ConfigError, NoPath, RegistryError, ServerTooOld, Unavailable
 from registry.features.dns import messages, recursors
 from registry.features.dns.messages import DnsRequest, encode_error
 from registry.features.dns.records import with_serial
 from registry.features.dns.resolver import (
+    MayKeep,
     Read,
     Recurse,
     Reply,
@@ -80,6 +81,17 @@ class _FromViews(list[FromView]):
 
     def use(self) -> bool:
         return all(map(FromView.use, self))
+
+
+class _LimitedUses:
+    """The `Source` of a sample. With one use for each record, no instance gets a burst."""
+
+    def __init__(self, source: Source, uses: int) -> None:
+        self._source, self._uses_left = source, uses
+
+    def use(self) -> bool:
+        self._uses_left -= 1
+        return self._uses_left >= 0 and self._source.use()
 
 
 class Answerer:
@@ -134,8 +146,7 @@ class Answerer:
         elif request.rdclass not in _CLASSES:
             answer = encode_error(request, Rcode.REFUSED, self.rules)
         else:
-            kept = self._replies.find((request.name.lower(), request.rdtype, self.agent.tokens.dns))
-            if kept is None:
+            if (kept := self._find_kept(request)) is None:
                 return request
             reply, source = kept
             if source.last_contact_ms >= STALE_MS:
@@ -146,6 +157,12 @@ class Answerer:
             answer = self._encode(request, reply, self.rules)
         self._record(request, started)
         return answer
+
+    def _find_kept(self, request: DnsRequest) -> tuple[Reply, FromView] | None:
+        kept = self._replies.find((request.name.lower(), request.rdtype, self.agent.tokens.dns))
+        if kept and kept[0].is_sample:
+            return kept if messages.records_max(request, self.rules) < kept[0].draws_max else None
+        return kept
 
     async def look_up(self, request: DnsRequest) -> bytes:
         """Return the response to a request from `answer`. Raises only `CancelledError`."""
@@ -181,7 +198,7 @@ class Answerer:
         replies = self._replies  # a reload replaces them together with the rules
         reads: list[Found] = []
         steps = resolve(request.question(rules), rules, self._rng, int(time.time()))
-        reply = await self._run_steps(steps, rules, reads)
+        reply = await self._run_steps(request, steps, rules, reads)
         if reply is None:
             return await self._forward(request, rules)
         if reply.rcode == Rcode.NXDOMAIN and any(each.result.is_partial for each in reads):
@@ -190,7 +207,10 @@ class Answerer:
         if reply.is_reusable and 0 < len(sources) == len(reads):
             first, size = sources[0], len(request.name) + _size(reply)
             key = request.name.lower(), request.rdtype, first.token
-            replies.put(key, (reply, first), _FromViews(sources) if sources[1:] else first, size)
+            source: Source = _FromViews(sources) if sources[1:] else first
+            if reply.is_sample:
+                source = _LimitedUses(source, len(reply.answers))
+            replies.put(key, (reply, first), source, size)
         return self._encode(request, reply, rules)
 
     async def _forward(self, request: DnsRequest, rules: Rules) -> bytes:
@@ -207,7 +227,7 @@ class Answerer:
         is_denied = forwarded and forwarded.rcode() == Rcode.NXDOMAIN and not forwarded.answer
         if is_denied or not rules.recursors:
             steps = resolve_unknown(question, rules, int(time.time()))
-            if (reply := await self._run_steps(steps, rules, [])) is not None:
+            if (reply := await self._run_steps(request, steps, rules, [])) is not None:
                 return self._encode(request, reply, rules)
         if forwarded is None:
             return encode_error(request, Rcode.SERVFAIL, rules)
@@ -220,7 +240,7 @@ class Answerer:
         return await self._recursing.run(current_caller.get(), 1, ask)
 
     async def _run_steps(
-        self, steps: Steps[Reply | None], rules: Rules, reads: list[Found]
+        self, request: DnsRequest, steps: Steps[Reply | None], rules: Rules, reads: list[Found]
     ) -> Reply | None:
         """Return the reply. Adds the outcome of each read to `reads`."""
         try:
@@ -236,6 +256,9 @@ class Answerer:
                     reads.append(_UNANSWERED)
                     step = steps.throw(error)
                 else:
+                    if (kept := self._find_kept(request)) and kept[0].draws_max:
+                        # Another question has encoded the pool, and kept it, while this one waited.
+                        return replace(kept[0], is_reusable=False)
                     step = steps.send(result)
         except StopIteration as end:
             reply: Reply | None = end.value
@@ -244,6 +267,8 @@ class Answerer:
             steps.close()
 
     async def _perform(self, step: Step, rules: Rules, reads: list[Found]) -> Any:
+        if isinstance(step, MayKeep):
+            return all(each.source is not None for each in reads)
         if isinstance(step, Recurse):
             return await self._recurse(
                 partial(recursors.resolve_alias, step.name, step.rdtype, rules)

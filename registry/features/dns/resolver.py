@@ -5,6 +5,7 @@
 - `Read`: the value of a query on the state
 - `Find`: the instances that another feature finds for a name
 - `Recurse`: the records that a recursor returns for a name outside our domains
+- `MayKeep`: whether the caller can keep the reply, which makes a large pool worth its cost
 
 The caller throws an error of a read into the generator. Errors that the core does not handle come
 out again and become SERVFAIL.
@@ -80,8 +81,8 @@ ALIAS_RECORDS_MAX = 5
 #: Most records in an answer of any size.
 RECORDS_MAX = 4096
 
-#: Most SRV records in a pool, which is encoded in one step of the event loop. For a larger service,
-#: each question encodes only the records that it draws. Addresses are cheap and need no limit.
+#: Most SRV records in a pool, which is encoded in one step of the event loop. The pool of a larger
+#: service is a random sample of its instances. Addresses are cheap and need no limit.
 SRV_POOL_MAX = 512
 
 _NODE_TYPES = (RdataType.A, RdataType.AAAA, RdataType.ANY, RdataType.CNAME, RdataType.TXT)
@@ -131,7 +132,12 @@ class Recurse:
     rdtype: int
 
 
-Step = Read | Find | Recurse
+@dataclass(frozen=True, slots=True)
+class MayKeep:
+    """Step: ask whether a reply from the reads so far can be kept. Result: a bool."""
+
+
+Step = Read | Find | Recurse | MayKeep
 
 
 class Reply(msgspec.Struct, frozen=True, gc=False):
@@ -147,6 +153,8 @@ class Reply(msgspec.Struct, frozen=True, gc=False):
     are_instances: bool = False
     #: If not 0, the answers are a pool: each response draws up to this many of them.
     draws_max: int = 0
+    #: The pool lacks some instances. It must be replaced often, so that they get traffic too.
+    is_sample: bool = False
     #: For a pool of addresses with different weights: see `_cuts`.
     cuts: Sequence[int] = ()
     #: The reply depends only on the name and type of the question, the values of its reads, and
@@ -377,8 +385,12 @@ class _Search:
         if len(wanted) < len(asked) and not any(map(self._has_family, wanted)):
             others = filter(self._has_family, asked)
             wanted = traffic.preferred(others, self.rules.locality, only_passing=strict) or wanted
+        if is_large := self._exceeds_pool(wanted):
+            self.is_reusable &= self.question.records_max < SRV_POOL_MAX and (yield MayKeep())
         if not self._may_pool(wanted):
             wanted = self._shuffled(wanted)
+        elif is_large:
+            wanted = _sample(wanted, len(wanted), self.rng)
         return (yield from self._instances(wanted, lookup.port))
 
     def _has_family(self, instance: InstanceHealth) -> bool:
@@ -386,10 +398,12 @@ class _Search:
         host = self._host_of(instance)
         return records.ip_of(host) is None or self._address_record(host) is not None
 
+    def _exceeds_pool(self, found: list[InstanceHealth]) -> bool:
+        return self.rdtype == RdataType.SRV and len(found) > SRV_POOL_MAX
+
     def _may_pool(self, found: list[InstanceHealth]) -> bool:
-        """Whether to encode all instances. Host names would each need a lookup."""
-        is_large = self.rdtype == RdataType.SRV and len(found) > SRV_POOL_MAX
-        if not self.is_reusable or is_large:
+        """Whether to encode instances for later questions. Host names would each need a lookup."""
+        if not self.is_reusable:
             return False
         return all(records.ip_of(records.place_of(each, wan=self.is_wan).address) for each in found)
 
@@ -431,14 +445,15 @@ class _Search:
     def _instances(
         self, found: list[InstanceHealth], port: str = "", *, is_sorted: bool = False
     ) -> Steps[Reply]:
-        """Answer with healthy instances: a pool of all if the reply is reusable, else the first.
+        """Answer with healthy instances: a pool if the reply is reusable, else the first.
 
         `port` is the name of a port. With `is_sorted`, their order goes before their weights.
         """
         limit = len(found) if self.is_reusable else self.question.records_max + 1
         answers, most = [], limit
+        is_cut = self.is_reusable and self._exceeds_pool(found)
         if self.rdtype == RdataType.SRV:
-            answers = yield from self._srv(found, port, limit)
+            answers = yield from self._srv(found, port, SRV_POOL_MAX if is_cut else limit)
         elif self.rdtype in _NODE_TYPES and self.rdtype != RdataType.TXT:
             if len(set(map(traffic.weight_of, found))) > 1:
                 found = list(filter(traffic.weight_of, found))
@@ -448,9 +463,13 @@ class _Search:
             answers = yield from self._addresses(found, limit if self.is_reusable else most)
         if not answers:
             return self._no_data()
-        draws_max = min(most, len(answers)) if self.is_reusable else 0
-        fails_open = any(each.fails_open for each in found)
-        return Reply(answers, are_instances=True, draws_max=draws_max, fails_open=fails_open)
+        return Reply(
+            answers,
+            are_instances=True,
+            draws_max=min(most, len(answers)) if self.is_reusable else 0,
+            is_sample=is_cut and len(answers) == SRV_POOL_MAX,
+            fails_open=any(each.fails_open for each in found),
+        )
 
     def _by_weight(self, found: list[InstanceHealth]) -> Steps[Reply]:
         """Answer with addresses. One that instances share has the highest of their weights."""

@@ -24,6 +24,7 @@ from registry.errors import NoPath
 from registry.features.dns.records import RECORD_FIELDS, AnswerRecord, Record, WireName
 from registry.features.dns.resolver import (
     Find,
+    MayKeep,
     Question,
     Read,
     Recurse,
@@ -108,6 +109,8 @@ class DnsCore:
             return reply and draw(reply, question.records_max, rng)
 
     def _done(self, step: Step) -> Any:
+        if isinstance(step, MayKeep):
+            return True
         if isinstance(step, Recurse):
             return Reply(list(map(AnswerRecord, self.known.get(step.name.to_text(), []))))
         if step.datacenter not in ("", "dc1") and step.datacenter not in self.elsewhere:

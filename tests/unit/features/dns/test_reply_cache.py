@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import itertools
 import random
@@ -10,6 +11,7 @@ import weakref
 from collections import Counter
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest.mock import Mock
 
 import dns.edns
 import dns.flags
@@ -20,9 +22,9 @@ from dns.rcode import Rcode
 from registry.agent.views.local import LocalView, LocalViews
 from registry.config.values import AgentConfig, DnsConfig
 from registry.errors import NoLeader
-from registry.features.dns import answering, resolver
+from registry.features.dns import answering, records, resolver
 from registry.features.dns.answering import Answerer
-from registry.features.dns.messages import DnsRequest
+from registry.features.dns.messages import DnsRequest, read_question
 from registry.plugins import Plugins
 from registry.server.server import Server
 from registry.state.catalog.commands import Register
@@ -59,8 +61,14 @@ async def server() -> AsyncIterator[Server]:
 class Client:
     """Asks an agent that has views of its own, and counts the questions that need a lookup."""
 
-    def __init__(self, server: Server, plugins: Plugins | None = None, **given: Any) -> None:
-        self.views = LocalViews(server, server.cache_validator, 1 << 20, NullRecorder())
+    def __init__(
+        self,
+        server: Server,
+        plugins: Plugins | None = None,
+        view_bytes: int = 1 << 20,
+        **given: Any,
+    ) -> None:
+        self.views = LocalViews(server, server.cache_validator, view_bytes, NullRecorder())
         config = AgentConfig(dns_config=DnsConfig(**given))
         self.agent = make_facade(backend=server, views=self.views, config=config, plugins=plugins)
         self.answerer = Answerer(self.agent)
@@ -173,14 +181,38 @@ async def test_tc_tells_whether_tcp_has_more(
         assert bool((await client.ask(over_tcp=False)).flags & dns.flags.TC) == is_truncated
 
 
-async def test_a_service_too_large_for_a_pool_is_still_shuffled(
+async def test_a_service_too_large_for_a_pool_takes_turns_in_it(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(resolver, "SRV_POOL_MAX", 5)
+    client = Client(server)
+    responses = [await client.ask(WEB, "SRV", over_tcp=False) for _ in range(58)]
+    seen = {str(record) for each in responses for record in each.answer}
+    assert (len(seen), client.lookups) == (COUNT, 10)
+    assert len(await client.data(WEB, "SRV")) == COUNT  # TCP has room for more than the pool
+
+
+async def test_a_service_too_large_for_a_view_gets_no_pool(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resolver, "SRV_POOL_MAX", COUNT - 1)
+    client = Client(server, view_bytes=1000)
+    await client.ask()  # the agent learns the size
+    monkeypatch.setattr(records, "srv_record", encode := Mock(wraps=records.srv_record))
+    response = await client.ask(WEB, "SRV", over_tcp=False)
+    assert (len(response.answer), encode.call_count) == (3, 4)
+
+
+async def test_questions_that_wait_together_share_one_pool(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(records, "srv_record", encode := Mock(wraps=records.srv_record))
     client = Client(server)
-    responses = [await client.ask(WEB, "SRV", over_tcp=False) for _ in range(30)]
-    seen = {str(record) for each in responses for record in each.answer}
-    assert (len(seen), client.lookups) == (COUNT, 30)
+    packet = dns.message.make_query(WEB, "SRV").to_wire()
+    request = read_question(packet, ("127.0.0.1", 5353), over_tcp=True)
+    packets = await asyncio.gather(*(client.answerer.look_up(request) for _ in range(3)))
+    assert [len(dns.message.from_wire(each).answer[0]) for each in packets] == [COUNT] * 3
+    assert encode.call_count == COUNT
 
 
 async def test_an_alias_follows_its_target(server: Server) -> None:
