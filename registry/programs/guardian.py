@@ -244,7 +244,8 @@ def serve() -> None:
     A request carries the guardian's socket and the program's three streams. Signals are blocked.
     """
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel collects the guardians
+    signal.signal(signal.SIGCHLD, _collect_guardians)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
     requests = socket.socket(fileno=0)
     while descriptors := socket.recv_fds(requests, 1, 4)[1]:
         for descriptor in descriptors:
@@ -257,6 +258,13 @@ def serve() -> None:
                 send(channel, "failed", error.errno)
         for descriptor in descriptors[1:]:
             os.close(descriptor)
+
+
+def _collect_guardians(*_: object) -> None:
+    """With `SIG_IGN` the kernel would do this, but their CPU time would count for no process."""
+    with suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
 
 
 def _guard(channel: socket.socket, streams: list[int]) -> NoReturn:

@@ -74,6 +74,15 @@ def test_a_killed_spawner_is_replaced() -> None:
     assert Program(["true"]).wait() == 0
 
 
+def test_the_usage_of_a_program_counts_for_the_spawner() -> None:
+    def page_faults_of_children() -> int:
+        stat = Path(f"/proc/{module._spawner._pid}/stat").read_text()
+        return int(stat.rpartition(")")[2].split()[8])  # CPU time is too coarse
+
+    assert Program(["true"]).wait() == 0
+    wait_until(lambda: page_faults_of_children() > 0, "the collection of the guardian")
+
+
 def test_the_program_inherits_nothing_from_the_guardian(tmp_path: Path) -> None:
     assert output_of(tmp_path, "env", A="ä") == f"PATH={os.environ['PATH']}\nA=ä\n"
     assert output_of(tmp_path, "ls", "/proc/self/fd").split() == ["0", "1", "2", "3"]

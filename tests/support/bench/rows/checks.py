@@ -41,7 +41,7 @@ def probes(kind: str, count: int, every: Sequence[int] = _USUAL_INTERVALS, **fie
         with target.listening() as process, _agent_with(side, checks) as agent:
             time.sleep(_SETTLE_S)
             with side.profiled():
-                # Only the agents count: the scripts' own CPU time is the same on both sides.
+                # The CPU time of an agent includes that of its scripts.
                 line = _exchange(process, [each.pid for each in side.fleet.agents])
             figures = side.figures(msgspec.json.decode(line, type=Outcome))
             return replace(figures, rss_mib=agent.rss_mib(), error=_blame(agent) or figures.error)
