@@ -1,6 +1,7 @@
 """Rules that keep the service going under overload."""
 
 from mutations.rule import Rule, Seed
+from registry.agent.client_backend import ClientBackend
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.subscription import Subscription
 from registry.http.plugin_routes import PluginAgent
@@ -11,6 +12,9 @@ from registry.runtime.shares import Slots, error_for_caller
 
 _FLOOD = Seed(0, "--seconds 1 --servers 3 --engine raft --faults transfer guarded_start flood")
 _QUEUE, _HTTP = "runtime/test_fair_queue.py::", "http/test_overload.py::"
+_BUSY_CLIENT = (
+    "agent/test_client_backend.py::test_a_client_changes_to_the_leader_if_most_requests_need_it"
+)
 
 OVERLOAD_RULES = {
     "overload-refusal": Rule(
@@ -53,6 +57,16 @@ OVERLOAD_RULES = {
         [(Subscription._call, "suppress(WaitedTooLong)", "suppress()")],
         "agent/views/test_remote_views.py::"
         "test_a_subscription_outlasts_the_refusals_of_an_overloaded_server",
+    ),
+    "busy-client-leader": Rule(
+        "a follower forwards all requests of a busy client agent",
+        [(ClientBackend._use_leader_if_busy, "self.servers.prefer(leader)", "pass")],
+        _BUSY_CLIENT,
+    ),
+    "busy-client-stale": Rule(
+        "agents with many stale reads all move to the leader",
+        [(ClientBackend.read, 'options.mode == "stale" or ', "")],
+        _BUSY_CLIENT,
     ),
     "overload-stored-view": Rule(
         "a known name fails after a restart of its agent",
