@@ -41,6 +41,7 @@ import pluggy
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.plugin_api import Api, HttpRelay, PluginStore, Rule
+from registry.values.findings import Finding as Finding
 from registry.values.first_bytes import is_own_first_byte
 
 if TYPE_CHECKING:
@@ -862,6 +863,23 @@ class LeaderTask(msgspec.Struct, frozen=True, kw_only=True):
     run: Callable[..., Coroutine[Any, Any, None]]
 
 
+class SelfCheck(msgspec.Struct, frozen=True, kw_only=True):
+    """A test of the registry itself, for `registry status`, the web UI, alerts and `ok-to-stop`.
+
+    `run(context)` receives the `PluginContext`, and returns a `Finding` for each problem. It runs
+    on each server, whose name is then the default `node`, or only on the leader. It runs whenever
+    something asks and has 2 seconds, so keep the result of slow work. If it raises or is late, the
+    finding is "unknown". A voter must not stop while all others have a critical finding of a check
+    that it passes.
+
+    A built-in feature's `run` receives the `AgentFacade`, which acts with the server's token.
+    """
+
+    name: str
+    run: Callable[..., Awaitable[Iterable[Finding]]]
+    where: Literal["leader", "server"] = "server"
+
+
 class CallHandler(msgspec.Struct, frozen=True, kw_only=True):
     """Answers calls that agents send to the leader, or with `where="server"` to any server.
 
@@ -1265,6 +1283,17 @@ def registry_rollout_judges() -> Iterable[RolloutJudge]:
     Called once at start, on servers; install the plugin on each. `judge` runs on the leader, on the
     plugin's own event loop, after `registry_start`. If the hook raises, new rollouts lack this
     plugin's judges: name it in `plugins.require`. Since 2.0.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_self_checks() -> Iterable[SelfCheck]:
+    """Return checks of whether the plugin's work succeeds.
+
+    Called once at start, on servers; install the plugin on each. `run` runs on the plugin's own
+    event loop, after `registry_start`. If the hook raises, this plugin's checks do not run.
+    Since 2.0.
     """
     raise NotImplementedError
 

@@ -466,6 +466,9 @@ class Plugins:
     def rollout_judges(self) -> list[hooks.RolloutJudge]:
         return self._collect(hooks.RolloutJudge)
 
+    def self_checks(self) -> list[hooks.SelfCheck]:
+        return self._collect(hooks.SelfCheck)
+
     def server_protocols(self) -> list[IsolatedServerProtocol]:
         return cast("list[IsolatedServerProtocol]", self._collect(hooks.ServerProtocol))
 

@@ -40,6 +40,7 @@ from registry.hooks import (
     LoginType,
     PanelRequest,
     RolloutJudge,
+    SelfCheck,
     ServerProtocol,
     ServiceSource,
     ServiceTransform,
@@ -58,6 +59,7 @@ from registry.plugins.leader_tasks import isolate_leader_task
 from registry.plugins.login_isolation import isolate_login_type
 from registry.plugins.record import PluginRecord, timeout_text
 from registry.plugins.secret_isolation import isolate_key_service, without_error_text
+from registry.plugins.self_checks import isolate_self_check
 from registry.plugins.server_protocols import isolate_server_protocol
 from registry.plugins.service_sources import isolate_service_source
 from registry.runtime.tasks import shielded
@@ -377,6 +379,7 @@ RULES: dict[type, HookRule] = {
     ),
     LeaderTask: HookRule("registry_leader_tasks", isolate_leader_task),
     RolloutJudge: HookRule("registry_rollout_judges", isolate_judge),
+    SelfCheck: HookRule("registry_self_checks", isolate_self_check),
     CallHandler: HookRule("registry_calls", isolate_call_handler, "{plugin}/{item.name}"),
     CliCommand: HookRule("registry_cli_commands", isolate_command),
 }

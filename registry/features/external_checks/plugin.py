@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
+from registry.hooks import SelfCheck, hookimpl
 from registry.http.extensions import HttpExtension, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 
@@ -43,3 +44,10 @@ def registry_http(agent: AgentFacade) -> HttpExtension:
     from registry.features.external_checks.endpoints import routes
 
     return HttpExtension(routes=[routes])
+
+
+@hookimpl
+def registry_self_checks() -> list[SelfCheck]:
+    from registry.features.external_checks.self_check import checks_not_run
+
+    return [SelfCheck(name="external-checks", run=checks_not_run, where="leader")]

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
+from registry.hooks import SelfCheck, hookimpl
 from registry.http.extensions import HttpExtension, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
@@ -64,3 +65,10 @@ def registry_http(agent: AgentFacade) -> HttpExtension:
     from registry.features.leases.endpoints import routes
 
     return HttpExtension(routes=[routes])
+
+
+@hookimpl
+def registry_self_checks() -> list[SelfCheck]:
+    from registry.features.leases.self_check import overdue_leases
+
+    return [SelfCheck(name="leases", run=overdue_leases, where="leader")]

@@ -60,6 +60,7 @@ GOOD: Mapping[str, tuple[str, dict[str, Any]]] = {
     "registry_front_ends": ("FrontEnd", {"name": "x", "create": _nothing}),
     "registry_server_protocols": ("ServerProtocol", {"first_byte": 1, "serve": _nothing}),
     "registry_leader_tasks": ("LeaderTask", {"name": "x", "run": _nothing}),
+    "registry_self_checks": ("SelfCheck", {"name": "x", "run": _nothing}),
     "registry_rollout_judges": ("RolloutJudge", {"name": "x", "judge": _nothing}),
     "registry_calls": ("CallHandler", {"name": "x", "request": list[str], "answer": _nothing}),
     "registry_cli_commands": (

@@ -1,0 +1,21 @@
+"""Reports the external checks that no prober runs."""
+
+from __future__ import annotations
+
+from registry.agent.facade import AgentFacade
+from registry.features.external_checks.calls import ExternalChecksCall
+from registry.values.findings import Finding
+
+
+async def checks_not_run(agent: AgentFacade) -> list[Finding]:
+    return [
+        Finding(
+            severity="warning",
+            text=f"The check {each.check_id} of {each.node} is not run: {each.problem}.",
+            remedy='See "External checks" in `registry docs traffic`.',
+            node=each.node,
+            service=each.service,
+            is_public=True,
+        )
+        for each in await agent.backend.ask(ExternalChecksCall())
+    ]

@@ -1,0 +1,28 @@
+"""Runs a plugin's self-check on that plugin's event loop."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from registry.hooks import PluginContext, SelfCheck
+from registry.plugins.fields import struct_error
+from registry.plugins.record import PluginRecord
+from registry.values.findings import Finding
+
+
+def isolate_self_check(given: SelfCheck, record: PluginRecord, hook: str) -> SelfCheck:
+    """The new `run` raises only `RegistryError`. Its caller sets the time limit."""
+
+    async def run(agent: object) -> list[Finding]:
+        context = await record.context_for_request()
+        found: list[Finding] = await record.call(hook, in_plugin, context, limit_s=None)
+        return found
+
+    async def in_plugin(context: PluginContext) -> list[Finding]:
+        found = list(await given.run(context))
+        for each in found:
+            if wrong := struct_error(each, Finding):
+                raise TypeError(wrong)
+        return found
+
+    return replace(given, run=run)

@@ -1,0 +1,32 @@
+"""What the registry finds when it checks itself. `registry.agent.self_checks` runs the checks."""
+
+from __future__ import annotations
+
+from typing import Literal, get_args
+
+import msgspec
+
+Severity = Literal["critical", "warning", "unknown"]
+
+#: The worst first.
+SEVERITIES: tuple[Severity, ...] = get_args(Severity)
+
+
+class Finding(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """One problem and its remedy, in whole sentences and without secrets.
+
+    It is "critical" if something fails now, a "warning" if a person must act before it does, and
+    "unknown" if the check could not tell. `node` and `service` are what it is about, if anything.
+    The agent sets `check`.
+
+    A token needs `operator:read` to see it, unless it `is_public`. It also needs read access to
+    the service, and to the node; `operator:read` is enough for the node of a server.
+    """
+
+    severity: Severity
+    text: str
+    remedy: str
+    node: str = ""
+    service: str = ""
+    check: str = ""
+    is_public: bool = False
