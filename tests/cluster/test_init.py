@@ -171,12 +171,11 @@ def test_the_tokens_of_a_client_agent_have_no_further_rights(
 def test_a_token_is_created_once_and_stays_revoked(cluster: ClusterDirectory, shell: Shell) -> None:
     admin, create = admin_of(cluster), "registry init -create-tokens"
     shell("registry init -add -client=spare=127.0.0.15")
-    (pending,) = cluster.pending_tokens()
-    admin.put("/v1/acl/token", body=pending.read_bytes())  # as if a run had lost the response
     shell(create)
-    admin.delete(f"/v1/acl/token/{pending.stem}")
+    spare = admin_of(cluster, token_file="", token=cluster.tokens()["spare"]["SecretID"])
+    admin.delete(f"/v1/acl/token/{spare.get('/v1/acl/token/self').json()['AccessorID']}")
     shell(create)
-    assert pending.stem not in {each["AccessorID"] for each in admin.get("/v1/acl/tokens").json()}
+    assert "Agent spare" not in {each["Description"] for each in admin.get("/v1/acl/tokens").json()}
 
 
 def test_secrets_are_encrypted_and_requests_are_audited(cluster: ClusterDirectory) -> None:

@@ -4,6 +4,6 @@
 `command.py` has the flags and the texts.
 
 A token exists only in a running cluster, but an agent needs its own from the start. So `init`
-chooses the secrets, writes them into the configurations, and keeps the tokens as pending.
-`tokens.py` creates them once the servers have a leader; the agents retry until then.
+chooses the secrets and writes them into the configurations. `tokens.py` creates the tokens once the
+servers have a leader, and again after a restore; the agents retry until then.
 """

@@ -62,27 +62,25 @@ class Secrets(NamedTuple):
 
 
 def new_id() -> str:
-    """Return a random accessor or secret of a token."""
+    """Return a random secret of a token."""
     return str(uuid.uuid4())
 
 
 def dns_token(cluster: Cluster) -> dict[str, Any]:
     """Return the body for `PUT /v1/acl/token`: read on nodes, services and prepared queries."""
     return {
-        "AccessorID": new_id(),
         "SecretID": cluster.dns_token,
         "Description": "DNS of all agents",
         "TemplatedPolicies": [{"TemplateName": "builtin/dns"}],
     }
 
 
-def agent_token(cluster: Cluster, host: Host) -> dict[str, Any]:
+def agent_token(cluster: Cluster, node: str, secret: str) -> dict[str, Any]:
     """Return the body for `PUT /v1/acl/token`: write on this node, and read on services."""
     return {
-        "AccessorID": new_id(),
-        "SecretID": new_id(),
-        "Description": f"Agent {host.name}",
-        "NodeIdentities": [{"NodeName": host.name, "Datacenter": cluster.datacenter}],
+        "SecretID": secret,
+        "Description": f"Agent {node}",
+        "NodeIdentities": [{"NodeName": node, "Datacenter": cluster.datacenter}],
     }
 
 

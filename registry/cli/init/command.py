@@ -10,16 +10,19 @@ from collections.abc import Sequence
 from datetime import date, timedelta
 from pathlib import Path
 
+from registry.cli.acl.ensure import with_leader
 from registry.cli.command import (
     PROGRAM,
+    CommandError,
     Invocation,
     UsageError,
     command,
     duration_flag,
 )
 from registry.cli.init.cluster import CONFIG_DIR, Host
-from registry.cli.init.directory import ClusterDirectory, validate_hosts
+from registry.cli.init.directory import DNS_TOKEN, ClusterDirectory, validate_hosts
 from registry.cli.init.tokens import create_tokens
+from registry.cli.output import warn
 from registry.cli.tls.create import AUTHORITY_DAYS, CERTIFICATE_DAYS
 from registry.client import Client
 from registry.values.durations import SECOND
@@ -42,13 +45,19 @@ _DATACENTER = r"[a-z0-9_-]{1,63}"
         repeat=True,
         metavar="host",
     ),
-    switch("create-tokens", "Create the agents' tokens in the running cluster of -dir."),
+    switch("create-tokens", "Create the agents' tokens that the cluster of -dir lacks."),
     Flag("datacenter", "Name of the new datacenter; default dc1.", default=""),
     Flag(
         "dir",
         f"Directory of the cluster's files; default {DEFAULT_DIRECTORY}.",
         default=DEFAULT_DIRECTORY,
         metavar="path",
+    ),
+    Flag(
+        "revive",
+        f"With -create-tokens: also the deleted token of this host, or {DNS_TOKEN}; repeatable.",
+        repeat=True,
+        metavar="name",
     ),
     Flag("server", "A server: NAME=ADDRESS; repeatable.", repeat=True, metavar="host"),
     duration_flag("wait", "How long -create-tokens waits for a leader; default 1m.", 60),
@@ -70,10 +79,12 @@ def init(call: Invocation) -> None:
     hosts = [_host(flag, text) for flag in ("server", "client") for text in call[flag] or []]
     if call["datacenter"] and (call["add"] or call["create-tokens"]):
         raise UsageError("-datacenter is only for a new cluster")
+    if call["revive"] and not call["create-tokens"]:
+        raise UsageError("-revive needs -create-tokens")
     if call["create-tokens"]:
         if hosts or call["add"]:
             raise UsageError("-create-tokens takes no hosts; add them first with -add")
-        _create_tokens(directory, call["wait"] / SECOND)
+        _create_tokens(directory, call["wait"] / SECOND, call["revive"] or [])
     elif call["add"]:
         _add(directory, hosts)
     else:
@@ -129,11 +140,25 @@ def _add(directory: ClusterDirectory, hosts: Sequence[Host]) -> None:
     _print_commands(hosts, [_tokens_command(directory), *_start_commands(directory, hosts)])
 
 
-def _create_tokens(directory: ClusterDirectory, wait_s: float) -> None:
+def _create_tokens(directory: ClusterDirectory, wait_s: float, revived: Sequence[str]) -> None:
     servers = [Client(directory.client_settings(each)) for each in directory.cluster().servers]
-    pending = directory.pending_tokens()
-    create_tokens(servers, pending, wait_s)
-    print(f"The cluster has a leader, and all agents have their tokens ({len(pending)} new).")
+    wanted = directory.tokens()
+    if unknown := [name for name in revived if name not in wanted]:
+        raise UsageError(f"-revive={unknown[0]}: {directory.path} has no such host")
+    revoked = with_leader(servers, wait_s, lambda server: create_tokens(server, wanted, revived))
+    if DNS_TOKEN in revoked:
+        raise CommandError(
+            f"The DNS token was deleted: bring it back with -revive={DNS_TOKEN}, or write the "
+            f"present one to {directory.admin / 'cluster.json'}"
+        )
+    for name in revoked:
+        warn(
+            f"{name} has no token, because it was deleted. If the host is gone, delete "
+            f"{directory.hosts / name}. Otherwise bring the token back with -revive={name}."
+        )
+    print(
+        f"The cluster has a leader, and all {'other ' if revoked else ''}agents have their tokens."
+    )
 
 
 def _print_hosts(directory: ClusterDirectory, hosts: Sequence[Host]) -> None:

@@ -38,6 +38,9 @@ from registry.client import Settings
 from registry.runtime.certificates import new_authority, new_key
 from registry.runtime.private_files import open_private, replace_private_file
 
+#: The name of the DNS token among those of the hosts. No host can have it.
+DNS_TOKEN = "_dns"
+
 #: The file of each secret. `tls cert create` finds the authority by these names.
 _SECRET_FILES = Secrets(
     authority=f"{DOMAIN}-agent-ca.pem",
@@ -52,7 +55,6 @@ class ClusterDirectory:
         self.path = path
         self.admin, self.hosts, self.data = path / "admin", path / "hosts", path / "data"
         self._description = self.admin / "cluster.json"
-        self._pending = self.admin / "pending-tokens"
 
     def create(self, datacenter: str, hosts: Sequence[Host]) -> None:
         """Write a new cluster. Raises `CommandError` unless the directory is missing or empty."""
@@ -65,13 +67,12 @@ class ClusterDirectory:
         secrets = Secrets(authority, key, f"{new_id()}\n", f"{new_gossip_key()}\n")
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         _write(self.path, {".gitignore": "*\n"})
-        for folder in (self.admin, self._pending, self.hosts):
+        for folder in (self.admin, self.hosts):
             folder.mkdir(mode=0o700)
         if servers[0].is_local:
             self.data.mkdir(mode=0o700)
         _write(self.admin, dict(zip(_SECRET_FILES, secrets, strict=True)))
         _write(self.admin, cli_files(cluster, secrets) | {"env.sh": self._variables(servers[0])})
-        self._keep_pending(dns_token(cluster))
         self._write_hosts(cluster, hosts)
 
     def add(self, hosts: Sequence[Host]) -> None:
@@ -100,9 +101,24 @@ class ClusterDirectory:
         except msgspec.DecodeError as error:
             raise CommandError(f"{self._description}: {error}") from error
 
-    def pending_tokens(self) -> list[Path]:
-        """The tokens that the cluster lacks. Each file has the accessor as its name."""
-        return sorted(self._pending.glob("*.json"))
+    def tokens(self) -> dict[str, dict[str, Any]]:
+        """The token of each present host by its name, and `DNS_TOKEN`. Raises `CommandError`."""
+        cluster = self.cluster()
+        servers = {each.name for each in cluster.servers}
+        tokens = {DNS_TOKEN: dns_token(cluster)}
+        for path in sorted(self.hosts.glob("*/agent.json")):
+            try:
+                config = json.loads(path.read_bytes())
+                name, secret = config["node_name"], config["acl"]["tokens"]["agent"]
+            except (ValueError, LookupError, TypeError):
+                name = secret = ""
+            if not (name and secret and isinstance(secret, str)):
+                raise CommandError(f"{path} must be JSON with node_name and acl.tokens.agent")
+            is_removed = path.with_name("server.json").exists() and name not in servers
+            # A folder with another name was moved aside when its host was replaced.
+            if name == path.parent.name and not is_removed:
+                tokens[name] = agent_token(cluster, name, secret)
+        return tokens
 
     def client_settings(self, server: Host) -> Settings:
         """The settings of a client with the management token."""
@@ -131,17 +147,13 @@ class ClusterDirectory:
     def _write_hosts(self, cluster: Cluster, hosts: Sequence[Host]) -> None:
         secrets = Secrets(*((self.admin / name).read_text() for name in _SECRET_FILES))
         for host in hosts:
-            folder, token = self.hosts / host.name, agent_token(cluster, host)
+            folder = self.hosts / host.name
             local = (folder.absolute(), self.data.absolute() / host.name)
             places = local if host.is_local else (CONFIG_DIR, DATA_DIR)
-            files = host_files(cluster, secrets, host, token["SecretID"], *places)
+            files = host_files(cluster, secrets, host, new_id(), *places)
             folder.mkdir(mode=0o700)
             _write(folder, files)
-            self._keep_pending(token)
         replace_private_file(self._description, msgspec.json.format(msgspec.json.encode(cluster)))
-
-    def _keep_pending(self, token: dict[str, Any]) -> None:
-        _write(self._pending, {f"{token['AccessorID']}.json": json.dumps(token)})
 
 
 def validate_hosts(hosts: Sequence[Host]) -> None:

@@ -1,51 +1,36 @@
-"""Creates the pending tokens of a cluster, once its servers have a leader."""
+"""Creates the tokens of a directory that its cluster lacks, except those that were revoked.
+
+A token is missing after a restore, and also after an operator has deleted it. To tell these apart,
+the cluster keeps a record of the tokens that it has had. A restore takes the record back together
+with the tokens, and a deletion does not. The record is a policy that has only comments, because
+only those who may create tokens can change a policy.
+"""
 
 from __future__ import annotations
 
-import itertools
-import time
-from collections.abc import Sequence
-from pathlib import Path
+import hashlib
+from collections.abc import Collection, Mapping
 
-from registry.cli.command import CommandError, fails_as
-from registry.cli.output import warn
-from registry.client import AgentUnreachable, ApiError, Client
+from registry.cli.acl.ensure import ensure_policy, ensure_token, find_policy, tokens_by_secret
+from registry.cli.acl.objects import Fields
+from registry.client import Client
 
-#: Servers that are starting have no port to wait on, so the command asks again after this pause.
-_PAUSE_S = 0.25
-_ANSWER_S = 10.0
+_RECORD = "registry-init-record"
+_DESCRIPTION = "Grants nothing. `registry init` does not create the tokens with these digests again"
 
 
-def create_tokens(servers: Sequence[Client], files: Sequence[Path], wait_s: float) -> None:
-    """Create the token in each file, and delete the file.
-
-    A deleted file keeps a later run from bringing back a token that was revoked. Raises
-    `CommandError` if the cluster refuses, or has no leader for `wait_s`; the call can be repeated.
-    """
-    deadline, is_announced = time.monotonic() + wait_s, False
-    left = list(files)
-    for server in itertools.cycle(servers):
-        with fails_as("Error creating the tokens"):
-            try:
-                return _create_missing(server, left)
-            except (AgentUnreachable, ApiError) as error:
-                if isinstance(error, ApiError) and not error.is_transient:
-                    raise
-                if time.monotonic() >= deadline:
-                    raise CommandError(
-                        f"No leader answers: {error}. See the logs of the servers, and try again"
-                    ) from error
-        if not is_announced:
-            warn("Waiting for the servers to elect a leader.")
-            is_announced = True
-        time.sleep(_PAUSE_S)
-
-
-def _create_missing(server: Client, files: list[Path]) -> None:
-    # An earlier attempt may have created a token and lost the response.
-    tokens = server.get("/v1/acl/tokens", timeout=_ANSWER_S).json()
-    existing = {token["AccessorID"] for token in tokens}
-    while files:
-        if files[-1].stem not in existing:
-            server.put("/v1/acl/token", body=files[-1].read_bytes(), timeout=_ANSWER_S)
-        files.pop().unlink()
+def create_tokens(
+    server: Client, wanted: Mapping[str, Fields], revived: Collection[str]
+) -> list[str]:
+    """Return the names of the tokens that stay revoked. Raises the errors of `Client`."""
+    record = set(find_policy(server, _RECORD).get("Rules", "").splitlines())
+    existing, revoked = tokens_by_secret(server), []
+    for name, token in wanted.items():
+        line = f"# {hashlib.sha256(token['SecretID'].encode()).hexdigest()[:12]}"
+        if line in record and token["SecretID"] not in existing and name not in revived:
+            revoked.append(name)
+        else:
+            ensure_token(server, token, existing)
+            record.add(line)
+    ensure_policy(server, _RECORD, "".join(f"{line}\n" for line in sorted(record)), _DESCRIPTION)
+    return revoked

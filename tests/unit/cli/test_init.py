@@ -76,7 +76,7 @@ def test_an_added_server_joins_and_never_founds_a_cluster(cli: RunCommand) -> No
     assert config("web")["encrypt"] == config("a")["encrypt"]
 
 
-def test_tokens_stay_pending_while_no_server_answers(cli: RunCommand) -> None:
+def test_no_file_changes_while_no_server_answers(cli: RunCommand) -> None:
     cli("init", "-server=a=127.0.0.99")
     before = contents()
     done = cli("init", "-create-tokens", "-wait=0s")
@@ -101,6 +101,7 @@ def test_tokens_stay_pending_while_no_server_answers(cli: RunCommand) -> None:
         ("-server=a=127.0.0.1 -client=web=10.0.0.4", "each host is NAME=127.0.0.N"),
         ("-create-tokens", "run registry init first"),
         ("-datacenter=West", "-datacenter has"),
+        ("-revive=web", "needs -create-tokens"),
         ("-add", "-add needs"),
         ("-add -client=web", "cluster.json is missing"),
         ("-add -client=web -datacenter=west", "only for a new cluster"),

@@ -129,6 +129,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
         SERVER_FLAGS,
     ),
     "acl token delete": ("accessor-id id", SERVER_FLAGS),
+    "acl token ensure": ("wait watch", SERVER_FLAGS),
     "acl token list": ("format meta", SERVER_FLAGS),
     "acl token read": ("accessor-id expanded format id meta self", SERVER_FLAGS),
     "acl token update": (
@@ -169,7 +170,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "from-consul status": ("format", CLIENT_FLAGS),
     "health": ("format", SERVER_FLAGS),
     "info": ("format", CLIENT_FLAGS),
-    "init": ("add client create-tokens datacenter dir server wait", set()),
+    "init": ("add client create-tokens datacenter dir revive server wait", set()),
     "join": ("partition wan", CLIENT_FLAGS),
     "keygen": ("", set()),
     "keyring": ("format install list list-primary local-only relay-factor remove use",

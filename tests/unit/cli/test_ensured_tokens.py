@@ -1,0 +1,131 @@
+"""The tokens of an installation come back after a restore, and revoked ones do not."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from registry.cli.acl.ensure import tokens_by_secret
+from registry.cli.init.directory import ClusterDirectory
+from registry.client import Client, Settings
+from registry.testing.agent_thread import agent_thread
+from registry.testing.command_line import RunCommand
+from registry.testing.process import wait_until
+
+HOSTS = Path("registry-cluster/hosts")
+CREATE = ("init", "-create-tokens")
+ENSURE = ("acl", "token", "ensure")
+
+
+def closed(management: str) -> dict[str, object]:
+    return {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": management}}}
+
+
+@pytest.fixture(scope="module")
+def address() -> Iterator[str]:
+    with agent_thread(config=closed("root")) as running:
+        yield running.client.url
+
+
+@pytest.fixture
+def admin(address: str, monkeypatch: pytest.MonkeyPatch) -> Client:
+    settings = Settings(address, token="root")
+    monkeypatch.setattr(ClusterDirectory, "client_settings", lambda *_: settings)
+    monkeypatch.setenv("REGISTRY_HTTP_ADDR", address)
+    monkeypatch.setenv("REGISTRY_HTTP_TOKEN", "root")
+    return Client(settings)
+
+
+def secret_of(host: str, kind: str = "agent") -> str:
+    return str(json.loads((HOSTS / host / "agent.json").read_text())["acl"]["tokens"][kind])
+
+
+def revoke(admin: Client, secret: str) -> None:
+    admin.delete(f"/v1/acl/token/{tokens_by_secret(admin)[secret]['AccessorID']}")
+
+
+def test_after_a_restore_only_present_hosts_get_tokens(cli: RunCommand, admin: Client) -> None:
+    cli("init", "-server=a=10.0.0.1")
+    cli(*CREATE)
+    snapshot = admin.get("/v1/snapshot").body
+    description = HOSTS.parent / "admin" / "cluster.json"
+    without_b = description.read_text()
+    cli("init", "-add", "-client=web", "-client=gone", "-client=db", "-server=b=10.0.0.2")
+    cli(*CREATE)
+    former = {secret_of(host) for host in ("gone", "db", "b")}
+    assert former < tokens_by_secret(admin).keys()
+    shutil.rmtree(HOSTS / "gone")
+    description.write_text(without_b)
+    (HOSTS / "db").rename(HOSTS / "db.old")
+    cli("init", "-add", "-client=db")
+    admin.put("/v1/snapshot", body=snapshot)
+    assert secret_of("web") not in tokens_by_secret(admin)
+    assert "all agents have their tokens" in cli(*CREATE).out
+    tokens = tokens_by_secret(admin)
+    for host in ("a", "web", "db"):
+        assert tokens[secret_of(host)]["NodeIdentities"][0]["NodeName"] == host
+    assert not former & tokens.keys()
+
+
+@pytest.mark.parametrize(("kind", "name", "status"), [("agent", "a", 0), ("dns", "_dns", 1)])
+def test_a_revoked_token_returns_only_on_request(
+    cli: RunCommand, admin: Client, kind: str, name: str, status: int
+) -> None:
+    cli("init", "-server=a=10.0.0.1")
+    secret = secret_of("a", kind)
+    admin.put("/v1/acl/token", json_body={"SecretID": secret})  # as 1.0 did: without a record
+    assert cli(*CREATE).status == 0
+    revoke(admin, secret)
+    admin.put("/v1/snapshot", body=admin.get("/v1/snapshot").body)
+    done = cli(*CREATE)
+    assert (done.status, "all agents" in done.out) == (status, False)
+    assert f"-revive={name}" in done.err
+    assert secret not in tokens_by_secret(admin)
+    assert cli(*CREATE, f"-revive={name}").err == ""
+    assert secret in tokens_by_secret(admin)
+
+
+def declare(name: str, key: str, secret: str) -> None:
+    Path("secret").write_text(f"{secret}\n")
+    token = {"Name": name, "SecretFile": "secret", "Rules": f'key "{key}" {{ policy = "read" }}'}
+    Path("tokens.json").write_text(json.dumps([token]))
+
+
+def may_read(admin: Client, secret: str, key: str) -> bool:
+    client = Client(Settings(admin.url, token=secret))
+    return client.get(f"/v1/kv/{key}", accept=(403, 404)).status == 404
+
+
+def test_a_declared_token_gets_its_rules(cli: RunCommand, admin: Client) -> None:
+    secret = str(uuid.uuid4())
+    for name, key in (("first", "a"), ("first", "b"), ("renamed", "c")):
+        declare(name, key, secret)
+        assert cli(*ENSURE, "tokens.json").status == 0
+        assert may_read(admin, secret, key)
+    assert not may_read(admin, secret, "a")
+    assert cli(*ENSURE, "tokens.json").out == "The tokens exist: renamed\n"
+    declare("first", "a", "")
+    assert cli(*ENSURE, "tokens.json").err == "secret is empty\n"
+
+
+@pytest.mark.slow
+def test_a_watch_repairs_the_restore_of_another_installation(admin: Client) -> None:
+    with agent_thread(config=closed("other")) as other:
+        snapshot = Client(Settings(other.client.url, token="other")).get("/v1/snapshot").body
+    declare("watched", "a", secret := str(uuid.uuid4()))
+    words = [sys.executable, "-m", "registry", *ENSURE, "-watch", "tokens.json"]
+    with subprocess.Popen(words) as process:
+        try:
+            for _ in range(2):
+                wait_until(lambda: may_read(admin, secret, "a"), "the token", seconds=60)
+                admin.put("/v1/snapshot", body=snapshot)
+            wait_until(lambda: may_read(admin, secret, "a"), "the token", seconds=60)
+        finally:
+            process.kill()
