@@ -16,6 +16,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any
 
@@ -24,10 +25,12 @@ import msgspec
 from registry.agent.protocols import Backend
 from registry.calls.cluster import FactsCall
 from registry.calls.dumps import DumpCall
-from registry.errors import Corrupt
+from registry.errors import Corrupt, ServerTooOld
 from registry.plugin_api import SnapshotInfo
 from registry.runtime.background import Throttle, file_in_background
 from registry.runtime.tar_files import TAR_ERRORS, open_tar
+from registry.server.secrets.calls import KeyReportCall
+from registry.server.secrets.census import KeyCensus
 from registry.state.backup.dump import StateDump, read_dump
 from registry.state.backup.rows import RowReader
 from registry.state.machine import SCHEMA
@@ -48,6 +51,24 @@ _STATE, _META, _SUMS = "state.bin", "meta.json", "SHA256SUMS"
 
 #: Makes a rewound dump of Consul's `state.bin` and the content of its `meta.json`.
 ConvertState = Callable[[IO[bytes], dict[str, Any], Throttle], IO[bytes]]
+
+
+@dataclass(slots=True)
+class Content:
+    """What the validation of a snapshot has found in its rows."""
+
+    tables: set[bytes] = field(default_factory=set)  # their prefixes
+    keys: KeyCensus = field(default_factory=KeyCensus)
+
+    async def keys_error(self, backend: Backend) -> str:
+        """Why a voter could not decrypt the secrets, or "". Servers of 1.0 cannot be asked."""
+        if not self.keys.needed:
+            return ""
+        try:
+            report = await backend.ask(KeyReportCall(of_snapshot=self.keys.needed))
+        except ServerTooOld:
+            return ""
+        return "; ".join(text for _, text in report.gaps())
 
 
 def spool() -> IO[bytes]:
@@ -136,13 +157,13 @@ def read_archive(
     throttle: Throttle,
     convert: ConvertState | None = None,
     *,
-    tables: set[bytes] | None = None,
+    content: Content | None = None,
 ) -> IO[bytes]:
     """Return the verified and rewound `state.bin` of a snapshot file.
 
     Every row can be restored. Raise `Corrupt` if the file is damaged or not a snapshot, and
     `BadRow` if this version does not support the state. For a snapshot of Consul, return what
-    `convert` makes of it. For our own, add the prefixes of its tables to `tables`.
+    `convert` makes of it. For our own, fill in `content`.
     """
     state = spool()
     try:
@@ -150,9 +171,7 @@ def read_archive(
         if convert is not None and is_consul_state(state):
             with state:
                 return convert(state, meta, throttle)
-        found = _validate_state(state, throttle)
-        if tables is not None:
-            tables |= found
+        _validate_state(state, throttle, content or Content())
     except BaseException:
         state.close()
         raise
@@ -171,7 +190,7 @@ def inspect_archive(path: Path, throttle: Throttle) -> SnapshotInfo:
     """Verify a snapshot file like `read_archive`, and return what it says about itself."""
     with path.open("rb") as archive, spool() as state:
         meta = unpack_archive(archive, state, throttle)
-        _validate_state(state, throttle)
+        _validate_state(state, throttle, Content())
         size = state.seek(0, io.SEEK_END)
     index, term = meta.get("Index"), meta.get("Term")
     if not (isinstance(index, int) and isinstance(term, int)):
@@ -189,11 +208,11 @@ def unpack_archive(archive: IO[bytes], state: IO[bytes], throttle: Throttle) -> 
     return meta
 
 
-def _validate_state(state: IO[bytes], throttle: Throttle) -> set[bytes]:
+def _validate_state(state: IO[bytes], throttle: Throttle, content: Content) -> None:
     rows = RowReader(SCHEMA.modules)
-    for _ in rows.validate_rows(throttle.through(read_dump(_pieces(state)))):
-        """Iterating validates each row."""
-    return rows.found
+    for key, value in rows.validate_rows(throttle.through(read_dump(_pieces(state)))):
+        content.keys.add(key, value)
+    content.tables = rows.found
 
 
 def _pieces(file: IO[bytes]) -> Iterator[bytes]:

@@ -14,6 +14,7 @@ from typing import IO, Any, Final, NamedTuple
 import msgspec
 
 from registry.agent.consul_import import ConsulImport, import_hook
+from registry.agent.snapshot_file import Content as Content
 from registry.agent.snapshot_file import is_consul_state, spool, unpack_archive
 from registry.app.plugins import load_all
 from registry.builtins import from_all_features, register_state
@@ -74,9 +75,9 @@ def read_state(archive: IO[bytes], state: IO[bytes]) -> ConsulReport | None:
     `SnapshotRefused`, `Corrupt`, `StorageError` and `OSError`.
     """
     meta = unpack_archive(archive, state, Unthrottled())
+    register_state()
     if not is_consul_state(state):
         return None
-    register_state()
     importing = next(iter(from_all_features(import_hook)), ConsulImport())
     with ExitStack() as stack:
         plugins = cache(lambda: stack.enter_context(closing(load_all())))  # for auth methods

@@ -86,7 +86,9 @@ from registry.server.rpc_handlers import (
     ClusterHandlers,
     DatacenterHandlers,
 )
+from registry.server.secrets.census import StateCensus
 from registry.server.secrets.keeper import SecretKeeper
+from registry.server.secrets.trials import KeyTrials
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
@@ -134,7 +136,15 @@ def build_server(
     core = _Core(settings, store, machine, host, caches, rng)
     access = _checked_access(core, settings.acl) if settings.acl else _unchecked_access(core)
     own_token = access.authorizer.server_tokens.own if access.authorizer else ""
-    cluster = _Cluster(core, access.state, own_token)
+    keys = KeyTrials(
+        consensus=core.driver,
+        state=access.state,
+        peers=core.peers,
+        token=own_token,
+        census=StateCensus(machine),
+        keeper=access.authorizer.secrets if access.authorizer else None,
+    )
+    cluster = _Cluster(core, access.state, own_token, keys)
     state, reads = access.state, access.reads
     reads.failures.subscribe(host.on_failure)
 
@@ -151,6 +161,7 @@ def build_server(
 
     handlers: CallHandlers = {
         **_own_handlers(core, access, cluster),
+        **keys.handlers(),
         **comparer.handlers(),
         **{kind: answer for each in extensions for kind, answer in each.calls.items()},
         **{kind: partial(answer, state) for kind, answer in (calls or {}).items()},
@@ -245,6 +256,7 @@ def build_server(
             subscriptions.run,
             core.datacenters.run,
             comparer.local.run,
+            keys.census.run,
             *(cache.warm_up for cache in caches),
             *access.tasks,
         ),
@@ -543,7 +555,9 @@ def _parts(core: _Core, access: _Access) -> ServerParts:
 class _Cluster:
     """The parts that keep the Raft configuration and the catalog in step with the members."""
 
-    def __init__(self, core: _Core, state: ReplicatedState, own_token: str) -> None:
+    def __init__(
+        self, core: _Core, state: ReplicatedState, own_token: str, keys: KeyTrials
+    ) -> None:
         settings, driver, network, members = core.settings, core.driver, core.network, core.members
         facts = settings.facts
 
@@ -551,7 +565,9 @@ class _Cluster:
             _, record = GetAutopilot().run(core.machine.reader)
             return settings_in_force(settings.autopilot, record)
 
-        self.autopilot = Autopilot(facts.datacenter, driver, members.pool, autopilot_settings)
+        self.autopilot = Autopilot(
+            facts.datacenter, driver, members.pool, autopilot_settings, keys.may_vote
+        )
         self.verifier = PeerVerifier(
             network.hello,
             driver,

@@ -35,6 +35,7 @@ from registry.state.acl.declarations import (
     unfiltered,
 )
 from registry.state.base import Command, Kept, Query, Refused, Transaction, max_index
+from registry.state.secret_rows import SecretRows
 from registry.state.tables import PlainRows, any_row, prefixes_of, rows_under, u64_row
 from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
@@ -117,6 +118,11 @@ def plain_value(value: KvValue) -> bytes:
     return value.plain if isinstance(value, SecretValue) else value
 
 
+def sealed_value(value: KvValue) -> bytes:
+    """The ciphertext of a stored value; empty unless it is a secret."""
+    return value.sealed if isinstance(value, SecretValue) else b""
+
+
 class KvEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The stored entry of a key. `modify_index` comes first, so that it can be decoded alone."""
 
@@ -177,6 +183,7 @@ PLAIN_ROWS: Final = PlainRows(
         _RELEASES: _read_release,
     }
 )
+SECRET_ROWS: Final = SecretRows("keys", ENTRIES, lambda raw: sealed_value(decode_entry(raw).value))
 
 
 # Reading

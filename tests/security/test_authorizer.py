@@ -31,6 +31,7 @@ from registry.hooks import KvValidator, KvWrite, hookimpl
 from registry.server import long_reads
 from registry.server.acl import authorizer
 from registry.server.digests import calls as digests
+from registry.server.secrets.calls import KeyReportCall, TryKeysCall
 from registry.state.acl.declarations import any_token
 from registry.state.acl.rechecked import Rechecked
 from registry.state.base import Command, Query, ReadOptions, WriteOrigin
@@ -172,6 +173,9 @@ async def test_the_server_port_needs_a_token_too(server: Guarded) -> None:
                 digests.ReportCall(),
                 digests.DigestCall(own_id, ""),
                 digests.FindingsCall(own_id),
+                KeyReportCall(hop),
+                KeyReportCall(hop, []),
+                TryKeysCall([]),
                 KeysCall(KeyOperation.LIST),
                 FireCall("deploy", b""),
                 RelayCall("dc2", "raft.peers", b"", repeatable=True),

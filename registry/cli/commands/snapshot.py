@@ -24,7 +24,7 @@ from registry.cli.output import warn
 from registry.errors import Corrupt
 from registry.runtime.private_files import open_private
 from registry.runtime.tar_files import READ_BYTES_MAX, TAR_ERRORS, open_tar
-from registry.values.goflags import Flag
+from registry.values.goflags import Flag, switch
 from registry.values.quote import quote
 
 PIECE_BYTES = READ_BYTES_MAX
@@ -95,7 +95,10 @@ def _download(call: Invocation, partial: Path) -> None:
         os.fsync(file.fileno())
 
 
-@command("snapshot restore [options] FILE")
+@command(
+    "snapshot restore [options] FILE",
+    switch("allow-missing-keys", "Restore even if a server lacks a key that the secrets need."),
+)
 def restore(call: Invocation) -> None:
     """Replaces the replicated state with that of a snapshot file. All changes since the file
     was saved are lost. It names the drains and other overrides that end or return.
@@ -110,7 +113,8 @@ def restore(call: Invocation) -> None:
         _progress(file),
     ):
         before = overrides.read_for_hint(call, overrides.PATH, stale=True)
-        response = call.client.put("/v1/snapshot", body=file)
+        parameters = {"allow-missing-keys": call["allow-missing-keys"]}
+        response = call.client.put("/v1/snapshot", parameters, body=file)
     if skipped := response.headers.get("x-registry-skipped"):
         warn(f"Warning! The restore has skipped {skipped}")
     print("Restored snapshot")

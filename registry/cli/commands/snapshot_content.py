@@ -13,7 +13,14 @@ from typing import Any
 
 import msgspec
 
-from registry.app.snapshot_records import INTERNAL, SnapshotRow, read_rows, read_state, skipped_text
+from registry.app.snapshot_records import (
+    INTERNAL,
+    Content,
+    SnapshotRow,
+    read_rows,
+    read_state,
+    skipped_text,
+)
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as, file_fails_as
 from registry.cli.commands.snapshot import CANNOT_OPEN, PIECE_BYTES, verify
 from registry.cli.output import print_json, table, warn
@@ -36,6 +43,7 @@ _NOT_RESTORABLE = "Warning! The file is intact, but this program cannot restore 
 def inspect(call: Invocation) -> None:
     """Verifies a snapshot file, and shows its metadata and the space that each type takes.
 
+    It names the secrets keys that a restore needs, by the start of their SHA-256.
     For a snapshot of Consul, it also shows what a restore takes, skips and refuses.
     """
     path, is_json = call.only_argument("FILE"), call.wants_json
@@ -47,7 +55,7 @@ def inspect(call: Invocation) -> None:
         print(table([[name, str(value)] for name, value in meta.items()], gap=6), flush=True)
     try:
         with _state(path) as (rows, consul):
-            types, keys, tables = _measure(call, rows, has_keys=has_keys)
+            types, keys, content = _measure(call, rows, has_keys=has_keys)
     except StorageError as error:
         if is_json or has_keys:
             raise CommandError(f"{_UNREADABLE}: {error}") from error
@@ -58,16 +66,22 @@ def inspect(call: Invocation) -> None:
         report = {"Meta": meta, "Stats": types.rows(), "StatsKV": keys.rows() or None, **totals}
         if consul is not None:
             report["Consul"] = msgspec.to_builtins(consul)
+        if needed := content.keys.needed:
+            report["SecretsKeys"] = [
+                {"Fingerprint": key.fingerprint, "Secrets": key.secrets} for key in needed
+            ]
         print_json(report)
     else:
         print(f"\n{types.text('Type')}")
         if has_keys:
             print(f"\n{keys.text('Key Name')}")
+        if needed := content.keys.needed:
+            print("\nA restore needs these secrets keys:", *needed, sep="\n  ")
         if consul is not None:
             print(f"\n{_report_text(consul)}", flush=True)
     if consul is not None and (refusal := consul.refusal()):
         warn(f"{_NOT_RESTORABLE}: {refusal}")
-    if skipped := skipped_text(tables):
+    if skipped := skipped_text(content.tables):
         warn(f"Warning! A restore skips {skipped}")
 
 
@@ -142,15 +156,16 @@ class _Usage:
 
 def _measure(
     call: Invocation, rows: Iterator[SnapshotRow], *, has_keys: bool
-) -> tuple[_Usage, _Usage, set[bytes]]:
-    """Return the usage by type, the usage by prefix of keys, and the tables."""
-    types, keys, tables = _Usage(), _Usage(), set()
+) -> tuple[_Usage, _Usage, Content]:
+    """Return the usage by type, the usage by prefix of keys, and the content."""
+    types, keys, content = _Usage(), _Usage(), Content()
     for row in rows:
-        tables.add(row.table)
+        content.tables.add(row.table)
+        content.keys.add(row.table + row.key, row.value)
         types.add(row.type, row.size_bytes)
         if has_keys and row.type == "KVS" and row.name.startswith(call["kvfilter"]):
             keys.add("/".join(row.name.split("/")[: call["kvdepth"] or None]), row.size_bytes)
-    return types, keys, tables
+    return types, keys, content
 
 
 def _size_text(size_bytes: int) -> str:

@@ -10,7 +10,7 @@ from typing import IO, Any
 from msgspec.structs import replace
 
 from registry.agent.consul_import import SnapshotRefused, consul_import
-from registry.agent.snapshot_file import STATE_BYTES_MAX, read_archive, save_archive, spool
+from registry.agent.snapshot_file import STATE_BYTES_MAX, Content, read_archive, save_archive, spool
 from registry.errors import Corrupt
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
 from registry.http.bodies import BODY_TOO_LARGE
@@ -49,6 +49,14 @@ _CHANGED = ErrorResponse(409, "the key has changed; nothing was restored")
 _NO_PAIR = ErrorResponse(400, "Bad request: give both key and cas, or neither")
 _KEY = Parameter("key", "The key whose modify index `cas` names.", errors=(_NO_PAIR,))
 _CAS = uint_parameter("cas", "Restore only if `key` has this modify index; 0: if it is missing.")
+_NO_KEY = ErrorResponse(409, "nothing was restored, because secrets would be unreadable: …")
+_KEY_REMEDY = (
+    "After a rotation, `registry rotate secrets -restore-key=FINGERPRINT` brings a key back. "
+    "If it is lost, restore with -allow-missing-keys"
+)
+_WITHOUT_KEYS = QueryFlag(
+    "allow-missing-keys", "Restore even if a voter cannot decrypt the secrets.", errors=(_NO_KEY,)
+)
 _FILE = Body(BYTES, "The snapshot file.", CONTENT_TYPE, errors=(BODY_TOO_LARGE,))
 _SKIPPED = "X-Registry-Skipped"
 _RESTORED = SuccessResponse(NOTHING, "Restored", headers=(_SKIPPED,))
@@ -75,7 +83,7 @@ async def _read_parts(file: IO[bytes]) -> AsyncIterator[bytes]:
 
 @routes.put(
     "/v1/snapshot",
-    *(DATACENTER, _STALE, _KEY, _CAS, _FILE),
+    *(DATACENTER, _STALE, _KEY, _CAS, _WITHOUT_KEYS, _FILE),
     *(_RESTORED, _BAD_ROW, _CORRUPT, _OVERTAKEN, _CHANGED),
 )
 async def restore(request: ApiRequest) -> ApiResponse:
@@ -89,11 +97,12 @@ async def restore(request: ApiRequest) -> ApiResponse:
     (await request.agent.permissions()).validate("acl", "", "write")
     # Verify the whole file, then replace the state by commands (`registry.state.backup.restore`).
     convert = consul_import(request.agent.plugins).converter_of(request.agent)
-    archive, tables = spool(), set[bytes]()
+    archive, content = spool(), Content()
     try:
         await _receive(request, archive)
         state = await file_in_background(
-            lambda throttle: read_archive(archive, throttle, convert, tables=tables), is_urgent=True
+            lambda throttle: read_archive(archive, throttle, convert, content=content),
+            is_urgent=True,
         )
     except (BadRow, SnapshotRefused) as error:
         raise _BAD_ROW.error(error) from error
@@ -102,10 +111,14 @@ async def restore(request: ApiRequest) -> ApiResponse:
     finally:
         await close_in_thread(archive)
     try:
+        if not _WITHOUT_KEYS.of(request) and (
+            gap := await content.keys_error(request.agent.backend)
+        ):
+            raise _NO_KEY.error(f"{gap}. {_KEY_REMEDY}")
         accepted(await replace_state(partial(_write_step, request), state))
     finally:
         await close_in_thread(state)
-    skipped = skipped_text(tables)
+    skipped = skipped_text(content.tables)
     return ApiResponse(200, headers=[(_SKIPPED, skipped)] if skipped else [])
 
 

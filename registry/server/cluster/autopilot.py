@@ -23,7 +23,7 @@ import logging
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -259,6 +259,8 @@ class Autopilot:
     consensus: ClusterConsensus
     pool: MemberPool
     settings: Callable[[], AutopilotSettings]
+    #: Asks whether the learner with an id could serve as the leader, and logs why not.
+    may_vote: Callable[[str], Awaitable[bool]]
     monotonic: Callable[[], float] = time.monotonic
     wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
 
@@ -381,9 +383,9 @@ class Autopilot:
         The promotion comes first, because it can make a removal safe.
         """
         try:
+            able = [server_id for server_id in self._due() if await self.may_vote(server_id)]
             before = self.inputs()
-            now, due = self.monotonic(), promotions(before, self._since)
-            if ready := [server_id for server_id, at in due.items() if at <= now]:
+            if ready := [server_id for server_id in self._due() if server_id in able]:
                 index = self.consensus.configuration.index
                 await self.consensus.change_configuration(Promote(id=ready[0], based_on=index))
                 logger.info(
@@ -398,6 +400,11 @@ class Autopilot:
             raise
         except RegistryError as error:
             logger.warning("autopilot step failed: error=%s", error)
+
+    def _due(self) -> list[str]:
+        """The ids of the learners whose promotion is due."""
+        now, due = self.monotonic(), promotions(self.inputs(), self._since)
+        return [server_id for server_id, at in due.items() if at <= now]
 
     async def _remove(self, removal: Removal) -> None:
         server = removal.server

@@ -2,4 +2,5 @@
 read decrypts them for tokens with the permission `read-secret`.
 
 Start at `keeper`. `encryption` has the cryptography, and `key_file` the built-in key service.
+`census` finds the keys that a state needs, and `trials` asks the servers whether they have them.
 """

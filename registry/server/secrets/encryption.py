@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -18,6 +19,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from registry.errors import RegistryError, SecretUnavailable
 from registry.hooks import KeyService
+from registry.server.secrets.calls import NeededKey, ServerKeys
+from registry.server.secrets.envelope import Envelope, decode_envelope, wrapping_key
+from registry.server.secrets.key_file import read_keys
 from registry.values.bounded_dict import BoundedDict
 from registry.values.quote import quote
 
@@ -29,17 +33,10 @@ DATA_KEYS_MAX: Final = 1024
 _NONCE_BYTES = 12
 
 
-class _Envelope(msgspec.Struct, frozen=True, array_like=True):
-    service: str
-    wrapped_key: bytes
-    nonce: bytes
-    ciphertext: bytes
-
-
 class Encryptor:
     """Encrypts with the key service named `service`, and decrypts with the one a value names.
 
-    Both methods raise `SecretUnavailable`.
+    `encrypt` and `decrypt` raise `SecretUnavailable`.
     """
 
     def __init__(self, services: Iterable[KeyService], service: str, key_file: str) -> None:
@@ -57,17 +54,39 @@ class Encryptor:
             raise SecretUnavailable(f"cannot encrypt {quote(key)}: {error}") from error
         nonce = os.urandom(_NONCE_BYTES)
         ciphertext = cipher.encrypt(nonce, plain, key)
-        return msgspec.msgpack.encode(_Envelope(self._service, wrapped, nonce, ciphertext))
+        return msgspec.msgpack.encode(Envelope(self._service, wrapped, nonce, ciphertext))
 
     async def decrypt(self, key: bytes, raw: bytes) -> bytes:
         try:
-            envelope = msgspec.msgpack.decode(raw, type=_Envelope)
+            envelope = decode_envelope(raw)
             return await self._decrypt(key, envelope)
         except RegistryError as error:
             raise SecretUnavailable(f"cannot decrypt {quote(key)}: {error}") from error
         except (InvalidTag, ValueError, msgspec.MsgspecError) as error:
             reason = "the value is damaged, or the key service returned a wrong key"
             raise SecretUnavailable(f"cannot decrypt {quote(key)}: {reason}") from error
+
+    async def try_keys(self, needed: Sequence[NeededKey]) -> ServerKeys:
+        """Find out which keys work. Data keys in memory do not count: a restart drops them."""
+        loaded, missing = await self._loaded(), {}
+        for key in needed:
+            try:
+                for wrapped in key.samples:
+                    await self._named(key.service).unwrap(wrapped, self._key_file)
+            except RegistryError as error:
+                missing[key.fingerprint] = str(error)
+        encrypts = next(iter(loaded), "")
+        if self._current is not None:
+            encrypts = wrapping_key(self._service, self._current[0])
+        return ServerKeys(encrypts=encrypts, loaded=loaded, missing=missing)
+
+    async def _loaded(self) -> tuple[str, ...]:
+        """The fingerprints of the keys. That for new secrets comes first."""
+        found = [] if self._service == "file" else [self._service]
+        if self._key_file:
+            with suppress(SecretUnavailable):  # a plugin's file may have another format
+                found += map(bytes.hex, await asyncio.to_thread(read_keys, self._key_file))
+        return tuple(found)
 
     async def _data_key(self) -> tuple[bytes, AESGCM]:
         async with self._wrapping:
@@ -81,7 +100,7 @@ class Encryptor:
             self._uses += 1
             return self._current
 
-    async def _decrypt(self, key: bytes, envelope: _Envelope) -> bytes:
+    async def _decrypt(self, key: bytes, envelope: Envelope) -> bytes:
         name = envelope.service, envelope.wrapped_key
         cipher = self._ciphers.get(name) or AESGCM(
             await self._named(envelope.service).unwrap(envelope.wrapped_key, self._key_file)

@@ -14,7 +14,12 @@ from pathlib import Path
 from registry.errors import SecretUnavailable
 
 _KEY_BYTES = 32
-_ID_BYTES = 8
+ID_BYTES = 8
+
+
+def fingerprint(key: bytes) -> str:
+    """The id of a key, as operators see it."""
+    return hashlib.sha256(key).digest()[:ID_BYTES].hex()
 
 
 def read_keys(path: str) -> dict[bytes, bytes]:
@@ -33,7 +38,7 @@ def read_keys(path: str) -> dict[bytes, bytes]:
             key = _decoded(text)
             if len(key) != _KEY_BYTES:
                 raise _error(path, f"line {number} is not {_KEY_BYTES} bytes in base64")
-            keys[hashlib.sha256(key).digest()[:_ID_BYTES]] = key
+            keys[bytes.fromhex(fingerprint(key))] = key
     if not keys:
         raise _error(path, "has no key; create one with: registry keygen")
     return keys
@@ -58,12 +63,12 @@ def _wrap(data_key: bytes, path: str) -> bytes:
 def _unwrap(wrapped: bytes, path: str) -> bytes:
     from cryptography.hazmat.primitives.keywrap import InvalidUnwrap, aes_key_unwrap
 
-    key_id = wrapped[:_ID_BYTES]
+    key_id = wrapped[:ID_BYTES]
     key = read_keys(path).get(key_id)
     if key is None:
         raise _error(path, f"lacks the key whose SHA-256 starts with {key_id.hex()}; add that key")
     try:
-        return aes_key_unwrap(key, wrapped[_ID_BYTES:])
+        return aes_key_unwrap(key, wrapped[ID_BYTES:])
     except InvalidUnwrap as error:
         raise SecretUnavailable("its data key is damaged") from error
 

@@ -345,6 +345,7 @@ _OPERATOR = [
     *_gets("agent:<agent>:read operator::read", "internal/ui/cluster-history"),
     AccessRow("GET /v1/operator/compare", "operator::read"),
     AccessRow("PUT /v1/operator/compare", OPERATOR_W),
+    AccessRow("GET /v1/operator/secrets-keys", "operator::read"),
     AccessRow("GET /v1/operator/ok-to-stop?node=<node>", "operator::read", allowed=404),
     *_rows("operator::read", "GET /debug/pprof/cmdline", "POST /debug/pprof/cmdline"),
     AccessRow(f"GET {_KEYRING}", "keyring::read", refused=(500,)),

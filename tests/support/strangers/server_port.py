@@ -37,6 +37,7 @@ from registry.rpc.stream import PREFACE, AnyFrame, Hello, Side, Stream, StreamPh
 from registry.server.digests import calls as digest_calls
 from registry.server.endpoint import ServerCalls
 from registry.server.peers.raft_transport import encode_message
+from registry.server.secrets import calls as secrets_calls
 from registry.state.base import ReadOptions
 from registry.state.machine import SCHEMA
 from registry.testing.agent_cluster import rpc_address
@@ -177,7 +178,7 @@ def server_methods() -> list[str]:
     """The RPC methods of a server's endpoint."""
     core = [import_module(each.name) for each in iter_modules(calls.__path__, "registry.calls.")]
     of_features = acl_calls, usage, execution, prober_calls, lease_calls
-    modules = (*core, digest_calls, plugin_calls, *of_features)
+    modules = (*core, digest_calls, secrets_calls, plugin_calls, *of_features)
     values = [value for module in modules for value in vars(module).values()]
     kinds = [each for each in values if isinstance(each, type) and hasattr(each, "method")]
     sent = [each for each in kinds if issubclass(each, Call)]

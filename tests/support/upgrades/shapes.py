@@ -32,7 +32,7 @@ from registry.features.kv.versions.storage import Head, TreeDeletion, Version
 from registry.features.timeline import storage as timeline
 from registry.raft.messages import AnyMessage
 from registry.rpc.stream import AnyFrame
-from registry.server.secrets import encryption
+from registry.server.secrets import envelope
 from registry.server.views.messages import FollowCall, Updates
 from registry.state import kv, results
 from registry.state.backup import restore
@@ -66,7 +66,7 @@ OTHER_ROOTS: dict[str, Any] = {
     "row of restored indexes": Indexes,
     "options of a read": ReadOptions,
     "bytes of a revision": Revision,
-    "bytes of a secret": encryption._Envelope,
+    "bytes of a secret": envelope.Envelope,
     "bytes of a frame": AnyFrame,
     "bytes of consensus": AnyMessage,
     "envelope of a token": TokenEnvelope,

@@ -19,6 +19,7 @@ from registry.features.appconfig.files.content import digest_of
 from registry.features.appconfig.store.revisions import EMPTY, Revision
 from registry.state.base import Transaction
 from registry.state.kv import SECRETS_INDEX, SECRETS_TOPIC
+from registry.state.secret_rows import SecretRows
 from registry.state.tables import Table
 from registry.storage.store import Reader
 
@@ -37,6 +38,9 @@ class Uses(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 OBJECTS: Final = Table("config-objects", Stored)
 USES: Final = Table("config-uses", Uses)
+SECRET_ROWS: Final = SecretRows(
+    "releases", OBJECTS.prefix + SECRET.encode(), lambda raw: OBJECTS.decode(raw).packed
+)
 
 _decode_revision = msgspec.msgpack.Decoder(Revision).decode
 

@@ -11,7 +11,7 @@ from registry.acl.permissions import Permissions
 from registry.features.appconfig.store.objects import OBJECTS, SECRET, Stored
 from registry.state.acl.declarations import any_token, needs
 from registry.state.base import Command, NeededStep, Transaction
-from registry.state.kv import SecretsQuery, SecretValue
+from registry.state.kv import SECRETS_INDEX, SECRETS_TOPIC, SecretsQuery, SecretValue
 from registry.state.level import RELEASE_LEVEL
 from registry.storage.keys import decode_part
 from registry.storage.store import Reader, prefix_stop
@@ -65,6 +65,7 @@ class ReencryptSecrets(Command, tag="config-reencrypt", frozen=True, kw_only=Tru
         for secret_id, packed in sorted((self.sealed or {}).items()):
             if (old := OBJECTS.get(tx, secret_id)) is not None:
                 OBJECTS.put(tx, replace(old, packed=packed), secret_id)
+                tx.mark_changed(SECRETS_INDEX, SECRETS_TOPIC)
         return sorted(self.sealed or ())
 
 

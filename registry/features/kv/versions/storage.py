@@ -29,7 +29,8 @@ import msgspec
 
 from registry.state.authors import Author
 from registry.state.base import Transaction
-from registry.state.kv import KvValue
+from registry.state.kv import KvValue, sealed_value
+from registry.state.secret_rows import SecretRows
 from registry.state.tables import PlainRows, Table, any_row, rows_under, u64_row
 from registry.storage.keys import STATE, encode_part, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
@@ -208,6 +209,9 @@ PLAIN_ROWS: Final = PlainRows(
         QUEUE: u64_row,
         TREES: lambda key, value: _decode_tree(value).version.index,
     }
+)
+SECRET_ROWS: Final = SecretRows(
+    "versions", VALUES, lambda raw: sealed_value(_decode_value(raw)), is_history=True
 )
 
 

@@ -75,9 +75,13 @@ class Cluster:
             self,
             self.pool,
             lambda: self.settings,
+            self.may_vote,
             monotonic=lambda: self.now_s,
             wall_ms=lambda: int(self.now_s * 1000) + 1_600_000_000_000,
         )
+
+    async def may_vote(self, server_id: str) -> bool:
+        return True
 
     def followers(self) -> dict[str, FollowerView]:
         return {

@@ -1,0 +1,51 @@
+"""`/v1/operator/secrets-keys`: which keys the secrets need, and which servers have them."""
+
+from __future__ import annotations
+
+from registry.http.api import ApiRequest, Routes
+from registry.http.params import DATACENTER
+from registry.http.schemas.objects import ApiObject
+from registry.http.targets import validate_datacenter
+from registry.server.secrets.calls import KeyReportCall
+
+routes = Routes()
+
+
+class NeededKeyObject(ApiObject, frozen=True):
+    """`Fingerprint` is the start of a key's SHA-256, or the name of a plugin's key service.
+
+    `Secrets` counts the values that need it, by where they are stored.
+    """
+
+    fingerprint: str
+    secrets: dict[str, int]
+
+
+class ServerKeysObject(ApiObject, frozen=True):
+    """`Encrypts` is the key of the server's next secret, and `Loaded` are those in its key file.
+
+    `Missing` says why it cannot use a needed key. With an `Error`, these three are unknown.
+    """
+
+    id: str
+    node: str
+    voter: bool
+    error: str
+    encrypts: str
+    loaded: tuple[str, ...]
+    missing: dict[str, str]
+
+
+class SecretsKeysObject(ApiObject, frozen=True):
+    needed: list[NeededKeyObject]
+    servers: list[ServerKeysObject]
+
+
+@routes.get("/v1/operator/secrets-keys", DATACENTER)
+async def secrets_keys(request: ApiRequest) -> SecretsKeysObject:
+    """List the keys that the stored secrets need, and make each server try them."""
+    validate_datacenter(request)
+    report = await request.agent.backend.ask(KeyReportCall())
+    return SecretsKeysObject(
+        list(map(NeededKeyObject.of, report.needed)), list(map(ServerKeysObject.of, report.servers))
+    )

@@ -1,0 +1,95 @@
+"""The calls that ask which secrets keys are needed, and which servers have them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from registry.acl.permissions import Permissions
+from registry.calls.base import Call, LeaderCall
+from registry.state.acl.declarations import needs
+from registry.state.level import RELEASE_LEVEL
+from registry.storage.store import Reader
+
+#: How long a server may take to try its keys. A key service has 5 seconds.
+TRIAL_S: Final = 6.0
+
+
+class NeededKey(msgspec.Struct):
+    """A secrets key without which some rows cannot be decrypted."""
+
+    fingerprint: str
+    service: str
+    #: The number of these rows, by `SecretRows.name`.
+    secrets: dict[str, int] = {}
+    #: Whether it is needed for more than reads of the past.
+    is_current: bool = False
+    #: Some data keys that it has wrapped. A server that can unwrap them has the key.
+    samples: list[bytes] = []
+
+    def __str__(self) -> str:
+        counts = ", ".join(f"{name}: {count}" for name, count in self.secrets.items())
+        return f"{self.fingerprint} ({counts})"
+
+
+class ServerKeys(msgspec.Struct, frozen=True, kw_only=True):
+    """The secrets keys of one server, as fingerprints."""
+
+    id: str = ""
+    node: str = ""
+    voter: bool = False
+    #: Why its keys are unknown.
+    error: str = ""
+    is_too_old: bool = False
+    #: The key of the next secret that it writes.
+    encrypts: str = ""
+    loaded: tuple[str, ...] = ()
+    #: The needed keys that it cannot use, with the reasons.
+    missing: dict[str, str] = {}
+
+
+class KeyReport(msgspec.Struct, frozen=True):
+    needed: list[NeededKey]
+    servers: list[ServerKeys]
+
+    def gaps(self) -> list[tuple[NeededKey, str]]:
+        """Each key that a voter lacks, with a text that names the key, the voters and a reason."""
+        found = []
+        for key in self.needed:
+            if lacking := [s for s in self.servers if s.voter and key.fingerprint in s.missing]:
+                names = ", ".join(each.node for each in lacking)
+                reason = lacking[0].missing[key.fingerprint]
+                found.append((key, f"the secrets key {key} is missing on {names}: {reason}"))
+        return found
+
+
+class KeyReportCall(LeaderCall[KeyReport], frozen=True, array_like=True):
+    """Makes all servers try the keys of a snapshot, or else those that the state needs."""
+
+    method = "secrets-keys"
+    level = RELEASE_LEVEL
+    takes_s = 10 * TRIAL_S  # it may read all keys of the store
+
+    of_snapshot: list[NeededKey] | None = None
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        if self.of_snapshot is None:
+            permissions.validate("operator", "", "read")
+        else:
+            permissions.validate("acl", "", "write")
+
+    def visible(self, permissions: Permissions, value: KeyReport) -> KeyReport:
+        needed = [msgspec.structs.replace(each, samples=[]) for each in value.needed]
+        return KeyReport(needed, value.servers)
+
+
+class TryKeysCall(Call[ServerKeys], frozen=True, array_like=True):
+    """Asks one server for its keys. `decides_vote`: it gets no vote without all of `needed`."""
+
+    method = "raft.try-keys"
+    level = RELEASE_LEVEL
+    authorize = needs("acl", "write")
+
+    needed: list[NeededKey]
+    decides_vote: bool = False

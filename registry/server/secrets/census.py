@@ -1,0 +1,124 @@
+"""Finds the secrets keys that a state or a snapshot needs.
+
+Each ciphertext has the fingerprint of its key, also one that version 1.0 wrote. So the answer is
+read from the rows. Rejected: counters in the state, because a large tree is deleted unread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import closing, suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from registry.errors import RegistryError
+from registry.runtime.background import Throttle, in_background
+from registry.runtime.single_flight import SingleFlight
+from registry.server.secrets.calls import NeededKey
+from registry.server.secrets.envelope import decode_envelope, wrapping_key
+from registry.state.base import max_index
+from registry.state.kv import SECRETS_INDEX
+from registry.state.machine import SCHEMA, StateMachine
+from registry.state.schema import declared_in
+from registry.state.secret_rows import SecretRows
+from registry.storage.store import Reader, prefix_stop
+
+#: The data keys with which a plugin's key service is tried. A key of the file needs only one.
+SAMPLES_MAX: Final = 8
+
+
+class KeyCensus:
+    """Counts the secrets in rows by their keys."""
+
+    def __init__(self) -> None:
+        self._tables = declared_in(SCHEMA.modules, SecretRows)
+        self._prefixes = tuple(table.prefix for table in self._tables)
+        self._keys: dict[str, NeededKey] = {}
+        #: One row for each key and table, with its ciphertext.
+        self._examples: list[tuple[SecretRows, bytes, bytes]] = []
+
+    @property
+    def needed(self) -> list[NeededKey]:
+        return [self._keys[name] for name in sorted(self._keys)]
+
+    def add(self, row: bytes, value: bytes) -> None:
+        """Count any row of the state."""
+        if row.startswith(self._prefixes):
+            table = next(each for each in self._tables if row.startswith(each.prefix))
+            self._count(table, [(row, value)])
+
+    def scan(self, reader: Reader, throttle: Throttle) -> None:
+        for table in self._tables:
+            rows = reader.scan(table.prefix, prefix_stop(table.prefix))
+            self._count(table, throttle.through(rows))
+
+    def are_all_needed(self, reader: Reader) -> bool:
+        """Whether a later state is known to need each of these keys still, in the same tables."""
+        return all(
+            (value := reader.get(row)) and table.sealed(value) == sealed
+            for table, row, sealed in self._examples
+        )
+
+    def _count(self, table: SecretRows, rows: Iterable[tuple[bytes, bytes]]) -> None:
+        for row, value in rows:
+            try:
+                if sealed := table.sealed(value):
+                    self._count_secret(table, row, sealed)
+            except (msgspec.MsgspecError, UnicodeDecodeError):
+                continue  # no key can decrypt a damaged value
+
+    def _count_secret(self, table: SecretRows, row: bytes, sealed: bytes) -> None:
+        envelope = decode_envelope(sealed)
+        name = wrapping_key(envelope.service, envelope.wrapped_key)
+        key = self._keys.setdefault(name, NeededKey(name, envelope.service))
+        if table.name not in key.secrets:
+            self._examples.append((table, row, sealed))
+        key.secrets[table.name] = key.secrets.get(table.name, 0) + 1
+        key.is_current |= not table.is_history
+        samples_max = 1 if key.service == "file" else SAMPLES_MAX
+        if len(key.samples) < samples_max and envelope.wrapped_key not in key.samples:
+            key.samples.append(envelope.wrapped_key)
+
+
+class StateCensus:
+    """The keys that this server's state needs. A thread counts again when they may have changed."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self._machine = machine
+        self._last = KeyCensus()
+        self._last_version = (0, 0)
+        self._scans = SingleFlight()
+        self._is_wanted = asyncio.Event()
+
+    async def needed(self, *, recount: bool = False) -> list[NeededKey]:
+        """The keys. Without `recount`, their numbers may include secrets that were deleted."""
+        if not max_index(self._machine.reader, SECRETS_INDEX):
+            return []
+        if not recount:
+            self._is_wanted.set()
+        return await self._scans.queued(recount, partial(self._read, recount))
+
+    async def run(self) -> None:
+        """Finish the scans of callers that time out, so that their next call has an answer."""
+        while True:
+            await self._is_wanted.wait()
+            self._is_wanted.clear()
+            with suppress(RegistryError):  # the callers get it too
+                await self._scans.queued(False, partial(self._read, False))
+
+    async def _read(self, recount: bool) -> list[NeededKey]:
+        reader = self._machine.reader
+        version = self._machine.generation, max_index(reader, SECRETS_INDEX)
+        if recount or version != self._last_version or not self._last.are_all_needed(reader):
+            census, snapshot = KeyCensus(), self._machine.snapshot()
+
+            def scan(throttle: Throttle) -> None:
+                with closing(snapshot):
+                    census.scan(snapshot, throttle)
+
+            await in_background(scan, is_urgent=True)  # a vote may wait for it
+            self._last, self._last_version = census, version
+        return self._last.needed

@@ -1,0 +1,22 @@
+"""The stored form of a secret."""
+
+from __future__ import annotations
+
+import msgspec
+
+from registry.server.secrets.key_file import ID_BYTES
+
+
+class Envelope(msgspec.Struct, frozen=True, array_like=True):
+    service: str
+    wrapped_key: bytes
+    nonce: bytes
+    ciphertext: bytes
+
+
+decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
+
+
+def wrapping_key(service: str, wrapped_key: bytes) -> str:
+    """The fingerprint of the key that has wrapped a data key; for a plugin, its service's name."""
+    return wrapped_key[:ID_BYTES].hex() if service == "file" else service

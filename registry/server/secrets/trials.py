@@ -1,0 +1,108 @@
+"""Lets the servers try the secrets keys that are needed: for a vote, a restore or an operator."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from registry.calls.base import CallHandlers
+from registry.errors import RegistryError, ServerTooOld
+from registry.raft.membership import voter_ids
+from registry.runtime.log_limiter import LogLimiter
+from registry.server.consensus import ClusterConsensus
+from registry.server.host import ReplicatedState
+from registry.server.peers.peers import Peers
+from registry.server.secrets.calls import (
+    TRIAL_S,
+    KeyReport,
+    KeyReportCall,
+    ServerKeys,
+    TryKeysCall,
+)
+from registry.server.secrets.census import StateCensus
+from registry.server.secrets.keeper import SecretKeeper
+from registry.state.base import ReadOptions
+
+logger = logging.getLogger("registry.server.secrets")
+
+_NO_ACL = "secrets need access control; set acl.enabled and secrets.key_file"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeyTrials:
+    """One server's part, as the leader or as the server that is asked."""
+
+    consensus: ClusterConsensus
+    state: ReplicatedState
+    peers: Peers
+    token: str
+    census: StateCensus
+    keeper: SecretKeeper | None  # None while access control is off
+    _log: LogLimiter = field(default_factory=lambda: LogLimiter(lines_max=8))
+
+    def handlers(self) -> CallHandlers:
+        return {KeyReportCall: self._report, TryKeysCall: self._try_keys}
+
+    async def may_vote(self, server_id: str) -> bool:
+        """Whether a learner has each needed key that a voter has. If not, both servers log why.
+
+        A key that all voters have lost must not keep the cluster from replacing its servers.
+        """
+        if not (needed := await self.census.needed()):
+            return True
+        found = await self._ask(server_id, TryKeysCall(needed))
+        if lacked := [key for key in needed if key.fingerprint in found.missing]:
+            asked = (self._ask(each, TryKeysCall(lacked)) for each in self._voter_ids())
+            voters = [v for v in await asyncio.gather(*asked) if v.is_too_old or not v.error]
+            held = [key for key in lacked if any(key.fingerprint not in v.missing for v in voters)]
+            found = await self._ask(server_id, TryKeysCall(held, decides_vote=True))
+        if found.is_too_old or not (found.error or found.missing):
+            return True
+        self._log_no_vote(server_id, found)
+        return False
+
+    def _log_no_vote(self, server_id: str, found: ServerKeys) -> None:
+        if self._log.admits((server_id, bool(found.missing))):
+            logger.log(
+                logging.ERROR if found.missing else logging.WARNING,
+                "a server gets no vote until it shows that it can decrypt the secrets: "
+                "server=%s error=%s",
+                self.consensus.name_of(server_id),
+                found.error or "; ".join(found.missing.values()),
+            )
+
+    async def _report(self, call: KeyReportCall) -> KeyReport:
+        await self.state.admit(ReadOptions())
+        needed = call.of_snapshot
+        if needed is None:
+            needed = await self.census.needed(recount=True)
+        servers = self.consensus.configuration.servers
+        asked = (self._ask(each.id, TryKeysCall(needed)) for each in servers)
+        return KeyReport(needed, await asyncio.gather(*asked))
+
+    def _voter_ids(self) -> tuple[str, ...]:
+        return voter_ids(self.consensus.configuration)
+
+    async def _ask(self, server_id: str, call: TryKeysCall) -> ServerKeys:
+        try:
+            if server_id == self.consensus.server_id:
+                found = await self._try_keys(call)
+            else:
+                address = self.peers.address_of(server_id)
+                found = await asyncio.wait_for(self.peers.probe(address, call, self.token), TRIAL_S)
+        except (RegistryError, TimeoutError) as error:
+            is_too_old = isinstance(error, ServerTooOld)
+            found = ServerKeys(error=str(error) or "it does not answer", is_too_old=is_too_old)
+        node = self.consensus.name_of(server_id)
+        return replace(found, id=server_id, node=node, voter=server_id in self._voter_ids())
+
+    async def _try_keys(self, call: TryKeysCall) -> ServerKeys:
+        if self.keeper is None:
+            return ServerKeys(missing={key.fingerprint: _NO_ACL for key in call.needed})
+        found = await self.keeper.encryptor.try_keys(call.needed)
+        if call.decides_vote and found.missing:
+            self._log_no_vote(self.consensus.server_id, found)
+        return found

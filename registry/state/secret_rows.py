@@ -1,0 +1,17 @@
+"""Declares where the state has ciphertexts, so that a server can find the keys that they need."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+
+class SecretRows(NamedTuple):
+    """Rows that may hold a secret. A command that stores a new one must mark `kv.SECRETS_INDEX`."""
+
+    name: str  # what operators call these rows, in the plural
+    prefix: bytes
+    #: Returns the ciphertext in the value of a row; empty if it has none.
+    sealed: Callable[[bytes], bytes]
+    #: Whether only reads of the past need these rows.
+    is_history: bool = False
