@@ -209,8 +209,7 @@ class LockHolder(Holder):
             except ApiError as error:
                 if error.is_transient:
                     raise
-                reason = f"Unexpected response code: {error.status}"
-                raise Rejected(f"failed to read lock: {reason}") from error
+                raise Rejected(f"failed to read lock: {error}") from error
             if entry and entry["Flags"] != LOCK_FLAGS:
                 raise Rejected("Existing key does not match lock use")
             owner = entry.get("Session")

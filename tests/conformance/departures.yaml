@@ -465,3 +465,30 @@
           exit: 1
           stdout: []
           stderr: ['One of -list, -list-primary, -install, -use and -remove is required; see PROGRAM keyring -h']
+
+- what: A failed read of `kv` or `lock` prints the explanation after the status
+  why: The status alone hides the cause
+  cases:
+    clt-ways:
+      3:
+        expect: {exit: 1, stdout: [], stderr: ['Error querying PROGRAM agent: Unexpected response code: 403 (Permission denied)']}
+    clt-first:
+      4:
+        expect: {exit: 1, stdout: [], stderr: ['Error querying PROGRAM agent: Unexpected response code: 403 (Permission denied)']}
+      6:
+        expect: {exit: 1, stdout: [], stderr: ['Error querying PROGRAM agent: Unexpected response code: 403 (Permission denied)']}
+      9:
+        expect: {exit: 1, stdout: [], stderr: ['Error querying PROGRAM agent: Unexpected response code: 403 (Permission denied)']}
+      10:
+        expect: {exit: 1, stdout: [], stderr: ['Error querying PROGRAM agent: Unexpected response code: 403 (Permission denied)']}
+      11:
+        expect: {exit: 1, stdout: [], stderr: ['Error querying PROGRAM agent: Unexpected response code: 403 (Permission denied)']}
+    clt-lock:
+      7:
+        expect: {exit: 1, stdout: [], stderr: ['Lock acquisition failed: failed to read lock: Unexpected response code: 403 (Permission denied)']}
+    clt-http-addr:
+      5:
+        expect: {exit: 1, stdout: [], stderr: ['Error querying PROGRAM agent: Unexpected response code: 500 (No path to datacenter)']}
+    ckv-stale-dc:
+      4:
+        expect: {exit: 1, stdout: [], stderr: ['Error querying PROGRAM agent: Unexpected response code: 500 (No path to datacenter)']}

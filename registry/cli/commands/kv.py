@@ -17,8 +17,7 @@ from registry.cli.command import (
     read_data,
 )
 from registry.cli.output import print_json, say_bytes, warn
-from registry.client import ApiError, Response, key_path
-from registry.errors import RegistryError
+from registry.client import Response, key_path
 from registry.values.goflags import Flag, switch, unsigned
 
 MISSING_KEY = "Error! Missing KEY argument"
@@ -46,13 +45,8 @@ def _rows(found: Response) -> list[Any]:
 
 
 def _get(call: Invocation, key: str, parameters: dict[str, Any]) -> Response:
-    """Of an error answer, only the status is printed."""
-    try:
+    with fails_as(QUERY_FAILED):
         found = call.client.get(key_path("/v1/kv", key), parameters, accept=(200, 404))
-    except ApiError as error:
-        raise CommandError(f"{QUERY_FAILED}: Unexpected response code: {error.status}") from error
-    except RegistryError as error:
-        raise CommandError(f"{QUERY_FAILED}: {error}") from error
     if found.status == 404 and "x-consul-index" not in found.headers:  # perhaps from a proxy
         raise CommandError(f"{QUERY_FAILED}: a 404 without an index; is this an agent's address?")
     return found

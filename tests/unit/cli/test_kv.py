@@ -341,10 +341,10 @@ def test_an_import_shows_its_progress_on_a_terminal(
     assert shown == "|50 % (64 of 128 keys)|100 % (128 of 128 keys)\n"
 
 
-def test_only_the_status_of_a_failed_read_is_shown(cli: RunCommand, stub: Stub) -> None:
-    stub.answer("GET /v1/kv/a", b"secret detail", status=500)
+def test_a_failed_read_shows_the_explanation(cli: RunCommand, stub: Stub) -> None:
+    stub.answer("GET /v1/kv/a", b"the reason", status=500)
     assert cli("kv", "get", "a").err == (
-        "Error querying registry agent: Unexpected response code: 500\n"
+        "Error querying registry agent: Unexpected response code: 500 (the reason)\n"
     )
 
 
