@@ -139,7 +139,10 @@ class Resources:
 
 
 def build_role(
-    resources: Resources, show_record: RowView, on_failure: Callable[[Exception], None]
+    resources: Resources,
+    show_record: RowView,
+    on_failure: Callable[[Exception], None],
+    agent: Callable[[], AgentFacade],
 ) -> AgentRole:
     """Return a client, or a server that owns the store. Raises `ConfigError`, `StorageError`."""
     if resources.store is None:
@@ -155,6 +158,7 @@ def build_role(
         resources.metrics,
         show_record,
         on_failure=on_failure,
+        agent=agent,
         has_own_checks=resources.has_caught_up,
         replication_token=lambda: resources.tokens.replication,
         observer=resources.observer,
@@ -229,11 +233,12 @@ class AgentParts:
             self._cluster_size,
             self.local.rng,
             self.local,
+            tokens.reported,
         )
         pools.member_changes.subscribe(self._reports.member_changed)
         self._reports.is_unknown.subscribe(lambda _: pools.introduce())
         if config.acl.enabled:
-            tokens.listeners.append(self.sync.trigger_full)
+            tokens.listeners += [self.sync.trigger_full, self.sync.blocked_changed.set]
         self._events = GossipEvents(
             pools.lan.user_event,
             lambda event: concerns(event, config.node_name, self.local.tags_by_service()),

@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager
 from typing import TextIO
 
 from registry.agent.build import AgentParts, FrontEnds, Resources, build_role
+from registry.agent.facade import AgentFacade
 from registry.agent.gossip.joining import (
     JoinPlan,
     join_at_start,
@@ -138,7 +139,9 @@ class AgentNode:
         raise self.failure
 
     def _role(self) -> AgentRole:
-        return build_role(self.resources, self._front_ends.show_record, self._fail)
+        return build_role(
+            self.resources, self._front_ends.show_record, self._fail, lambda: self._facade
+        )
 
     @asynccontextmanager
     async def _agent(self, role: AgentRole) -> AsyncIterator[Reloader]:
@@ -152,6 +155,7 @@ class AgentNode:
             systemd=self._systemd,
             leave=self._leave,
         )
+        self._facade: AgentFacade = parts.facade  # before the role's task begins
         await parts.local.start(loaded.services, loaded.checks)
         await parts.start_views()
         await pools.start()

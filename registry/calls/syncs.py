@@ -27,6 +27,8 @@ ABSENT_MAX: Final = 32
 #: The agents that sync per second when all have to. A smaller fleet syncs at once.
 SYNCS_PER_S: Final = 200
 
+TokenKind = Literal["agent", "default", "dns"]
+
 Cause = Literal["unknown-token", "denied", "old-server", "rejected", "no-contact"]
 
 
@@ -84,6 +86,8 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
     blocked: tuple[BlockedRecord, ...] = ()
     #: Agents that may return soon. Gossip tells a blank server only of those that are alive.
     absent: tuple[str, ...] = ()
+    #: Those that the agent has, for `registry.agent.self_checks.tokens`.
+    tokens: dict[TokenKind, str] = msgspec.field(default_factory=dict)
 
     @property
     def takes_s(self) -> float:

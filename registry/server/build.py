@@ -240,6 +240,7 @@ def build_server(
         departure=core.departure,
         autopilot=cluster.autopilot,
         reconciler=cluster.reconciler,
+        syncs=cluster.syncs,
         sessions=sessions,
         comparer=comparer,
         admit=core.admit,

@@ -13,6 +13,7 @@ from typing import Any
 from registry.runtime.tasks import task_group
 from registry.server.acl.authorizer import Authorizer
 from registry.server.acl.bound import BoundBackend
+from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.cluster.autopilot import Autopilot
 from registry.server.cluster.bootstrap import Bootstrap
 from registry.server.cluster.departure import Departure
@@ -64,6 +65,7 @@ class Server:
     departure: Departure
     autopilot: Autopilot
     reconciler: Reconciler
+    syncs: AgentSyncs
     sessions: SessionExpiry
     comparer: Comparer
     #: Counts a request from outside, with its consistency mode. Raises `RateLimited`.

@@ -11,9 +11,13 @@ from datetime import UTC, datetime
 
 import msgspec
 
+from registry.values.findings import Finding
 from registry.values.members import Member, MemberStatus
 
 DAY_S = 24 * 3600
+
+#: Thousands of agents may share an authority.
+FINDINGS_MAX = 100
 
 _TIME = re.compile(r"[0-9]{1,11}")
 _UNITS = (("day", DAY_S), ("hour", 3600), ("minute", 60), ("second", 1))
@@ -50,3 +54,18 @@ def announced_expiries(members: Iterable[Member]) -> list[Expiry]:
         if member.status is MemberStatus.ALIVE and _TIME.fullmatch(member.tags.get(tag, ""))
     ]
     return sorted(found, key=lambda each: (each.at_s, each.node))
+
+
+def expiry_findings(members: Iterable[Member], now_s: float) -> list[Finding]:
+    """The earliest warnings of the live members."""
+    return [
+        Finding(
+            check="certificates",
+            severity="critical" if each.at_s <= now_s else "warning",
+            text=f"{each.describe(now_s)}.",
+            remedy="Replace it and run `registry reload` there.",
+            node=each.node,
+            is_public=True,
+        )
+        for each in announced_expiries(members)[:FINDINGS_MAX]
+    ]

@@ -11,6 +11,9 @@ Severity = Literal["critical", "warning", "unknown"]
 #: The worst first.
 SEVERITIES: tuple[Severity, ...] = get_args(Severity)
 
+#: The checks of whether a server answers, and can use its log engine.
+SERVERS, LOG_ENGINE = "servers", "log-engine"
+
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """One problem and its remedy, in whole sentences and without secrets.

@@ -8,9 +8,7 @@ import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from browser.test_pages import PHONE, WIDE, assert_accessible
-from registry.runtime.wall_clock import now_ms
 from registry.testing.agent_thread import AgentThread, agent_thread
-from registry.values.times import time_text
 
 PATH = "/v1/overrides"
 
@@ -120,13 +118,8 @@ def test_the_overview_warns_of_what_only_seems_healthy(
     site.client.put("/v1/catalog/register", json_body=external)
     drain = {"Service": "web", "ServiceID": "web-a", "Drained": True, "DrainLabel": "eureka:DOWN"}
     site.client.put(PATH, json_body=drain)
-    # The tests of clusters bring about these two answers.
-    doubts = [{"Service": "shop", "Overdue": 20, "SecondsLeft": 90}]
-    rebuild = {"Time": time_text(now_ms())}
-    page.route("**/v1/lease/doubts*", lambda route: route.fulfill(json=doubts))
-    page.route("**/v1/internal/ui/rebuild*", lambda route: route.fulfill(json=rebuild))
     page.goto("overview")
-    for text in ("Blank servers", "shop 20 overdue leases still count", "db1 1 check is not run"):
+    for text in ("The check port of db1 is not run", "registry docs traffic"):
         expect(page.get_by_role("region", name="Most urgent")).to_contain_text(text)
     expect(listed(page)).to_contain_text("eureka:DOWN")
     take_picture(page, "overview-doubts")

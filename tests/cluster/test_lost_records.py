@@ -78,10 +78,10 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
         command(server, "force-leave", b.name)
         wait_for_passing(server, "a", "b")
 
-        wait_until(lambda: (read(server, "internal/ui/rebuild") or {}).get("Time"), "the notice")
+        wait_until(lambda: "lost-data" in str(read(server, "operator/findings")), "the notice")
         assert "Blank servers replaced a former cluster" in command(server, "status", status=3)
         command(server, "snapshot", "restore", str(tmp_path / "snapshot"))
-        wait_until(lambda: read(server, "internal/ui/rebuild") == {"Time": ""}, "its end")
+        wait_until(lambda: read(server, "operator/findings") == [], "its end")
 
 
 def test_a_blank_server_waits_for_blocked_and_restarting_agents(tmp_path: Path) -> None:

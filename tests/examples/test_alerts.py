@@ -20,6 +20,13 @@ RULES = [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule
 
 DAY = 86400
 
+#: Series with labels of their own.
+BACKUP = 'consul_findings check="backup",severity="warning",'
+DISK = 'consul_findings check="disk",severity="warning",'
+DNS = 'consul_findings check="dns",severity="critical",'
+PASSING = 'consul_catalog_instances service="web",state="passing",'
+WARNING = 'consul_catalog_instances service="web",state="warning",'
+
 AGENT = {
     "up": 1,
     "consul_version": 1,
@@ -50,6 +57,9 @@ SERVER = AGENT | {
     "consul_log_engine_warnings": 0,
     "consul_release_held": 0,
     "consul_release_last_taken_back": 0,
+    "consul_catalog_services_down": 0,
+    **dict.fromkeys((BACKUP, DISK, DNS, WARNING), 0),
+    PASSING: 1,
 }
 #: Servers a, b and c, and the client w with a certificate of `auto_encrypt`, are in dc1. The server
 #: z of dc2 stays healthy, and must not hide their trouble.
@@ -93,6 +103,20 @@ RESTARTS = {name: f"{value}x14 stale 0x9" for name, value in SERVER.items() if v
 CASES = [
     Case("a server differs", {"a": {"consul_state_differing_servers": 1}}, "ServersDiffer"),
     Case("healthy", {}),
+    Case("backups stop", {name: {BACKUP: 1} for name in "abc"}, "SelfCheckWarns"),
+    Case("DNS fails", {name: {DNS: 3} for name in "abc"}, "SelfCheckFails"),
+    Case("a finding with an alert of its own", {name: {DISK: 1} for name in "abc"}),
+    Case("only warnings", {name: {PASSING: 0, WARNING: 1} for name in "abc"}),
+    Case(
+        "0 of 1 healthy",
+        {name: {PASSING: 0, "consul_catalog_services_down": 1} for name in "abc"},
+        "ServiceDown",
+    ),
+    Case(
+        "a hidden service",
+        {name: {"consul_catalog_services_down": 1} for name in "abc"},
+        "ServiceDown",
+    ),
     Case("a held rollout", {name: {"consul_release_held": 1} for name in "abc"}, "RolloutHeld"),
     Case("a short hold", {"a": {"consul_release_held": "0x17 1x9"}}),
     Case(
@@ -192,7 +216,9 @@ def series_of(case: Case) -> list[dict[str, str]]:
             after = case.changes.get(instance, {}).get(name, before)
             if after == "NaN" or not isinstance(after, str):
                 after = f"{after} " * END
-            found.append({"series": f"{name}{{{labels}}}", "values": f"{before} " * BEGIN + after})
+            metric, _, own = name.partition(" ")
+            series = f"{metric}{{{own}{labels}}}"
+            found.append({"series": series, "values": f"{before} " * BEGIN + after})
     return found
 
 

@@ -179,7 +179,12 @@ async def test_all_queries_find_their_metrics_and_labels(tmp_path: Path) -> None
                 except httpx.ConnectError:
                     return False
                 # The first scrape may come before a slow collector's result, or the task's failure.
-                late = ("consul_state_nodes", "consul_plugin_errors", "consul_host_disk_size")
+                late = (
+                    "consul_state_nodes",
+                    "consul_plugin_errors",
+                    "consul_host_disk_size",
+                    "consul_findings",
+                )
                 query = f"count(consul_version) == 2 and count({' and on (instance) '.join(late)})"
                 return is_ready and bool(await ask(api, query))
 

@@ -4,8 +4,8 @@ from mutations.discovery_rules import with_fault
 from mutations.rule import Rule
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.outbound.dialer import Dialer
+from registry.agent.self_checks.core import lost_data
 from registry.agent.views.own_node import OwnNode
-from registry.features.console.state.overview import RebuildTime
 from registry.features.external_checks.dispatcher import Dispatcher
 from registry.features.external_checks.esm import completed
 from registry.features.leases.leader import LeaseKeeper
@@ -61,8 +61,8 @@ TRAFFIC_RULES = {
     ),
     "rebuild-notice": Rule(
         "status is green although blank servers have lost all overrides",
-        [(RebuildTime.run, "last_indexes(reader).rebuilt_ms", "0")],
-        "features/console/test_overview.py::test_a_rebuild_is_reported_for_an_hour",
+        [(lost_data, "last_indexes(server.machine.reader).rebuilt_ms", "0")],
+        "agent/test_self_checks.py::test_lost_data_is_reported_for_an_hour",
     ),
     "override-expiry": Rule(
         "an override never expires",

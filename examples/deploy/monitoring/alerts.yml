@@ -59,6 +59,40 @@ groups:
           summary: The servers of datacenter {{ $labels.datacenter }} do not have the same state.
           runbook_url: http://127.0.0.1:8000/monitoring.html#registryserversdiffer
 
+      # Each server reports the findings of all. The checks that are left out have alerts of their own.
+      - alert: RegistrySelfCheckFails
+        expr: max by (job, datacenter, check) (consul_findings{job=~"registry.*", severity="critical", check!="certificates"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The self-check {{ $labels.check }} fails in datacenter {{ $labels.datacenter }}.
+          runbook_url: http://127.0.0.1:8000/monitoring.html#registryselfcheckfails
+
+      - alert: RegistrySelfCheckWarns
+        expr: |
+          max by (job, datacenter, check) (
+            consul_findings{job=~"registry.*", severity!="critical", check!~"certificates|disk|log-engine|servers"}
+          ) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The self-check {{ $labels.check }} warns, or has no result, in datacenter {{ $labels.datacenter }}.
+          runbook_url: http://127.0.0.1:8000/monitoring.html#registryselfcheckwarns
+
+      # A server without a leader may have an old state. The last line is for a token without service:read.
+      - alert: RegistryServiceDown
+        expr: |
+          max by (job, datacenter, service) (
+            consul_catalog_instances{job=~"registry.*", state=~"passing|warning"}
+            and on (job, instance) consul_server_hasLeader{job=~"registry.*"} == 1
+          ) == 0
+          or on (job, datacenter) min by (job, datacenter) (consul_catalog_services_down{job=~"registry.*"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: A service in datacenter {{ $labels.datacenter }} has no healthy instance{{ with $labels.service }} ({{ . }}){{ end }}.
+          runbook_url: http://127.0.0.1:8000/monitoring.html#registryservicedown
+
       # A leader that is stopped hands over without a timeout, so a rolling restart is no alarm.
       - alert: RegistryLeaderUnstable
         expr: |

@@ -1,4 +1,9 @@
-# All that Prometheus needs. It gives no access to services, nodes or keys.
+# All that Prometheus needs. It gives no access to nodes or keys.
 agent_prefix "" {
+  policy = "read"
+}
+
+# For the names of services in gauges and alerts.
+service_prefix "" {
   policy = "read"
 }

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from registry.calls.syncs import TokenKind
 from registry.config.values import Acl
 from registry.errors import StorageError
 from registry.runtime.checksummed_files import read_checksummed, write_checksummed
@@ -78,6 +79,14 @@ class AgentTokens:
             each.encode("utf-8", "surrogatepass") for each in (token, self.agent_recovery)
         )
         return bool(own) and hmac.compare_digest(given, own)
+
+    def reported(self) -> dict[TokenKind, str]:
+        """The tokens that the leader checks. One that only repeats the default is left out."""
+        own: dict[TokenKind, str] = {"agent": self.agent, "dns": self.dns}
+        found = {kind: token for kind, token in own.items() if token != self.default}
+        if self.default:
+            found["default"] = self.default
+        return found
 
     def configure(self, acl: Acl) -> None:
         """Apply reloaded settings."""

@@ -22,6 +22,7 @@ from registry.calls.syncs import (
     Epoch,
     OwnRecordsCall,
     SyncReportCall,
+    TokenKind,
     spread_s,
 )
 from registry.errors import RegistryError, Rejected, ServerTooOld, Unavailable
@@ -57,6 +58,7 @@ class SyncReports:
     cluster_size: Callable[[], int]
     rng: random.Random
     local: LocalState
+    tokens: Callable[[], dict[TokenKind, str]] = dict
 
     def __post_init__(self) -> None:
         #: Publishes when this agent should introduce itself to the servers' gossip.
@@ -136,7 +138,11 @@ class SyncReports:
         """Return the leader's epoch, or `synced` as soon as there is more to report."""
         self.sync.blocked_changed.clear()
         call = SyncReportCall(
-            proof=self.proof, synced=synced, blocked=self.sync.blocked, absent=self.absent()
+            proof=self.proof,
+            synced=synced,
+            blocked=self.sync.blocked,
+            absent=self.absent(),
+            tokens=self.tokens(),
         )
         async with task_group() as group:
             asking = group.create_task(self.backend.ask(call))

@@ -22,10 +22,13 @@ from registry.agent.protocols import Backend
 from registry.agent.rate_limit import RateLimit, RequestLimits
 from registry.agent.roles.base import AgentRole
 from registry.agent.roles.settings import secret_settings, server_settings
+from registry.agent.self_checks.runner import SelfChecks
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges
+from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
+from registry.calls.findings import FindingsCall, OwnFindingsCall
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Overloaded, RegistryError
 from registry.hooks import ExternalLog
@@ -47,7 +50,7 @@ from registry.server.cluster.recovery import recover_from_file
 from registry.server.consensus import log_status
 from registry.server.damage import diagnose
 from registry.server.extensions import server_hook
-from registry.server.host import Host, ServerPlugins
+from registry.server.host import CallTable, Host, ServerPlugins
 from registry.server.skipping import log_failure, read_skipped
 from registry.server.upgrading import continue_from_1_0
 from registry.server.writing.missing_validators import VALIDATORS_TAG, validators_tag
@@ -82,13 +85,15 @@ class ServerRole(AgentRole):
         show_record: RowView,
         *,
         on_failure: Callable[[Exception], None],
+        agent: Callable[[], AgentFacade],
         has_own_checks: asyncio.Event,
         replication_token: Callable[[], str],
         observer: PermissionsObserver | None,
     ) -> None:
         """Take ownership of `store` and bind the RPC port. Raises `ConfigError`, `StorageError`.
 
-        `registry.server.host.Host` describes the keyword arguments.
+        `agent` returns the facade, which exists before the server runs.
+        `registry.server.host.Host` describes the other keyword arguments.
         """
         self._config = config
         self._store = store
@@ -126,10 +131,12 @@ class ServerRole(AgentRole):
                 replication_token=replication_token,
                 observer=observer,
             )
-            calls = {
+            calls: CallTable = {
                 **(self._issuer.calls() if self._issuer else {}),
                 **{each.request: each.answer for each in plugins.call_handlers()},
                 **plugin_call_table(plugins),
+                FindingsCall: lambda _, call: self._self_checks.of_all(call),
+                OwnFindingsCall: lambda _, call: self._self_checks.own(call),
             }
             extensions = plugins.from_features(agent_hook, config)
             caches = [create(machine) for each in extensions for create in each.query_caches]
@@ -162,6 +169,8 @@ class ServerRole(AgentRole):
         self.pools.forced_leaves.subscribe(self.server.reconciler.liveness.end_grace)
         gauges = [measure for each in extensions for measure in each.state_gauges]
         ServerGauges(self.server, metrics, gauges)
+        self._self_checks: SelfChecks = SelfChecks(self.server, agent)
+        metrics.slow_collectors.append(SlowCollector(self._self_checks.set_gauges))
         self._plugins = plugins
 
     async def run(self) -> None:

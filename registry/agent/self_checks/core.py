@@ -2,10 +2,70 @@
 
 from __future__ import annotations
 
+import asyncio
+import shutil
+from functools import partial
+
+from registry.agent.facade import AgentFacade
+from registry.agent.self_checks.tokens import TokenCheck
 from registry.hooks import SelfCheck
+from registry.runtime.wall_clock import now_ms
 from registry.server.server import Server
+from registry.state.indexes import last_indexes
+from registry.values.findings import LOG_ENGINE, Finding
+from registry.values.times import time_text
+
+DISK_PERCENT_MAX = 90
+
+#: An operator may have no snapshot, so the notice of lost data must end by itself.
+LOST_DATA_NOTICE_MS = 3_600_000
 
 
 def core_checks(server: Server) -> list[SelfCheck]:
     """Each `run` receives the `AgentFacade`."""
-    return []
+    return [
+        SelfCheck(name="disk", run=disk),
+        SelfCheck(name=LOG_ENGINE, run=log_engine),
+        SelfCheck(name="lost-data", run=partial(lost_data, server), where="leader"),
+        SelfCheck(name="tokens", run=TokenCheck(server).run, where="leader"),
+    ]
+
+
+async def disk(agent: AgentFacade) -> list[Finding]:
+    if agent.config.dev_mode or not agent.config.data_dir:
+        return []
+    usage = await asyncio.to_thread(shutil.disk_usage, agent.config.data_dir)
+    percent = 100 * usage.used // (usage.used + usage.free or 1)  # without the reserve of root
+    finding = Finding(
+        severity="warning",
+        text=f"The disk of {agent.node_name} is {percent}% full, with {usage.free >> 20} MiB free.",
+        remedy="Free or add space for its data directory: a full disk stops a server.",
+    )
+    return [finding] if percent >= DISK_PERCENT_MAX else []
+
+
+async def log_engine(agent: AgentFacade) -> list[Finding]:
+    log, name = agent.own_log_status(), agent.node_name
+    if not (log and log.is_on_engine and log.problem):
+        return []
+    what = "waits for its log in" if log.waiting else "cannot use the log engine"
+    text = f"The server {name} {what} {log.engine}: {log.problem.rstrip('.')}."
+    remedy = "See `registry docs engines`."
+    return [Finding(check=LOG_ENGINE, severity="warning", text=text, remedy=remedy)]
+
+
+async def lost_data(server: Server, agent: AgentFacade) -> list[Finding]:
+    at_ms = last_indexes(server.machine.reader).rebuilt_ms
+    if abs(now_ms() - at_ms) >= LOST_DATA_NOTICE_MS:
+        return []
+    finding = Finding(
+        severity="warning",
+        text=f"Blank servers replaced a former cluster at {time_text(at_ms)}. Its keys, tokens, "
+        "external instances and overrides are gone, so all drains have ended. "
+        "This notice lasts for an hour.",
+        remedy="Run `registry snapshot restore`, or write them again. Agents log each lost "
+        "override. If discovery waits for lost tokens, create them again. To end the wait without "
+        "them, run `registry snapshot save now.snap` and `registry snapshot restore now.snap`.",
+        is_public=True,
+    )
+    return [finding]

@@ -32,6 +32,9 @@ RECENT_VALUES = 128
 #: Further series are dropped. An agent has a few hundred, but other agents choose some labels.
 SERIES_MAX = 8192
 
+#: Returns whether a reader must not see the gauge with these labels.
+Hides = Callable[[dict[str, str]], bool]
+
 #: Name and labels of one series. The order of the labels matters to statsd.
 Series = tuple[str, tuple[tuple[str, str], ...]]
 
@@ -231,6 +234,12 @@ class Metrics:
         if self.keeps(series := self.series(name, **labels)):
             self._gauges[series] = value
 
+    def drop_gauge(self, name: str) -> None:
+        """End all series of a gauge whose labels come and go. They free their places."""
+        name = self._prefix + name
+        self._gauges = {it: value for it, value in self._gauges.items() if it[0] != name}
+        self._verdicts = {it: keeps for it, keeps in self._verdicts.items() if it[0] != name}
+
     def count(self, name: str, amount: float = 1, **labels: str) -> None:
         if self.keeps(series := self.series(name, **labels)):
             _aggregate_of(self.current().counters, series).add(amount)
@@ -256,13 +265,14 @@ class Metrics:
         """Let the slow collectors update their gauges. Waits a second at most."""
         await asyncio.gather(*(collector.refresh() for collector in self.slow_collectors))
 
-    def gauges(self) -> dict[Series, float]:
+    def gauges(self, hides: Hides | None = None) -> dict[Series, float]:
         """Call the collectors, and return all gauges without the host name."""
         for collector in self.collectors:
             collector(self)
-        return {series: value for series, value in self._gauges.items() if self.keeps(series)}
+        kept = filter(self.keeps, self._gauges)
+        return {it: self._gauges[it] for it in kept if not (hides and hides(dict(it[1])))}
 
-    def cumulative(self) -> tuple[dict[Series, float], _Table, _Table]:
+    def cumulative(self, hides: Hides | None = None) -> tuple[dict[Series, float], _Table, _Table]:
         """Return the gauges, and counters and samples since the start.
 
         The recent values are those of the current interval and the one before it.
@@ -278,9 +288,9 @@ class Metrics:
             if interval.start_s >= current.start_s - INTERVAL_S:
                 for series in interval.samples.keys() & samples.keys():
                     samples[series].recent.extend(interval.samples[series].recent)
-        return self.gauges(), counters, samples
+        return self.gauges(hides), counters, samples
 
-    def summary(self) -> dict[str, Any]:
+    def summary(self, hides: Hides | None = None) -> dict[str, Any]:
         """Return the body of `/v1/agent/metrics`: the last closed interval, else the open one."""
         current = self.current()
         interval = self.intervals[-2] if len(self.intervals) > 1 else current
@@ -288,7 +298,7 @@ class Metrics:
             "Timestamp": _stamp(interval.start_s),
             "Gauges": [
                 {"Name": self.with_host(name), "Value": value, "Labels": dict(labels)}
-                for (name, labels), value in sorted(self.gauges().items())
+                for (name, labels), value in sorted(self.gauges(hides).items())
                 if not math.isnan(value)
             ],
             "Points": [],

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import TypeVar
 
-from registry.agent.telemetry.metrics import Aggregate, Metrics, Series
+from registry.agent.telemetry.metrics import Aggregate, Hides, Metrics, Series
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -20,12 +20,12 @@ MetricLabels = tuple[tuple[str, str], ...]
 _FORBIDDEN = re.compile(r"[^a-zA-Z0-9_:]|^(?=[0-9])")
 
 
-def render(metrics: Metrics) -> str:
+def render(metrics: Metrics, hides: Hides | None = None) -> str:
     """Return all metrics since the start: the latest gauges, and totals of counters and summaries.
 
     Quantiles cover only the last 10 to 20 seconds; a summary without values in them shows NaN.
     """
-    gauges, counters, samples = metrics.cumulative()
+    gauges, counters, samples = metrics.cumulative(hides)
     # Alerts use the names without the host. Consul has them too, but never updates them.
     gauges |= {(metrics.with_host(name), labels): value for (name, labels), value in gauges.items()}
     lines: list[str] = []

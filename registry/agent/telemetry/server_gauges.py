@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -16,11 +17,21 @@ from registry.server.consensus import log_status
 from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.members import server_of
 from registry.server.server import Server
+from registry.state.catalog.health import health_of
 from registry.state.catalog.queries import CountUsage
+from registry.state.catalog.records import INSTANCES
 from registry.state.kv import ENTRIES as KV_ENTRIES
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
+from registry.values.capacity import URGENCY, CheckPast, check_state, instance_state
+from registry.values.catalog import PASSING, WARNING, fold
 from registry.values.members import MemberStatus
+from registry.values.traffic import is_weightless
+
+#: The services with series of their own: those with the smallest healthy share.
+SERVICES_MAX = 500
+
+_INSTANCES = "catalog.instances"
 
 
 class StateGauge(NamedTuple):
@@ -38,7 +49,7 @@ class ServerGauges:
 
     def __init__(self, server: Server, metrics: Metrics, measures: Sequence[MeasureState]) -> None:
         self._server, self._metrics = server, metrics
-        self._measures = (_count_state, *measures)
+        self._measures = (_count_state, _count_instances, *measures)
         self._datacenter = server.settings.facts.datacenter
         #: The last answer of a leader to this follower, with the id of that leader.
         self._reported: tuple[str, ClusterHealth] | None = None
@@ -118,6 +129,7 @@ class ServerGauges:
             self._server.reads.failures.publish(error)
             return
         self._counted_index = index
+        self._metrics.drop_gauge(_INSTANCES)
         for name, value, labels in gauges:
             self._metrics.gauge(name, value, datacenter=self._datacenter, **labels)
 
@@ -133,3 +145,19 @@ def _count_state(reader: Reader) -> Iterator[StateGauge]:
     yield StateGauge("state.service_instances", usage.instances)
     yield StateGauge("state.billable_service_instances", usage.billable)
     yield StateGauge("state.kv_entries", sum(1 for _ in rows_under(reader, KV_ENTRIES)))
+
+
+def _count_instances(reader: Reader) -> Iterator[StateGauge]:
+    """The instances of each service by their state, as `registry status` judges them."""
+    counts: dict[str, Counter[str]] = defaultdict(Counter)
+    spellings: dict[str, str] = {}
+    for each in health_of(reader, INSTANCES.scan(reader)):
+        name = spellings.setdefault(fold(each.service.name), each.service.name)
+        failing = (check_state(it, CheckPast()) for it in each.checks if it.status != PASSING)
+        state = instance_state(name, "", "", "", failing, is_weightless=is_weightless(each.service))
+        counts[name][state.status] += 1
+    healthy = {name: (it[PASSING] + it[WARNING]) / it.total() for name, it in counts.items()}
+    yield StateGauge("catalog.services_down", sum(not share for share in healthy.values()))
+    for name in sorted(healthy, key=healthy.__getitem__)[:SERVICES_MAX]:
+        for status in URGENCY:
+            yield StateGauge(_INSTANCES, counts[name][status], {"service": name, "state": status})

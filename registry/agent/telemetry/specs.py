@@ -132,6 +132,17 @@ SERVER = (
     gauge("state.service_instances", "instances", "Instances of services.", "datacenter"),
     gauge("state.billable_service_instances", "instances", "As Consul counts them.", "datacenter"),
     gauge("state.kv_entries", "keys", "Keys in the KV store.", "datacenter"),
+    gauge(
+        "catalog.instances",
+        "instances",
+        "Passing, warning, critical or in maintenance. Only of the 500 least healthy services, "
+        "and with service:read.",
+        "datacenter",
+        "service",
+        "state",
+    ),
+    gauge("catalog.services_down", "services", "Those without a healthy instance.", "datacenter"),
+    gauge("findings", "findings", "Those of the self-checks of all servers.", "check", "severity"),
     gauge("state.differing_servers", "servers", "Those whose state is known to differ."),
     gauge(
         "state.comparison_age",

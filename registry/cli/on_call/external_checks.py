@@ -26,8 +26,7 @@ class ExternalCheck(Fact, frozen=True):
         return [self.node, self.check_id, found or "run by a prober"]
 
 
-def read_checks(reader: Reader, service: str = "") -> list[ExternalCheck]:
-    """Return all of one service, or else those that are not run."""
-    path, parameters = "/v1/internal/ui/external-checks", {"service": service or None}
+def read_checks(reader: Reader, service: str) -> list[ExternalCheck]:
+    path, parameters = "/v1/internal/ui/external-checks", {"service": service}
     found = reader.part("external checks", path, parameters, needs_leader=True)
     return msgspec.convert(found or [], list[ExternalCheck])

@@ -31,16 +31,13 @@ class Doubt(Fact, frozen=True):
         return [self.service, screen.counted(self.overdue, "instance"), f"{text}: {hint}"]
 
 
-def read_doubts(reader: Reader) -> list[Doubt]:
-    found = reader.part("leases", "/v1/lease/doubts", needs_leader=True)
-    return msgspec.convert(found or [], list[Doubt])
-
-
 def doubts_of(reader: Reader, service: str, entries: Sequence[Any]) -> list[Doubt]:
     """`entries` are the service's instances in the health API."""
     if all(each["Node"]["Node"] != lease_node(service) for each in entries):
         return []
-    return [each for each in read_doubts(reader) if fold(each.service) == fold(service)]
+    found = reader.part("leases", "/v1/lease/doubts", needs_leader=True)
+    doubts = msgspec.convert(found or [], list[Doubt])
+    return [each for each in doubts if fold(each.service) == fold(service)]
 
 
 def validate_not_leased(call: Invocation, service_id: str) -> None:

@@ -1,17 +1,15 @@
-"""`status`: the leader, the servers, failures, certificates and maintenance on one screen."""
+"""`status`: the leader, the servers, findings, failures and maintenance on one screen."""
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from collections.abc import Sequence
-from datetime import datetime
 from typing import Any
 
 import msgspec
 
 from registry.cli.command import FORMAT, Invocation, command, fails_as
-from registry.cli.on_call import blocked, capacity, external_checks, leases, overrides, screen
+from registry.cli.on_call import blocked, capacity, overrides, screen
 from registry.cli.on_call.capacity import Histories, check_text, check_title, service_row
 from registry.cli.on_call.comparison import has_difference, print_comparison, read_comparison
 from registry.cli.on_call.health import exit_status, no_instances_text
@@ -19,7 +17,7 @@ from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.cli.on_call.servers import UNHEALTHY, UNKNOWN, ServerState, read_servers
 from registry.client import ApiError
 from registry.values.capacity import CheckState, Fact, ServiceState, Triage, deciding_first, triage
-from registry.values.certificate_expiry import Expiry
+from registry.values.findings import SERVERS, Finding
 from registry.values.goflags import switch
 
 #: Rows in each section, so that the worst day fits on a screen too.
@@ -27,11 +25,12 @@ ROWS_MAX = 10
 
 _Row = tuple[str, Sequence[str]]
 
-
-class Certificate(Fact, frozen=True):
-    node: str
-    has_expired: bool
-    text: str
+_NOT_RUN = Finding(
+    check=SERVERS,
+    severity="unknown",
+    text="The self-checks did not run.",
+    remedy="Ask a running server of this version, with a valid token.",
+)
 
 
 class Absence(Fact, frozen=True):
@@ -60,10 +59,8 @@ class Report(Triage, frozen=True):
     servers: list[ServerState]
     problems: list[str]
     services: int | None
-    certificates: list[Certificate]
+    findings: list[Finding]
     absent_nodes: list[Absence]
-    overdue_leases: list[leases.Doubt]
-    checks_not_run: list[external_checks.ExternalCheck]
     not_synced: list[blocked.Blocked]
     overrides: list[Any]
     comparison: Any
@@ -72,18 +69,18 @@ class Report(Triage, frozen=True):
     def exit_status(self) -> int:
         """Return the status if there is a leader. The last read may still have lost it."""
         of_services = exit_status(self.failing_services)
-        has_expired = any(each.has_expired for each in self.certificates)
-        if has_expired or of_services == OUTAGE:
+        severities = {each.severity for each in self.findings}
+        if "critical" in severities or of_services == OUTAGE:
             return OUTAGE
         differs = self.comparison and has_difference(self.comparison)
-        if of_services or self.problems or self.failing_nodes or self.certificates or differs:
+        if of_services or self.problems or self.failing_nodes or differs:
             return DEGRADED
         is_doubted = any(each.reason in ("no-gossip", "doubted") for each in self.absent_nodes)
-        if is_doubted or self.overdue_leases or self.checks_not_run:
+        if is_doubted or "warning" in severities:
             return DEGRADED
         if any(each.kind != "node" or each.cause == "rejected" for each in self.not_synced):
             return DEGRADED
-        return 1 if self.services is None else 0
+        return 1 if self.services is None or severities else 0
 
 
 @command(
@@ -94,14 +91,15 @@ class Report(Triage, frozen=True):
 )
 def status(call: Invocation) -> int:
     """Shows the agent's datacenter on one screen: the leader, the servers and whether their states
-    are equal, failing services by their lost capacity, failing nodes, certificates that expire,
-    overrides, maintenance, and what has recovered in the last hour. Without a leader, it shows
-    stale data and says so. It judges only what the token may read, and names what it cannot check.
+    are equal, the findings of the self-checks with their remedies, failing services by their lost
+    capacity, failing nodes, overrides, maintenance, and what has recovered in the last hour.
+    Without a leader, it shows stale data and says so. It judges only what the token may read, and
+    names what it cannot check.
 
     The exit status is 0 if nothing fails; an instance that is drained or in maintenance is no
     failure. It is 2 for an outage: there is no leader, a service has no healthy instance, or a
-    certificate has expired. It is 3 for other problems. Otherwise it is 1 if a read has failed or
-    the token sees no service.
+    finding is critical. It is 3 for other problems. Otherwise it is 1 if a read has failed, a
+    self-check has no result, or the token sees no service.
     """
     call.validate_argument_count(0)
     with fails_as("Error reading the status"):
@@ -127,14 +125,10 @@ def _read_report(reader: Reader) -> Report:
         **msgspec.structs.asdict(triage(services or (), nodes)),
         leader=next((each.title for each in servers if each.leader), reader.leader),
         servers=servers,
-        problems=_engine_problems(reader)
-        + _rebuild_problems(reader)
-        + _server_problems(reader, [each for each in servers if each.name not in answering]),
+        problems=_server_problems(reader, [each for each in servers if each.name not in answering]),
         services=None if services is None else len(services),
-        certificates=_read_certificates(reader),
+        findings=_read_findings(reader),
         absent_nodes=absences,
-        overdue_leases=leases.read_doubts(reader),
-        checks_not_run=external_checks.read_checks(reader),
         not_synced=blocked.read_blocked(reader),
         overrides=overrides.read_overrides(reader),
         comparison=comparison,
@@ -168,39 +162,14 @@ def _read_catalog(reader: Reader) -> tuple[list[ServiceState] | None, list[Check
     return None if is_hidden else services, nodes, histories
 
 
-def _read_certificates(reader: Reader) -> list[Certificate]:
-    found = reader.part("certificates", "/v1/internal/ui/certificates") or ()
-    now_s = time.time()
-    expiries = (Expiry(each["Node"], each["IsAuthority"], each["AtS"]) for each in found)
-    return [Certificate(each.node, each.at_s <= now_s, each.describe(now_s)) for each in expiries]
+def _read_findings(reader: Reader) -> list[Finding]:
+    found = reader.part("self-checks", "/v1/operator/findings")
+    return [_NOT_RUN] if found is None else msgspec.convert(found, list[Finding])
 
 
 def _read_absences(reader: Reader) -> list[Absence]:
     found = reader.part("absent nodes", "/v1/internal/ui/absent-nodes", needs_leader=True)
     return msgspec.convert(found or [], list[Absence])
-
-
-def _engine_problems(reader: Reader) -> list[str]:
-    log = None if reader.failure else reader.part("the log engine", "/v1/operator/log")
-    if not log or log["Engine"] == "raft" or not log["Problem"]:
-        return []
-    if log.get("Waiting"):
-        return [f"The server waits for its log in {log['Engine']}: {log['Problem']}"]
-    return [f"The log engine {log['Engine']} fails: {log['Problem']}"]
-
-
-def _rebuild_problems(reader: Reader) -> list[str]:
-    found = reader.part("lost data", "/v1/internal/ui/rebuild", needs_leader=True)
-    if not (found and found["Time"]):
-        return []
-    at = screen.clock(datetime.fromisoformat(found["Time"]))
-    return [
-        f"Blank servers replaced a former cluster at {at}. This notice lasts for an hour.",
-        "Its keys, tokens, external instances and overrides are gone, so all drains have ended.",
-        "Run `registry snapshot restore`, or write them again. Agents log each lost override.",
-        "If discovery waits for lost tokens, create them again. To end the wait without them,",
-        "run `registry snapshot save now.snap` and `registry snapshot restore now.snap`.",
-    ]
 
 
 def _server_problems(reader: Reader, servers: Sequence[ServerState]) -> list[str]:
@@ -237,10 +206,7 @@ def _print_report(report: Report, rows_max: int | None) -> None:
     else:
         failing = len(report.failing_services)
         screen.say(f"Services: {failing or 'none'} of {report.services} failing")
-    certificates: list[_Row] = [
-        (screen.RED if each.has_expired else screen.YELLOW, [each.text])
-        for each in report.certificates
-    ]
+    _print_findings(report.findings, rows_max)
     recovered = [_recovery_row(each.node, each) for each in report.recovered_nodes] + [
         _recovery_row(each.name, each.recovery)
         for each in report.recovered_services
@@ -250,16 +216,31 @@ def _print_report(report: Report, rows_max: int | None) -> None:
         ("Failing services", list(map(service_row, report.failing_services))),
         ("Failing nodes", list(map(_node_row, report.failing_nodes))),
         ("Absent nodes that count as healthy", list(map(_absence_row, report.absent_nodes))),
-        (leases.TITLE, [(screen.YELLOW, each.cells()) for each in report.overdue_leases]),
-        (external_checks.TITLE, [(screen.YELLOW, each.cells()) for each in report.checks_not_run]),
         (blocked.TITLE, [(screen.YELLOW, each.cells()) for each in report.not_synced]),
-        ("Certificates", certificates),
         (overrides.TITLE, list(map(overrides.row, report.overrides))),
         ("Nodes in maintenance", list(map(_node_row, report.nodes_in_maintenance))),
         ("Services in maintenance", list(map(service_row, report.services_in_maintenance))),
         ("Recovered in the last hour", recovered),
     ):
         screen.say_section(title, rows, rows_max)
+
+
+def _print_findings(findings: Sequence[Finding], rows_max: int | None) -> None:
+    """Each check has a section, so that one with many findings hides no other."""
+    by_check = defaultdict(list)
+    for each in findings:
+        by_check[each.check].append(each)
+    for check, found in by_check.items():
+        rows = [
+            (
+                screen.RED if each.severity == "critical" else screen.YELLOW,
+                [each.severity, each.text],
+            )
+            for each in found
+        ]
+        screen.say_section(f"Self-check {check}", rows, rows_max)
+        for remedy in dict.fromkeys(each.remedy for each in found[:rows_max]):
+            screen.say(f"  {remedy}", screen.BOLD)
 
 
 def _print_servers(servers: Sequence[ServerState]) -> None:

@@ -178,6 +178,11 @@ class Answerer:
         self._record(request, started)
         return answer
 
+    async def probe(self, request: DnsRequest) -> None:
+        """Raise the error for which `look_up` would answer SERVFAIL. It is not logged or timed."""
+        steps = resolve(request.question(self.rules), self.rules, self._rng, int(time.time()))
+        await self._run_steps(request, steps, self.rules, [])
+
     def _record(self, request: DnsRequest, started_ns: int) -> None:
         took_ns = time.perf_counter_ns() - started_ns
         is_ptr = request.rdtype == PTR

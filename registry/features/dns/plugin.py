@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
-from registry.hooks import FrontEnd, hookimpl
+from registry.hooks import FrontEnd, SelfCheck, hookimpl
 from registry.http.extensions import HttpExtension, http_hook
 from registry.state.extensions import state_hook
 
@@ -41,3 +41,10 @@ def registry_front_ends() -> list[FrontEnd]:
     from registry.features.dns.server import DnsServer
 
     return [FrontEnd(name="dns", create=DnsServer)]
+
+
+@hookimpl
+def registry_self_checks() -> list[SelfCheck]:
+    from registry.features.dns.self_check import dns_answers
+
+    return [SelfCheck(name="dns", run=dns_answers)]

@@ -8,8 +8,9 @@ from typing import Any, TypedDict
 
 import msgspec
 
+from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.host import measure_process
-from registry.agent.telemetry.metrics import INTERVAL_S, Metrics
+from registry.agent.telemetry.metrics import INTERVAL_S, Hides, Metrics
 from registry.agent.telemetry.prometheus import CONTENT_TYPE, render, render_process
 from registry.http.api import JSON_TYPE, ApiRequest, ApiResponse, Routes, json_response
 from registry.http.operations import (
@@ -22,6 +23,7 @@ from registry.http.operations import (
     one_of,
 )
 from registry.http.subjects import of_paths
+from registry.state.acl.declarations import hides_name
 
 routes = Routes()
 
@@ -51,10 +53,10 @@ async def metrics(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     if not _wants_prometheus(request):
         await agent.metrics.refresh()
-        return json_response(agent.metrics.summary())
+        return json_response(agent.metrics.summary(await _hidden(agent)))
     if agent.config.telemetry.prometheus_retention_time_ns <= 0:
         raise _NO_PROMETHEUS.error()
-    return await _prometheus_response(agent.metrics)
+    return await _prometheus_response(agent)
 
 
 def _wants_prometheus(request: ApiRequest) -> bool:
@@ -70,12 +72,19 @@ def _wants_prometheus(request: ApiRequest) -> bool:
 async def prometheus_metrics(request: ApiRequest) -> ApiResponse:
     """Return the metrics since the start for Prometheus. This needs no configuration."""
     request.declare(of_paths(_PATH))
-    return await _prometheus_response(request.agent.metrics)
+    return await _prometheus_response(request.agent)
 
 
-async def _prometheus_response(metrics: Metrics) -> ApiResponse:
+async def _hidden(agent: AgentFacade) -> Hides:
+    """`agent:read` does not show the names of services."""
+    permissions = await agent.permissions()
+    return lambda it: "service" in it and hides_name(permissions, "service", it["service"])
+
+
+async def _prometheus_response(agent: AgentFacade) -> ApiResponse:
+    metrics, hides = agent.metrics, await _hidden(agent)
     process, _ = await asyncio.gather(asyncio.to_thread(_process_text), metrics.refresh())
-    return ApiResponse(200, (render(metrics) + process).encode(), CONTENT_TYPE)
+    return ApiResponse(200, (render(metrics, hides) + process).encode(), CONTENT_TYPE)
 
 
 def _process_text() -> str:
@@ -85,15 +94,15 @@ def _process_text() -> str:
 @routes.get(f"{_PATH}/stream", SuccessResponse(MetricsObject), _AGENT_READ)
 async def stream_metrics(request: ApiRequest) -> ApiResponse:
     """Send the metrics of each interval as one line when it ends, until the client disconnects."""
-    intervals = _intervals(request.agent.metrics)
+    intervals = _intervals(request.agent.metrics, await _hidden(request.agent))
     return ApiResponse(200, content_type=JSON_TYPE, stream=intervals, is_feed=True)
 
 
-async def _intervals(metrics: Metrics) -> AsyncIterator[bytes]:
+async def _intervals(metrics: Metrics, hides: Hides) -> AsyncIterator[bytes]:
     interval = metrics.current()
     while True:
         await asyncio.sleep(min(INTERVAL_S, interval.start_s + INTERVAL_S - metrics.clock()))
         if metrics.current() is not interval:  # a timer may fire early
             interval = metrics.current()
             await metrics.refresh()
-            yield msgspec.json.encode(metrics.summary()) + b"\n"
+            yield msgspec.json.encode(metrics.summary(hides)) + b"\n"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import TypedDict
 
+from registry.agent.self_checks.asking import read_findings
 from registry.calls.cluster import AutopilotCall, AutopilotReport
 from registry.errors import NoPath, Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
@@ -13,13 +14,14 @@ from registry.http.params import DATACENTER
 from registry.http.targets import validate_datacenter
 from registry.server.cluster.readiness import Verdict, judge
 from registry.server.peers.members import server_of
-from registry.values.certificate_expiry import announced_expiries
+from registry.values.certificate_expiry import expiry_findings
+from registry.values.findings import LOG_ENGINE, SERVERS, Finding
 from registry.values.members import Member
 
 routes = Routes()
 
-#: Thousands of agents may share an authority.
-_EXPIRIES_MAX = 10
+#: The findings among the reasons, and among the warnings.
+_FINDINGS_MAX = 10
 
 _NODE = Parameter(
     "node",
@@ -53,6 +55,7 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     validate_datacenter(request)
     is_local = agent.datacenter == agent.config.datacenter
     members = agent.membership.members() if is_local else []
+    findings = await read_findings(agent)  # first, so that the readiness is the latest
     try:
         report = await agent.backend.ask(AutopilotCall(with_readiness=True))
     except NoPath:
@@ -64,36 +67,37 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
         except Unavailable:
             members = []  # no server can check the token
     else:
-        if (found := _verdict(report, members, node)) is None:
+        if (found := _verdict(report, findings, members, node)) is None:
             raise (_UNKNOWN if is_local else _UNKNOWN_THERE).error(node)
         verdict = found
-    verdict = _with_expiries(verdict, members, node)
+    verdict = _with_findings(verdict, findings, members, node)
     body = {"OK": verdict.ok, "Reasons": verdict.reasons, "Warnings": verdict.warnings}
     return json_response(body, status=200 if verdict.ok else 409)
 
 
-def _verdict(report: AutopilotReport, members: list[Member], node: str) -> Verdict | None:
+def _verdict(
+    report: AutopilotReport, findings: list[Finding], members: list[Member], node: str
+) -> Verdict | None:
     """Returns None for an unknown node."""
     member = next((each for each in members if _is_named(each, node)), None)
     node_id = member.tags.get("id") if member else node.lower()
     for server in report.servers:
         if server.id == node_id or (server.name and server.name.lower() == node.lower()):
-            return judge(report, server)
+            return judge(report, server, findings)
     if member is None:
         return None
     return Verdict(True, (f"{member.name} has no vote, so writes do not depend on it.",))
 
 
-def _with_expiries(verdict: Verdict, members: list[Member], node: str) -> Verdict:
+def _with_findings(
+    verdict: Verdict, findings: list[Finding], members: list[Member], node: str
+) -> Verdict:
     """With an expired certificate, open connections may still work, but new ones fail."""
-    needed = {each.name for each in members if server_of(each) or _is_named(each, node)}
-    now_s, reasons, warnings = time.time(), [], []
-    for expiry in sorted(announced_expiries(members), key=lambda each: each.node not in needed):
-        text = f"{expiry.describe(now_s)}."
-        if expiry.at_s <= now_s and expiry.node in needed:
-            reasons.append(f"{text} Replace it and run `registry reload` there first.")
-        else:
-            warnings.append(text)
+    needed = [each for each in members if server_of(each) or _is_named(each, node)]
+    expired = [it for it in expiry_findings(needed, time.time()) if it.severity == "critical"]
+    reasons = [f"{each.text} {each.remedy}" for each in expired]
+    told = (SERVERS, LOG_ENGINE)  # the verdict names these servers already
+    warnings = [each.text for each in findings if each.check not in told and each not in expired]
     return Verdict(
         verdict.ok and not reasons,
         (*_shortened(reasons), *verdict.reasons),
@@ -102,8 +106,8 @@ def _with_expiries(verdict: Verdict, members: list[Member], node: str) -> Verdic
 
 
 def _shortened(lines: list[str]) -> list[str]:
-    more = len(lines) - _EXPIRIES_MAX
-    return [*lines[:_EXPIRIES_MAX], f"And {more} more certificates."] if more > 0 else lines
+    more = len(lines) - _FINDINGS_MAX
+    return [*lines[:_FINDINGS_MAX], f"And {more} more findings."] if more > 0 else lines
 
 
 def _is_named(member: Member, node: str) -> bool:

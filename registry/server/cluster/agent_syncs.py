@@ -31,6 +31,7 @@ from registry.calls.syncs import (
     OwnRecords,
     OwnRecordsCall,
     SyncReportCall,
+    TokenKind,
     WithdrawCall,
 )
 from registry.errors import NotLeader, Rejected, TooLarge
@@ -92,6 +93,7 @@ class AgentSyncs:
         self._blocked: dict[str, tuple[float, tuple[BlockedRecord, ...]]] = {}
         #: By node, the time of its last report or change in gossip.
         self._heard_at_s: dict[str, float] = {}
+        self._tokens: dict[str, dict[TokenKind, str]] = {}
         self._term, self._term_began_s = -1, 0.0
 
     def member_changed(self, member: Member) -> None:
@@ -101,6 +103,7 @@ class AgentSyncs:
         if member.status.is_gone:
             self._blocked.pop(member.name, None)
         if member.status is MemberStatus.REAPED:
+            self._tokens.pop(member.name, None)
             del self._members[member.name], self._heard_at_s[member.name]
 
     async def report(self, call: SyncReportCall) -> Epoch:
@@ -108,6 +111,7 @@ class AgentSyncs:
         self._note_term()
         self._heard_at_s[name] = time.monotonic()
         self._note_blocked(name, call.blocked)
+        self._tokens[name] = {kind: it for kind, it in call.tokens.items() if len(it) <= TEXT_MAX}
         epoch = self._epoch(name)
         if not epoch.needs_sync_after(call.synced):
             self.warm_up.agent_synced(call)
@@ -146,6 +150,11 @@ class AgentSyncs:
         found = (each for at_s, all_ in self._blocked.values() if at_s > oldest_s for each in all_)
         wanted = (each for each in found if not service or fold(each.service) == service)
         return list(islice(chain(self._silent_agents(call.service), wanted), LISTED_MAX))
+
+    def tokens_by_node(self) -> dict[str, dict[TokenKind, str]]:
+        """The tokens in the last report of each live agent."""
+        reported, alive = self._tokens.items(), MemberStatus.ALIVE
+        return {name: tokens for name, tokens in reported if self._members[name].status is alive}
 
     def _silent_agents(self, service: str) -> list[BlockedRecord]:
         self._note_term()

@@ -8,7 +8,7 @@ of the leader they need each other. `judge` makes the answer from the leader's r
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -26,6 +26,7 @@ from registry.raft.quorum import majority
 from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.peers.peers import Peers
 from registry.state.base import ReadOptions
+from registry.values.findings import SERVERS, Finding
 
 #: Time limits of a voter's question to another one, and of the leader's question that includes it.
 REACH_S, ANSWER_S = 1.5, 3.0
@@ -106,7 +107,9 @@ class ReadinessProbe:
             return False
 
 
-def judge(report: AutopilotReport, stopping: ServerHealth) -> Verdict:
+def judge(
+    report: AutopilotReport, stopping: ServerHealth, findings: Sequence[Finding] = ()
+) -> Verdict:
     """Return whether enough voters could go on without this server."""
     name = _name(stopping)
     if not stopping.voter:
@@ -127,9 +130,22 @@ def judge(report: AutopilotReport, stopping: ServerHealth) -> Verdict:
     count = f"Without {name}, {left} of {len(voters)} voters can work; writes need {needed}."
     if left < needed:
         return Verdict(False, (count, *problems))
+    if alone := tuple(_passed_alone(name, set(map(_name, ready)), findings)):
+        return Verdict(False, (*alone, *problems))
     leads = [f"{name} is the leader. It hands over on SIGTERM."] if stopping.leader else []
     warnings = dict.fromkeys(text for each in others for text in each.condition.warnings)
     return Verdict(True, (count, *leads), (*problems, *warnings))
+
+
+def _passed_alone(name: str, others: set[str], findings: Sequence[Finding]) -> Iterator[str]:
+    """Yield a reason for each self-check that this voter passes, and no other is known to."""
+    failed = {it.check: it for it in findings if it.severity == "critical" and it.node in others}
+    for check, example in failed.items():
+        bad = {
+            it.node for it in findings if it.check in (check, SERVERS) and it.severity != "warning"
+        }
+        if others <= bad and name not in bad:
+            yield f"{name} is the only voter that passes the check {check}. {example.remedy}"
 
 
 def public_problem(report: AutopilotReport, server_id: str) -> str:

@@ -196,6 +196,6 @@ class FileSystem:
         return (each for each in found if each.match(pattern))
 
     def disk_usage(self, path: object) -> SimpleNamespace:
-        return SimpleNamespace(free=1 << 40)
+        return SimpleNamespace(used=0, free=1 << 40)
 
     fdatasync, fstat, replace, unlink = fsync, stat, rename, rmtree

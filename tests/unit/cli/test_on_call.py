@@ -261,10 +261,8 @@ def test_status_names_the_leader_that_was_elected_while_it_waited(
 PARTS = {
     "internal/ui/absent-nodes": "absent nodes",
     "internal/ui/blocked-records": "records that are not synced",
-    "internal/ui/certificates": "certificates",
-    "internal/ui/rebuild": "lost data",
     "operator/autopilot/state": "autopilot",
-    "operator/log": "the log engine",
+    "operator/findings": "self-checks",
     "overrides": "overrides",
     "status/peers": "servers",
     "timeline/checks": "times and flapping",
@@ -304,8 +302,10 @@ def test_status_says_why_a_part_is_not_checked(
 ) -> None:
     calm.answers |= {f"GET /v1/{path}": answer for path in PARTS}
     done = cli("status", "-format=json")
-    assert done.status == status
+    assert done.status == 1  # never green without the self-checks
     assert json.loads(done.out)["NotChecked"].items() >= {(it, reason) for it in PARTS.values()}
+    calm.answer("GET /v1/operator/findings", [])
+    assert cli("status").status == status
 
 
 def test_maintenance_is_a_failure_only_if_nothing_is_left(run: RunCommand) -> None:
@@ -436,7 +436,7 @@ def test_only_passing_and_features_that_are_turned_off(cli: RunCommand) -> None:
         assert "The DNS token of this agent does not exist" in run("why", "web").out
         done = run("status")
         assert ["payments", "0 of 2 healthy"] in [row[:2] for row in cells(done.out)]
-        assert re.search("Not checked: .*certificates.*turned off", done.err)
+        assert re.search("Not checked: .*absent nodes.*turned off", done.err)
         assert run("timeline").status == 1
 
 
@@ -546,6 +546,7 @@ def test_compare_and_status_show_the_same_comparison(
     answers = iter([running, report])
     stub.answers["PUT /v1/operator/compare"] = lambda _: (200, json.dumps(next(answers)).encode())
     stub.answer("GET /v1/operator/compare", report)
+    stub.answer("GET /v1/operator/findings", [])
     stub.answer("GET /v1/status/leader", "s1:8300")
     for path in ("internal/ui/instances", "health/state/any", "agent/members"):
         stub.answer(f"GET /v1/{path}", [])

@@ -34,7 +34,7 @@ from registry.features.appconfig.store.secrets import ReadSecrets
 from registry.features.console.state.agent_actions import ActionsOfNode
 from registry.features.console.state.catalog_search import CatalogSearch
 from registry.features.console.state.health import NodeStates, ServiceStates
-from registry.features.console.state.overview import KvCount, LockWaits, RebuildTime
+from registry.features.console.state.overview import KvCount, LockWaits
 from registry.features.console.state.search import KvSearch
 from registry.features.console.state.times import ChangeTimes
 from registry.features.dns.names_below import DottedServices, HasNamesBelow
@@ -239,13 +239,12 @@ ACL_QUERIES = (
 )
 ACL_HISTORY = acl_history(random.Random(SEED), 400)
 
-#: Transactions, `GetLease`, `CatalogSearch`, `RebuildTime` and `GetOrigin` do not block.
+#: Transactions, `GetLease`, `CatalogSearch` and `GetOrigin` do not block.
 #: The other queries are about past events.
 NEVER_BLOCKING = {
     GetLease,
     CatalogSearch,
     GetOrigin,
-    RebuildTime,
     TxnRead,
     ChangedAfter,
     ChangeTimes,

@@ -17,7 +17,7 @@ from registry.calls.cluster import (
     ServerHealth,
 )
 from registry.calls.syncs import BlockedRecord, BlockedRecordsCall
-from registry.features.console.state.overview import COUNTED_MAX, KvCount, LockWaits, RebuildTime
+from registry.features.console.state.overview import COUNTED_MAX, KvCount, LockWaits
 from registry.features.console.state.times import ChangeTimes
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
@@ -25,7 +25,6 @@ from registry.http.endpoints.kv import key_json
 from registry.http.operations import (
     OPEN,
     OWN_NODE,
-    ErrorResponse,
     Parameter,
     Requires,
     SuccessResponse,
@@ -34,24 +33,11 @@ from registry.http.params import CONSISTENCY, DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.schemas.log_status import EngineConditionObject, condition_field
 from registry.http.schemas.objects import ApiObject
-from registry.runtime.wall_clock import now_ms
 from registry.server.peers.members import server_of
 from registry.state.catalog.queries import CountUsage
 from registry.state.level import HISTORY_LEVEL
-from registry.values.certificate_expiry import announced_expiries
-from registry.values.times import time_text
 
 routes = Routes(is_namespaced=True)
-
-EXPIRIES_MAX = 100
-
-#: An operator may have no snapshot, so the notice of a rebuild must end by itself.
-REBUILD_NOTICE_MS = 3_600_000
-
-
-class RebuildObject(ApiObject, frozen=True):
-    time: str
-
 
 _KEY_PLUGINS = {"appconfig", "kv"}
 
@@ -61,12 +47,6 @@ _SERVICE = Parameter("service", "Only the records of the service with this name.
 
 class OverviewObject(ApiObject, frozen=True):
     waits_for_restart: tuple[str, ...]
-
-
-class ExpiryObject(ApiObject, frozen=True):
-    node: str
-    is_authority: bool
-    at_s: int
 
 
 class WaitObject(TypedDict):
@@ -201,36 +181,6 @@ async def overview(request: ApiRequest) -> OverviewObject:
     if pending and not (await agent.permissions()).allows("agent", agent.node_name, "read"):
         pending = ()
     return OverviewObject(pending)
-
-
-_OTHER_DATACENTER = ErrorResponse(400, "Bad request: ask an agent of that datacenter")
-_OWN_DATACENTER = Parameter("dc", "Only the agent's own datacenter is accepted.")
-
-
-@routes.get("/v1/internal/ui/certificates", _OWN_DATACENTER, _OTHER_DATACENTER)
-async def certificates(request: ApiRequest) -> list[ExpiryObject]:
-    """List the certificates that have expired or expire soon, the earliest first.
-
-    At most 100, and only in the agent's own datacenter. It needs no leader. `AtS` is in seconds
-    since 1970.
-    """
-    agent = request.agent
-    if _OWN_DATACENTER.of(request) not in ("", agent.config.datacenter):
-        raise _OTHER_DATACENTER.error()
-    request.declare(subjects.of_paths("/v1/agent/members", "/v1/catalog/nodes"))
-    permissions, found = await agent.permissions(), announced_expiries(agent.membership.members())
-    shown = [each for each in found if permissions.allows("node", each.node, "read")]
-    return list(map(ExpiryObject.of, shown[:EXPIRIES_MAX]))
-
-
-@routes.get("/v1/internal/ui/rebuild", DATACENTER, *CONSISTENCY)
-async def rebuild(request: ApiRequest) -> RebuildObject:
-    """Return when blank servers replaced a former cluster.
-
-    `Time` is "" unless that was in the last hour, and no snapshot was restored since.
-    """
-    at_ms = (await ask(request, RebuildTime(), request.options)).value
-    return RebuildObject(time_text(at_ms) if abs(now_ms() - at_ms) < REBUILD_NOTICE_MS else "")
 
 
 @routes.get("/v1/internal/ui/absent-nodes", DATACENTER)

@@ -9,8 +9,6 @@ from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state import kv
 from registry.state.acl.declarations import any_token, rows_where, unfiltered
 from registry.state.base import Query
-from registry.state.indexes import last_indexes
-from registry.state.level import RELEASE_LEVEL
 from registry.state.locks import KEYS_NAMED_MAX
 from registry.state.memory_query import MemoryQuery, StateMemory
 from registry.state.tables import rows_under
@@ -19,20 +17,6 @@ from registry.storage.store import Reader
 
 #: Counting more keys takes too long.
 COUNTED_MAX: Final = 10_000
-
-
-class RebuildTime(Query, tag="rebuild-time", frozen=True, kw_only=True):
-    """When blank servers replaced a former cluster, in ms since 1970; 0 if not, or after a restore.
-
-    `registry.state.cluster.RaiseIndexes` has stored that time. This query does not block.
-    """
-
-    level = RELEASE_LEVEL
-    authorize = any_token
-    visible = unfiltered
-
-    def run(self, reader: Reader) -> tuple[int, int]:
-        return 0, last_indexes(reader).rebuilt_ms
 
 
 class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):

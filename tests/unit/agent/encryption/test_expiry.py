@@ -111,7 +111,8 @@ def test_invalid_tags_and_dead_members_announce_nothing() -> None:
 async def listed(agent: InProcessAgent, count: int) -> list[Any]:
     async with asyncio.timeout(60):
         while True:
-            found: list[Any] = (await agent.http.get("/v1/internal/ui/certificates")).json()
+            findings = (await agent.http.get("/v1/operator/findings", timeout=60)).json()
+            found = [each for each in findings if each["Check"] == "certificates"]
             if len(found) == count:
                 return found
             await asyncio.sleep(0.02)
@@ -138,7 +139,7 @@ async def test_other_agents_show_a_warning_until_a_reload_brings_a_new_certifica
             return round(found[f"{name}.expiry", ()] / DAY_S), found[f"{name}.expiring", ()]
 
         (shown,) = await listed(a, 1)
-        assert (shown["Node"], shown["IsAuthority"], gauges()) == ("b", False, (10, 1))
+        assert (shown["Node"], shown["Severity"], gauges()) == ("b", "warning", (10, 1))
         assert await warnings() == ["The certificate of b expires in 10 days"]
         for key in ("cert_file", "key_file"):
             shutil.copy(lasting[key], ending[key])

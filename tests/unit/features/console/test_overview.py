@@ -6,18 +6,13 @@ import asyncio
 import time
 from typing import Any
 
-import pytest
-
 from registry.calls.cluster import (
     AutopilotCall,
     AutopilotReport,
     ReplicationHistoryCall,
     ServerHealth,
 )
-from registry.features.console.endpoints import overview
 from registry.http.server import HttpServer
-from registry.runtime.wall_clock import now_ms
-from registry.state.cluster import RaiseIndexes
 from registry.state.topics import kv_topic
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
@@ -33,19 +28,6 @@ async def test_times_show_when_a_key_was_changed(serve: Any) -> None:
         ((index, ms),) = (await client.get("/v1/internal/ui/times")).json()
     assert index == 1
     assert 0 <= time.time() * 1000 - ms < 60_000
-
-
-async def test_a_rebuild_is_reported_for_an_hour(
-    serve: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    backend = InstantBackend()
-    server: HttpServer = await serve(backend=backend)
-    async with plain_client(f"http://127.0.0.1:{server.port}") as client:
-        assert not (await client.get("/v1/internal/ui/rebuild")).json()["Time"]
-        await backend.write(RaiseIndexes())
-        assert (await client.get("/v1/internal/ui/rebuild")).json()["Time"]
-        monkeypatch.setattr(overview, "now_ms", lambda: now_ms() + 3_660_000)
-        assert not (await client.get("/v1/internal/ui/rebuild")).json()["Time"]
 
 
 async def test_the_overview_has_pending_restarts(serve: Any) -> None:

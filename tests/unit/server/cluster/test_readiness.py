@@ -16,6 +16,7 @@ from registry.errors import EngineUnavailable
 from registry.raft.messages import EngineCondition
 from registry.raft.shell.reports import LogStatus
 from registry.server.cluster.readiness import judge, public_problem
+from registry.values.findings import SERVERS, Finding
 from support.agents.servers import cluster_of
 
 DOWN = Readiness("does not answer")
@@ -127,3 +128,15 @@ async def test_a_server_reports_why_it_is_not_ready() -> None:
         assert "another server" in await error("another-id")
         only.driver.engine_health.failed(EngineUnavailable("etcd", "refused"))
         assert await error() == "cannot use the log engine"
+
+
+@pytest.mark.parametrize(
+    ("failing", "silent", "ok"),
+    [("bc", "", False), ("b", "c", False), ("b", "", True), ("abc", "", True), ("", "bc", True)],
+)
+def test_the_only_voter_that_passes_a_check_must_stay(failing: str, silent: str, ok: bool) -> None:
+    bad = Finding(check="secrets", severity="critical", text="", remedy="")
+    findings = [replace(bad, node=each) for each in failing]
+    findings += [replace(bad, node=each, check=SERVERS, severity="unknown") for each in silent]
+    report = report_of("abc")
+    assert judge(report, report.servers[0], findings).ok is ok

@@ -28,9 +28,12 @@
               {#if trouble.since}<span class="push faint small"><Ago at={new Date(trouble.since)} isLasting={trouble.tone !== "passing"} /></span>{/if}
             </span>
             {#each trouble.lines.slice(0, LINES_MAX) as line (line.id)}
-              <span class="line">{#if line.name}<b>{line.name}</b>{/if}<span title={line.text}>{line.text}</span></span>
+              <span class={["line", trouble.remedy && "whole"]}>{#if line.name}<b>{line.name}</b>{/if}<span title={line.text}>{line.text}</span></span>
             {/each}
             {#if trouble.lines.length > LINES_MAX}<span class="faint">{t("more", { n: trouble.lines.length - LINES_MAX })}</span>{/if}
+            {#if trouble.remedy}
+              <span class="remedy">{#each trouble.remedy.split("`") as part, at (at)}{#if at % 2}<code>{part}</code>{:else}{part}{/if}{/each}</span>
+            {/if}
           </span>
           <Icon name="next" size={14} />
         </a>
@@ -62,6 +65,7 @@
   .line { display: flex; gap: 0.6rem; min-width: 0; white-space: nowrap; color: var(--faint); font-size: 0.92em; }
   .line b { flex: none; max-width: 45%; overflow: hidden; text-overflow: ellipsis; font-weight: 550; }
   .line span { overflow: hidden; text-overflow: ellipsis; }
+  .whole, .remedy { white-space: normal; overflow-wrap: anywhere; font-size: 0.92em; }
   .button { width: 100%; }
   @media (max-width: 40rem) {
     a { padding: 0.7rem 0.75rem; }

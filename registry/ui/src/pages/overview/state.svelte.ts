@@ -1,7 +1,7 @@
 /** The data of the overview: failures and totals, loaded again when the stream reports changes. */
 
 import { untrack } from "svelte";
-import { ApiError, get, getIfSupported, isDenied } from "../../lib/api";
+import { ApiError, get, isDenied } from "../../lib/api";
 import type { Triage } from "../../lib/capacity";
 import { connection } from "../../lib/connection.svelte";
 import { leader } from "../../lib/leader.svelte";
@@ -21,9 +21,6 @@ export type Differing = Api["ComparedServerObject"];
 /** Settings that need a restart. */
 export type Noticed = Api["OverviewObject"];
 
-/** A certificate that has expired or expires soon. `AtS` is in seconds since 1970. */
-export type Expiry = Api["ExpiryObject"];
-
 /** The minimum interval between requests for the totals. */
 const PAUSE_MS = 2000;
 
@@ -33,15 +30,12 @@ const COMPARISON_MS = 60_000;
 export class Now {
   readonly triage = new Reloaded(() => get<Triage>("/v1/internal/ui/health/triage"));
   readonly overrides = new Overrides();
-  readonly doubts = new Reloaded(() => getIfSupported<Api["Doubt"][]>("/v1/lease/doubts"));
-  readonly checksNotRun = new Reloaded(() => getIfSupported<Api["ExternalCheck"][]>("/v1/internal/ui/external-checks"));
-  readonly rebuild = new Reloaded(() => getIfSupported<Api["RebuildObject"]>("/v1/internal/ui/rebuild"));
+  readonly findings = new Reloaded(() => get<Api["FindingObject"][]>("/v1/operator/findings"));
   areServersHidden = $state(false);
   summary = $state.raw<Summary | null>(null);
   servers = $state.raw<Servers | null>(null);
   differing = $state.raw<Differing[]>([]);
   noticed = $state.raw<Noticed | null>(null);
-  expiries = $state.raw<Expiry[]>([]);
   /** Undefined on Raft, and null if unknown. */
   log = $state.raw<LogStatus | null>();
   /** The error text while the servers do not answer. */
@@ -96,12 +90,7 @@ export class Now {
   }
 
   async #count(): Promise<void> {
-    for (const each of [this.overrides, this.doubts, this.checksNotRun, this.rebuild]) each.reload();
-    // Not with the others: they wait for a leader, and an expired certificate may be why there is none.
-    get<Expiry[]>("/v1/internal/ui/certificates").then(
-      ({ value }) => (this.expiries = value),
-      () => (this.expiries = []),
-    );
+    for (const each of [this.overrides, this.findings]) each.reload();
     const [summary, servers, noticed] = await Promise.allSettled([
       get<Summary>("/v1/internal/ui/summary"),
       get<Servers>("/v1/operator/autopilot/state"),

@@ -23,27 +23,24 @@ export interface Trouble {
   /** The last change of its status. */
   since?: string | null | undefined;
   lines: { id: string; name: string; text: string }[];
+  /** What to do. With it, the lines are shown in full. */
+  remedy?: string;
 }
-
-const DAY_MS = 24 * 60 * 60_000;
 
 export function troubles(now: Now): Trouble[] {
   const servers = fromServers(now);
   const isNamed = (check: CheckState) => isGone(check) && servers.some((trouble) => trouble.title === check.Node);
   const { FailingServices = [], FailingNodes = [] } = now.triage.value ?? {};
   const failing = [...FailingServices.map(ofService), ...FailingNodes.filter((each) => !isNamed(each)).map(ofNode)];
-  const expiries = certificates(now);
+  const findings = fromFindings(now, servers.length > 0);
   return [
-    ...expiries.filter((each) => each.tone === "critical"),
+    ...findings.filter((each) => each.tone === "critical"),
     ...servers,
     ...differences(now),
     ...failing.filter((each) => each.tone === "critical"),
-    ...lostData(now),
     ...(servers.length ? [] : unknownHealth(now)),
-    ...overdueLeases(now),
-    ...notRun(now),
+    ...findings.filter((each) => each.tone === "warning"),
     ...failing.filter((each) => each.tone !== "critical").map((each): Trouble => ({ ...each, tone: "warning" })),
-    ...expiries.filter((each) => each.tone === "warning"),
     ...unsafeEngine(now),
     ...waiting(now),
   ];
@@ -150,59 +147,30 @@ function line(check: CheckState): Trouble["lines"][number] {
 }
 
 /** The page must not look calm only because it cannot read the checks. */
-function unknownHealth({ triage, doubts, checksNotRun }: Now): Trouble[] {
-  const problem = triage.problem || doubts.problem || checksNotRun.problem;
+function unknownHealth({ triage, findings }: Now): Trouble[] {
+  const problem = triage.problem || findings.problem;
   if (!problem) return [];
   const lines = [plainLine(problem)];
   return [{ id: "unknown", tone: "warning", icon: "warning", title: t("unknown"), about: "", address: router.to("services"), lines }];
 }
 
-function lostData({ rebuild }: Now): Trouble[] {
-  const since = rebuild.value?.Time;
-  if (!since) return [];
-  const lines = [t("rebuiltAbout"), t("rebuiltRemedy")].map(plainLine);
-  return [{ id: "rebuild", tone: "warning", icon: "cluster", title: t("rebuilt"), about: "", since, address: router.to("cluster"), lines }];
-}
+/** The checks whose findings only repeat the row of a failed server. */
+const OF_SERVERS = ["servers", "log-engine"];
 
-function overdueLeases({ doubts }: Now): Trouble[] {
-  return (doubts.value ?? []).map(({ Service, Overdue, SecondsLeft }) => ({
-    id: `leases:${Service}`,
-    tone: "warning",
-    icon: "warning",
-    title: Service,
-    about: t("overdue", { n: Overdue }),
-    address: router.to("services", Service),
-    lines: [t("overdueAbout", { time: duration(SecondsLeft) }), t("overdueRemedy")].map(plainLine),
-  }));
-}
-
-function notRun({ checksNotRun }: Now): Trouble[] {
-  return [...grouped(checksNotRun.value ?? [], (each) => each.Node)].map(([node, checks]) => ({
-    id: `not-run:${node}`,
-    tone: "warning",
-    icon: "warning",
-    title: node,
-    about: t("notRun", { n: checks.length }),
-    address: router.to("nodes", node),
-    lines: checks.map((each) => ({ id: each.CheckID, name: each.CheckID, text: each.Problem })),
-  }));
-}
-
-/** One problem for each date, because many agents share an authority. */
-function certificates({ expiries }: Now): Trouble[] {
-  return [...grouped(expiries, (each) => `certificate:${each.IsAuthority}:${each.AtS}`)].map(([id, group]) => {
-    const { Node: node, IsAuthority: isAuthority, AtS: atS } = group[0]!;
-    const leftMs = atS * 1000 - Date.now();
-    const days = Math.round(leftMs / DAY_MS);
-    const text = t("expiryAbout", { date: `${new Date(atS * 1000).toISOString().slice(0, 16).replace("T", " ")} UTC` });
+/** One problem for each check and remedy, because many agents may share it. */
+function fromFindings({ findings }: Now, namesServers: boolean): Trouble[] {
+  const shown = (findings.value ?? []).filter((each) => !(namesServers && OF_SERVERS.includes(each.Check)));
+  return [...grouped(shown, (each) => `finding:${each.Check}:${each.Severity}:${each.Remedy}`)].map(([id, group]) => {
+    const { Check, Severity, Node, Service, Remedy } = group[0]!;
     return {
       id,
-      tone: leftMs > 0 ? "warning" : "critical",
+      tone: Severity === "critical" ? "critical" : "warning",
       icon: "warning",
-      title: t(isAuthority ? "authority" : "certificate"),
-      about: leftMs <= 0 ? t("expired") : days ? t("expires", { n: days }) : t("expiresToday"),
-      address: router.to("nodes", node),
-      lines: group.map((each) => ({ id: each.Node, name: each.Node, text })),
+      title: Check,
+      about: t(`${Severity}Finding`),
+      address: Service ? router.to("services", Service) : Node ? router.to("nodes", Node) : router.to("cluster"),
+      lines: [...new Set(group.map((each) => each.Text))].map(plainLine),
+      remedy: Remedy,
     };
   });
 }

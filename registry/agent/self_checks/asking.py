@@ -1,0 +1,45 @@
+"""Gets the findings for a request, on any agent."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+
+from registry.acl.permissions import NO_PERMISSIONS
+from registry.agent.facade import AgentFacade
+from registry.agent.self_checks.core import log_engine
+from registry.calls.findings import Findings, FindingsCall
+from registry.errors import NoPath, PermissionDenied, Unavailable
+from registry.values.certificate_expiry import expiry_findings
+from registry.values.findings import SERVERS, Finding
+
+
+async def read_findings(agent: AgentFacade) -> list[Finding]:
+    """Return those that the facade's token may see. Raises `TokenNotFound`, `NoPath`."""
+    is_local, permissions = agent.datacenter == agent.config.datacenter, NO_PERMISSIONS
+    if is_local:
+        with suppress(Unavailable):
+            permissions = await agent.for_stale_read().permissions()
+    try:
+        found = await _ask_a_server(agent)
+    except NoPath:
+        raise
+    except Unavailable as error:
+        # An expired certificate may be the cause, and gossip needs none.
+        expiries = Findings(expiry_findings(agent.membership.members(), time.time()))
+        unknown = Finding(
+            check=SERVERS,
+            severity="unknown",
+            text=f"The servers are not checked: {error}.",
+            remedy="Ask a running server of this version.",
+        )
+        found = [*expiries.visible_to(permissions), unknown]
+    if is_local and agent.tokens.is_recovery(agent.token):
+        found = await log_engine(agent) + found  # a server without its log knows no other token
+    return found
+
+
+async def _ask_a_server(agent: AgentFacade) -> list[Finding]:
+    with suppress(PermissionDenied):
+        return (await agent.backend.ask(FindingsCall(is_fresh=True))).found
+    return (await agent.backend.ask(FindingsCall())).found

@@ -1,0 +1,149 @@
+"""Runs the checks of one server, and collects the findings of all servers."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable
+
+from msgspec.structs import replace
+
+from registry.agent.facade import AgentFacade
+from registry.agent.self_checks.core import core_checks
+from registry.agent.self_checks.settings import differences, shared_settings
+from registry.calls.findings import Findings, FindingsCall, OwnFindings, OwnFindingsCall
+from registry.errors import RegistryError, Rejected
+from registry.hooks import SelfCheck
+from registry.runtime.single_flight import SingleFlight
+from registry.server.server import Server
+from registry.values.certificate_expiry import expiry_findings
+from registry.values.findings import SERVERS, SEVERITIES, Finding
+
+logger = logging.getLogger("registry.agent")
+
+#: Time limits of one check, and of the question to a server that runs all of its checks.
+CHECK_S, ANSWER_S = 2.0, 3.0
+
+#: Gauges, and callers that are no operators, get findings up to this age.
+KEPT_S = 5.0
+
+#: The findings of one check in an answer, and the characters of a text.
+LISTED_MAX, TEXT_MAX = 100, 1000
+
+_NO_LEADER = Finding(
+    check=SERVERS,
+    severity="unknown",
+    text="No leader has answered, so its checks did not run.",
+    remedy="Ask again when there is a leader.",
+)
+
+
+class SelfChecks:
+    """However many callers ask, a server has one run and one collection in progress."""
+
+    def __init__(self, server: Server, agent: Callable[[], AgentFacade]) -> None:
+        self._server, self._agent = server, agent
+        self._core = core_checks(server)
+        self._flights = SingleFlight()
+        self._kept, self._kept_at_s = Findings([]), -math.inf
+
+    async def of_all(self, call: FindingsCall) -> Findings:
+        if call.is_fresh:
+            return await self._flights.queued("fresh", self._collect)
+        if time.monotonic() < self._kept_at_s + KEPT_S:
+            return self._kept
+        return await self._flights.join("kept", self._collect)
+
+    async def own(self, call: OwnFindingsCall) -> OwnFindings:
+        if call.server_id != self._server.driver.server_id:
+            raise Rejected("another server has its address")
+        return await self._flights.join("own", self._run_checks)
+
+    async def set_gauges(self) -> None:
+        found = (await self.of_all(FindingsCall())).found
+        counts = Counter({(SERVERS, "unknown"): 0})  # a healthy cluster has the gauge too
+        counts.update((each.check, each.severity) for each in found)
+        metrics = self._agent().metrics
+        metrics.drop_gauge("findings")
+        for (check, severity), count in counts.items():
+            metrics.gauge("findings", count, check=check, severity=severity)
+
+    async def _collect(self) -> Findings:
+        driver, known = self._server.driver, self._server.members.server_names()
+        ids = sorted({driver.server_id, *(each.id for each in driver.configuration.servers)})
+        names = tuple(known.get(each, each) for each in ids)
+        answers = await asyncio.gather(*map(self._ask, ids, names))
+        found = [
+            *(each for answer in answers for each in answer.found),
+            *differences({name: it.settings for name, it in zip(names, answers, strict=True)}),
+            *expiry_findings(self._server.members.pool.members(), time.time()),
+            *([] if any(each.leads for each in answers) else [_NO_LEADER]),
+        ]
+        self._kept, self._kept_at_s = Findings(_worst_first(found), names), time.monotonic()
+        return self._kept
+
+    async def _ask(self, server_id: str, name: str) -> OwnFindings:
+        call, peers = OwnFindingsCall(server_id), self._server.peers
+        if server_id == self._server.driver.server_id:
+            return await self.own(call)
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                address = peers.address_of(server_id)
+                return await peers.probe(address, call, self._agent().server_token)
+        except (RegistryError, TimeoutError) as error:
+            finding = Finding(
+                check=SERVERS,
+                severity="unknown",
+                node=name,
+                text=f"The server {name} is not checked: {_reason(error)}.",
+                remedy="Make sure that it runs, with the version and the settings of the others.",
+            )
+            return OwnFindings([finding])
+
+    async def _run_checks(self) -> OwnFindings:
+        server, agent = self._server, self._agent()
+        # The rate limits of clients do not apply.
+        backend = server.acting_as(agent.server_token)
+        agent = agent.acting_as(agent.server_token).through(agent.datacenter, backend)
+        leads, checks = server.driver.is_leader, (*self._core, *agent.plugins.self_checks())
+        due = (each for each in checks if leads or each.where == "server")
+        results = await asyncio.gather(*(_run(each, agent) for each in due))
+        found = [each for result in results for each in result]
+        return OwnFindings(found, shared_settings(agent.config, server.network.rpc.security), leads)
+
+
+async def _run(check: SelfCheck, agent: AgentFacade) -> list[Finding]:
+    name = agent.node_name
+    try:
+        async with asyncio.timeout(CHECK_S):
+            found = _worst_first(await check.run(agent))
+    except Exception as error:  # one check must not hide the others
+        if not isinstance(error, RegistryError | OSError):
+            logger.exception("a self-check failed: check=%s", check.name)
+        text = f"The check {check.name} has no result on {name}: {_reason(error)}."
+        found = [Finding(severity="unknown", text=text, remedy=f"Look at the log of {name}.")]
+    if more := found[LISTED_MAX:]:
+        text = f"The check {check.name} has {len(more)} more findings."
+        found[LISTED_MAX:] = [replace(more[0], text=text, node="", service="", is_public=False)]
+    node = name if check.where == "server" else ""
+    return [
+        replace(
+            each,
+            check=check.name,
+            node=each.node or node,
+            text=each.text[:TEXT_MAX],
+            remedy=each.remedy[:TEXT_MAX],
+        )
+        for each in found
+    ]
+
+
+def _worst_first(found: Iterable[Finding]) -> list[Finding]:
+    return sorted(found, key=lambda each: SEVERITIES.index(each.severity))
+
+
+def _reason(error: Exception) -> str:
+    return str(error).rstrip(".") or "no answer in time"

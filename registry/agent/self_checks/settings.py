@@ -1,0 +1,76 @@
+"""The security settings and keys on which all servers must agree: each of them may lead."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from operator import attrgetter
+
+from registry.config.values import AgentConfig
+from registry.rpc.security import RpcSecurity
+from registry.values.findings import Finding
+
+#: Findings show the values of these, so none may be secret.
+_SHOWN = (
+    "acl.enabled",
+    "acl.mode",
+    "acl.default_policy",
+    "acl.down_policy",
+    "acl.enable_key_list_policy",
+    "acl.enable_token_replication",
+    "auto_encrypt.allow_tls",
+    "encrypt_verify_incoming",
+    "encrypt_verify_outgoing",
+    "encrypt_verify_rpc",
+    "primary_datacenter",
+    "secrets.key_service",
+    "tls.internal_rpc.verify_incoming",
+    "tls.internal_rpc.verify_outgoing",
+    "tls.internal_rpc.verify_server_hostname",
+)
+
+_AUTHORITIES, _KEYS, _PRIMARY = "their authorities", "their gossip keys", "the primary gossip key"
+
+_GOSSIP_REMEDY = "Finish the rotation of the key. `registry keyring -list` shows how far it is."
+_REMEDIES = {
+    _AUTHORITIES: "Give all servers the same `ca_file`, and run `registry reload` on each.",
+    _KEYS: _GOSSIP_REMEDY,
+    _PRIMARY: _GOSSIP_REMEDY,
+}
+_REMEDY = "Give all servers the same value, and restart those that change, one at a time."
+
+
+def shared_settings(config: AgentConfig, security: RpcSecurity) -> dict[str, str]:
+    """Return what a server uses now. Its files may have changed since it read them."""
+    keys, tls = security.lan_keys(), security.rules.dialling
+    return {
+        **{name: str(attrgetter(name)(config)).lower() for name in _SHOWN},
+        "secrets.key_file": "set" if config.secrets.key_file else "none",
+        "secrets.prefixes": _digest(each.encode() for each in config.secrets.prefixes),
+        _AUTHORITIES: _digest(tls.get_ca_certs(binary_form=True) if tls else ()),
+        _KEYS: _digest(keys),
+        _PRIMARY: _digest(keys[:1]),
+    }
+
+
+def _digest(items: Iterable[bytes]) -> str:
+    digests = sorted({hashlib.sha256(each).digest() for each in items})
+    return f"digest {hashlib.sha256(b''.join(digests)).hexdigest()[:8]}" if digests else "none"
+
+
+def differences(by_server: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
+    """A server counts only for the settings that it reports: versions know different ones."""
+    servers: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
+    for server, settings in sorted(by_server.items()):
+        for name, value in settings.items():
+            servers[name][value].append(server)
+    for name, by_value in servers.items():
+        if len(by_value) > 1:
+            groups = "; ".join(f"{value} on {', '.join(it)}" for value, it in by_value.items())
+            yield Finding(
+                check="settings",
+                severity="warning",
+                text=f"The servers differ in {name}: {groups}.",
+                remedy=_REMEDIES.get(name, _REMEDY),
+            )

@@ -1,0 +1,89 @@
+"""Whether the tokens of all agents exist.
+
+Each agent names them in the report that it sends to the leader anyway. The leader looks them up
+when it is asked. So a fleet makes no further calls, and a restore or a repair shows at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+
+from registry.agent.facade import AgentFacade
+from registry.runtime.wall_clock import now_ms
+from registry.server.server import Server
+from registry.state.acl.grants import ResolveToken
+from registry.state.acl.tables import acl_index, token_with_secret
+from registry.state.base import ReadOptions
+from registry.values.findings import Finding
+
+#: Tokens that are looked up in one iteration of the event loop.
+BATCH = 200
+
+#: The tokens for which another datacenter asks the primary one.
+ASKED_MAX = 32
+
+_EFFECTS = {
+    "agent": "it cannot update its node",
+    "default": "requests without a token fail",
+    "dns": "its DNS answers SERVFAIL",
+}
+_REMEDY = (
+    "Create it again, as `registry init -create-tokens` does, "
+    "or run `registry acl set-agent-token` there."
+)
+_TOO_MANY = Finding(
+    severity="unknown",
+    text="This datacenter lacks too many tokens of agents to ask the primary one for each.",
+    remedy="Set acl.enable_token_replication on its servers.",
+)
+
+
+class TokenCheck:
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        #: The tokens without an end that the state had at `_version`.
+        self._lasting: set[str] = set()
+        self._version = (0, 0)
+
+    async def run(self, agent: AgentFacade) -> list[Finding]:
+        if not agent.config.acl.enabled:
+            return []
+        await self._server.reads.admit(ReadOptions())
+        by_node = self._server.syncs.tokens_by_node()
+        missing = await self._missing({it for each in by_node.values() for it in each.values()})
+        found = []
+        if agent.config.primary_datacenter != agent.datacenter:
+            found = [_TOO_MANY] if len(missing) > ASKED_MAX else []
+            missing = await self._missing_in_primary(sorted(missing)[:ASKED_MAX])
+        return found + [
+            Finding(
+                severity="warning",
+                text=f"The {kind} token of {node} does not exist or has expired, "
+                f"so {_EFFECTS[kind]}.",
+                remedy=_REMEDY,
+                node=node,
+            )
+            for node in sorted(by_node)
+            for kind, token in by_node[node].items()
+            if token in missing
+        ]
+
+    async def _missing(self, secrets: set[str]) -> set[str]:
+        machine, missing = self._server.machine, set()
+        if (version := (machine.restore_index, acl_index(machine.reader))) != self._version:
+            self._version, self._lasting = version, set()
+        for count, secret in enumerate(secrets - self._lasting, 1):
+            token = token_with_secret(machine.reader, secret)
+            if token is None or 0 < token.expires_ms <= now_ms():
+                missing.add(secret)
+            elif not token.expires_ms:
+                self._lasting.add(secret)
+            if not count % BATCH:
+                await asyncio.sleep(0)
+        return missing
+
+    async def _missing_in_primary(self, secrets: Collection[str]) -> set[str]:
+        reads = (self._server.read(ResolveToken(secret=each), ReadOptions()) for each in secrets)
+        results = zip(secrets, await asyncio.gather(*reads), strict=True)
+        return {secret for secret, it in results if not it.value or it.value.is_expired(now_ms())}

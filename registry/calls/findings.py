@@ -1,0 +1,81 @@
+"""The calls that collect the findings of the self-checks (`registry.agent.self_checks`)."""
+
+from __future__ import annotations
+
+import msgspec
+
+from registry.acl.permissions import Permissions
+from registry.calls.base import Call
+from registry.errors import PermissionDenied
+from registry.state.acl.declarations import has_permission, needs
+from registry.state.level import RELEASE_LEVEL
+from registry.storage.store import Reader
+from registry.values.findings import Finding
+
+#: Stands for all hidden problems of the cluster, so that no token takes it for healthy.
+HIDDEN = Finding(
+    check="hidden",
+    severity="unknown",
+    text="The registry has found a problem that this token may not read.",
+    remedy="Ask with operator:read, node:read and service:read.",
+)
+
+
+class OwnFindings(msgspec.Struct, frozen=True):
+    found: list[Finding]
+    #: What must be equal on all servers, by name. Keys appear only as digests.
+    settings: dict[str, str] = {}
+    #: Whether it has also run the checks of the leader.
+    leads: bool = False
+
+
+class OwnFindingsCall(Call[OwnFindings], frozen=True, array_like=True):
+    """One server makes the one with this id run its checks. Raises `Rejected` on another."""
+
+    method = "own-findings"
+    level = RELEASE_LEVEL
+    authorize = needs("acl", "write")  # the answer is not filtered
+    ignores_token = True  # it must work without a leader
+
+    server_id: str
+
+
+class Findings(msgspec.Struct, frozen=True):
+    found: list[Finding]
+    #: The names of the servers, only for `visible_to`.
+    servers: tuple[str, ...] = ()
+
+    def visible_to(self, permissions: Permissions) -> list[Finding]:
+        is_operator = _may_read(permissions, "operator")
+
+        def is_shown(it: Finding) -> bool:
+            is_known = not it.node or (is_operator and it.node in self.servers)
+            return (
+                (is_operator or it.is_public)
+                and (is_known or _may_read(permissions, "node", it.node))
+                and (not it.service or _may_read(permissions, "service", it.service))
+            )
+
+        hides = any(not (each.is_public or is_shown(each)) for each in self.found)
+        return [*filter(is_shown, self.found), *([HIDDEN] if hides else [])]
+
+
+class FindingsCall(Call[Findings], frozen=True, array_like=True):
+    """Asks any server for the findings of all. Only an operator may insist on a new run."""
+
+    method = "findings"
+    level = RELEASE_LEVEL
+    ignores_token = True  # it must work without a leader
+
+    is_fresh: bool = False
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        if self.is_fresh and not _may_read(permissions, "operator"):
+            raise PermissionDenied
+
+    def visible(self, permissions: Permissions, value: Findings) -> Findings:
+        return Findings(value.visible_to(permissions))
+
+
+def _may_read(permissions: Permissions, resource: str, name: str = "") -> bool:
+    return permissions.observes or has_permission(permissions, resource, name, "read")

@@ -1,0 +1,35 @@
+"""Asks a server's DNS for the service of the servers."""
+
+from __future__ import annotations
+
+import dns.message
+import dns.name
+
+from registry.agent.facade import AgentFacade
+from registry.errors import RegistryError
+from registry.features.dns.answering import Answerer
+from registry.features.dns.messages import DnsRequest
+from registry.values.findings import Finding
+
+
+async def dns_answers(agent: AgentFacade) -> list[Finding]:
+    """An empty answer is no problem by itself: the token may be limited to other services."""
+    if not agent.config.listen_addresses("dns"):
+        return []
+    answerer, tokens = Answerer(agent), agent.tokens
+    name = dns.name.from_text("consul.service", answerer.rules.domains[0])
+    packet = dns.message.make_query(name, "A", id=0).to_wire()
+    request = answerer.answer(packet, ("127.0.0.1", 0), over_tcp=False)
+    assert isinstance(request, DnsRequest)  # a new answerer has kept no reply
+    try:
+        await answerer.probe(request)
+        permissions = await agent.acting_as(tokens.dns).permissions()
+    except RegistryError as error:
+        text = f"The DNS of {agent.node_name} answers SERVFAIL: {error}."
+        remedy = "Check that its token exists (acl.tokens.dns, else default), and a server leads."
+        return [Finding(severity="critical", text=text, remedy=remedy)]
+    if tokens.dns != tokens.default and any(map(permissions.hides_all, ("service", "node"))):
+        text = f"The DNS of {agent.node_name} finds no service, because its token may read none."
+        remedy = "Give acl.tokens.dns a policy with service:read and node:read."
+        return [Finding(severity="warning", text=text, remedy=remedy)]
+    return []

@@ -1,0 +1,32 @@
+"""`/v1/operator/findings`: what the registry finds when it checks itself."""
+
+from __future__ import annotations
+
+from registry.agent.self_checks.asking import read_findings
+from registry.http.api import ApiRequest, Routes
+from registry.http.params import DATACENTER
+from registry.http.schemas.objects import ApiObject
+from registry.http.targets import validate_datacenter
+from registry.values.findings import Severity
+
+routes = Routes()
+
+
+class FindingObject(ApiObject, frozen=True):
+    check: str
+    severity: Severity
+    node: str
+    service: str
+    text: str
+    remedy: str
+
+
+@routes.get("/v1/operator/findings", DATACENTER)
+async def findings(request: ApiRequest) -> list[FindingObject]:
+    """Make all servers check themselves, and list the problems, the worst first.
+
+    It needs no leader. What could not be checked has the severity `unknown`. Without
+    `operator:read`, the list may be 5 seconds old, and one finding stands for the hidden ones.
+    """
+    validate_datacenter(request)
+    return list(map(FindingObject.of, await read_findings(request.agent)))

@@ -1,0 +1,246 @@
+"""The self-checks of whole agents, as the API, `status`, gauges and `ok-to-stop` show them."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import re
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from registry.agent.self_checks import core, runner, tokens
+from registry.agent.self_checks.settings import differences, shared_settings
+from registry.agent.telemetry import server_gauges
+from registry.calls.findings import FindingsCall, OwnFindingsCall
+from registry.config.values import AgentConfig
+from registry.errors import PermissionDenied
+from registry.hooks import Finding, PluginContext, SelfCheck, hookimpl
+from registry.runtime.wall_clock import now_ms
+from registry.state.cluster import RaiseIndexes
+from registry.testing.consensus import InstantBackend
+from support.access.authorities import VERIFY, FileAuthority
+from support.access.guarded import ACL, ROOT, Guarded, guarded_agent
+from support.access.secure_agents import member
+from support.timing.waiting import until
+
+PATH = "operator/findings"
+LOST = "5d3f6c2b-7e41-4c1d-9a55-0123456789ab"
+BROKEN = Finding(severity="critical", text="It fails.", remedy="Mend it.")
+
+
+class Plugin:
+    def __init__(self) -> None:
+        #: It is raised if it is an exception. None never answers.
+        self.answer: Any = []
+        self.runs = 0
+
+    @hookimpl
+    def registry_self_checks(self) -> list[SelfCheck]:
+        return [SelfCheck(name="mine", run=self._run)]
+
+    async def _run(self, context: PluginContext) -> Any:
+        self.runs += 1
+        if isinstance(self.answer, Exception):
+            raise self.answer
+        return await asyncio.Event().wait() if self.answer is None else self.answer
+
+
+@pytest.fixture(autouse=True)
+def plugin(monkeypatch: pytest.MonkeyPatch) -> Plugin:
+    for name, seconds in (("CHECK_S", 20), ("ANSWER_S", 25), ("KEPT_S", 0)):
+        monkeypatch.setattr(runner, name, seconds)
+    fill_disk(monkeypatch, 89)
+    return Plugin()
+
+
+@pytest.fixture
+async def agent(plugin: Plugin) -> AsyncIterator[Guarded]:
+    async with guarded_agent({"mine": plugin}) as running:
+        yield running
+
+
+def fill_disk(monkeypatch: pytest.MonkeyPatch, percent: int) -> None:
+    usage = SimpleNamespace(used=percent << 30, free=100 - percent << 30)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+
+
+async def found(agent: Guarded, token: str = ROOT) -> list[str]:
+    return [f"{it['Check']} {it['Severity']}" for it in await agent.ok(f"GET {PATH}", token)]
+
+
+async def until_metrics(agent: Guarded, present: str, absent: str) -> None:
+    async def holds() -> bool:
+        text = (await agent.send("GET /metrics")).text
+        return present in text and absent not in text
+
+    await until(holds, present)
+
+
+async def test_registry_self_checks(
+    agent: Guarded, plugin: Plugin, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert await agent.run_command(ROOT, "status") == 0
+    plugin.answer = [BROKEN]
+    assert await agent.run_command(ROOT, "status") == 2
+    assert "Self-check mine:\n  critical  It fails.\n  Mend it.\n" in capsys.readouterr().out
+    await until_metrics(agent, 'consul_findings{check="mine",severity="critical"} 1', "It fails")
+    plugin.answer = []
+    await until_metrics(agent, "consul_findings{", 'check="mine"')
+    plugin.answer = [BROKEN] * 5000
+    *listed, last = await agent.ok(f"GET {PATH}")
+    assert (len(listed), last["Text"]) == (100, "The check mine has 4900 more findings.")
+
+
+async def test_a_check_without_a_result_is_not_green(
+    agent: Guarded, plugin: Plugin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for plugin.answer in (RuntimeError("on purpose"), ["no finding"]):
+        assert await found(agent) == ["mine unknown"]
+    assert await agent.run_command(ROOT, "status") == 1
+    plugin.answer = None
+    monkeypatch.setattr(runner, "CHECK_S", 0.01)
+    assert "mine unknown" in await found(agent)
+
+
+async def test_weak_tokens_see_no_details_and_cause_no_run(
+    agent: Guarded, plugin: Plugin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    of_web = Finding(severity="warning", text="", remedy="", service="web", is_public=True)
+    of_client = Finding(severity="unknown", text="", remedy="", node="client")
+    plugin.answer = [BROKEN, of_web, of_client]
+    operator = await agent.token(operator="read")
+    team = await agent.token(service="web:read", node=":read")
+    assert await found(agent, operator) == ["mine critical", "hidden unknown"]
+    monkeypatch.setattr(runner, "KEPT_S", 3600)
+    assert await found(agent, team) == ["mine warning", "hidden unknown"]
+    assert await found(agent, "") == ["hidden unknown"]
+    assert await agent.status(f"GET {PATH}", LOST) == 403
+    async with agent.rpc() as stranger:
+        assert not (await FindingsCall().send(stranger)).servers
+        for call in (
+            FindingsCall(is_fresh=True),
+            OwnFindingsCall(agent.agent.node.resources.node_id),
+        ):
+            with pytest.raises(PermissionDenied):
+                await call.send(stranger)
+    assert plugin.runs == 1
+
+
+async def test_a_restore_that_loses_the_dns_token_shows_at_once(agent: Guarded) -> None:
+    snapshot = (await agent.send("GET snapshot")).content
+    token = await agent.token(service=":read", node=":read")
+    await agent.ok("PUT agent/token/dns", body={"Token": token})
+    assert await found(agent) == []
+    await agent.http.put("/v1/snapshot", content=snapshot, headers={"X-Consul-Token": ROOT})
+    assert "dns critical" in await found(agent)
+    assert token not in str(await agent.until(PATH, lambda it: it[-1]["Check"] == "tokens"))
+    await agent.ok("PUT acl/token", body={"SecretID": token})
+    assert await found(agent) == ["dns warning"]  # it has no policy
+
+
+async def test_a_client_without_its_token_and_a_full_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    of_client = {"acl": ACL | {"tokens": {"agent": LOST}}}
+    async with (
+        member(tmp_path / "a", {"acl": ACL, "server": True, "bootstrap": True}, None) as server,
+        member(tmp_path / "b", of_client, server) as client,
+    ):
+        agent = Guarded(client)
+        await agent.until(PATH, lambda it: "The agent token of b does not exist" in str(it))
+        token = await agent.issue("", SecretID=LOST)
+        assert await found(agent) == []
+        await agent.ok(f"DELETE acl/token/{token.accessor}")
+        fill_disk(monkeypatch, 91)
+        assert await found(agent) == ["disk warning", "tokens warning"]
+        assert await agent.run_command(ROOT, "status") == 3
+
+
+async def test_a_large_fleet_costs_another_datacenter_few_questions() -> None:
+    backend = InstantBackend()
+    server = Mock(machine=backend.machine, read=Mock(wraps=backend.read))
+    server.reads.admit = lambda _: asyncio.sleep(0)
+    server.syncs.tokens_by_node = lambda: {f"n{it}": {"agent": f"t{it}"} for it in range(5000)}
+    first, *missing = await tokens.TokenCheck(server).run(Mock(datacenter="dc2"))
+    assert (first.severity, len(missing), server.read.call_count) == ("unknown", 32, 32)
+
+
+async def test_lost_data_is_reported_for_an_hour(monkeypatch: pytest.MonkeyPatch) -> None:
+    backend = InstantBackend()
+    server = Mock(machine=backend.machine)
+    assert not await core.lost_data(server, Mock())
+    await backend.write(RaiseIndexes())
+    assert await core.lost_data(server, Mock())
+    monkeypatch.setattr(core, "now_ms", lambda: now_ms() + 3_660_000)
+    assert not await core.lost_data(server, Mock())
+
+
+async def test_the_worst_services_have_gauges_for_tokens_that_may_read_them(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server_gauges, "SERVICES_MAX", 1)
+    await agent.register("n", "shop", Check={"Name": "of the node", "Status": "critical"})
+    await until_metrics(agent, 'service="shop",state="critical"} 1', 'service="consul"')
+    token = await agent.token(agent=":read")
+    for path in ("agent/metrics", "/metrics"):
+        text = (await agent.send(f"GET {path}", token)).text
+        assert "shop" not in text
+    assert 'consul_catalog_services_down{datacenter="dc1"} 1' in text
+    await agent.ok("PUT catalog/deregister", body={"Node": "n"})
+    await until_metrics(agent, 'service="consul",state="passing"} 1', "shop")
+
+
+@pytest.mark.slow
+async def test_servers_that_differ_fail_and_stop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runner, "CHECK_S", 2)
+    key = base64.b64encode(bytes(32)).decode()
+    files = FileAuthority(tmp_path, days=900).issue(minutes=99 * 24 * 60)
+    second = FileAuthority(tmp_path / "second", days=900).issue()
+    both = tmp_path / "both.pem"
+    both.write_text("".join(Path(it["ca_file"]).read_text() for it in (files, second)))  # noqa: ASYNC240
+    keys = {**files, **VERIFY, "acl": ACL, "encrypt": key, "server": True, "bootstrap_expect": 3}
+    keys["performance"] = {"rpc_hold_timeout": "1s", "raft_multiplier": 1}
+    odd = {"acl": ACL | {"default_policy": "allow"}, "ca_file": str(both)}
+    async with member(tmp_path / "a", keys, None) as first, AsyncExitStack() as stack:
+        a = Guarded(first)
+        b = Guarded(await stack.enter_async_context(member(tmp_path / "b", keys, first)))
+        c = Guarded(await stack.enter_async_context(member(tmp_path / "c", keys | odd, first)))
+        policy, authorities = await b.until(
+            PATH, lambda it: len(it) == 2 and "differ" in str(it[1])
+        )
+        assert policy["Text"].endswith("acl.default_policy: deny on a, b; allow on c.")
+        assert "their authorities" in authorities["Text"]
+
+        await a.until("operator/ok-to-stop?node=a")
+        for each in (b, c):
+            await each.ok("PUT agent/token/dns", body={"Token": LOST})
+        await a.until("operator/ok-to-stop?node=b")
+        refusal = await a.send("GET operator/ok-to-stop?node=a")
+        assert (refusal.status_code, "only voter that passes" in refusal.text) == (409, True)
+
+        await stack.aclose()
+        text = str(await a.until(PATH, lambda it: "No leader has answered" in str(it)))
+        assert "The server b is not checked" in text
+
+
+def test_keys_are_compared_without_being_shown() -> None:
+    def using(*keys: bytes) -> dict[str, str]:
+        return shared_settings(
+            AgentConfig(), Mock(lan_keys=lambda: keys, rules=Mock(dialling=None))
+        )
+
+    old, new = b"old key", b"new key"
+    (primary,) = differences({"a": using(old, new), "b": using(new, old), "silent": {}})
+    (ring,) = differences({"a": using(old, new), "b": using(old)})
+    digests = r"digest \w{8} on a; digest \w{8} on b\."
+    assert re.fullmatch(f"The servers differ in the primary gossip key: {digests}", primary.text)
+    assert re.fullmatch(f"The servers differ in their gossip keys: {digests}", ring.text)
