@@ -28,7 +28,11 @@ ChangeOutcome = Literal["applied", "needs restart", "ignored"]
 RELOADABLE = tuple(key.attribute for key in KEYS.values() if key.reloads)
 _SECRET = tuple(key.attribute for key in KEYS.values() if key.is_secret)
 #: These repeat other keys, so a change of them would be reported twice.
-_FILLED_IN = ("tls.defaults", *(f"tagged_addresses.{tag}" for tag in OWN_ADDRESSES))
+_FILLED_IN = (
+    "tls.defaults",
+    "has_min_quorum",
+    *(f"tagged_addresses.{tag}" for tag in OWN_ADDRESSES),
+)
 
 
 class ReloadItem(msgspec.Struct, frozen=True, rename="pascal"):
@@ -84,7 +88,7 @@ def plan_reload(old: LoadedConfig, new: LoadedConfig) -> ReloadReport:
 
 def reloaded_config(old: AgentConfig, new: AgentConfig) -> AgentConfig:
     """Return `old` with the reloadable keys of `new`: the configuration until the next restart."""
-    for path in RELOADABLE:
+    for path in (*RELOADABLE, "has_min_quorum"):
         old = with_field_of(old, new, path)
     return old
 
@@ -129,9 +133,13 @@ def _keys(old: dict[str, Any], new: dict[str, Any]) -> Iterator[ReloadItem]:
 
 def _leaves(config: AgentConfig) -> dict[str, Any]:
     """Return the values to compare, by the path of their field."""
-    leaves = flattened(msgspec.to_builtins(config)).items()
+    leaves = flattened(msgspec.to_builtins(config))
+    if not config.has_min_quorum:
+        del leaves["autopilot.min_quorum"]  # it repeats `bootstrap_expect`
     return {
-        path: value for path, value in leaves if value != {} and not _is_under(path, _FILLED_IN)
+        path: value
+        for path, value in leaves.items()
+        if value != {} and not _is_under(path, _FILLED_IN)
     }
 
 

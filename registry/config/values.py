@@ -194,7 +194,7 @@ class AutopilotConfig(Struct, frozen=True):
     #: A server is unhealthy if it lacks more log entries than this.
     max_trailing_logs: int = 250
     #: Dead servers are not removed below this number of servers. Default: `bootstrap_expect`.
-    min_quorum: Unsigned = 0
+    min_quorum: Annotated[Unsigned, RELOADS] = 0
     #: A new server votes after it has been healthy for this time.
     server_stabilization_time_ns: int = 10 * SECOND
 

@@ -564,10 +564,15 @@ class _Cluster:
 
         def autopilot_settings() -> AutopilotSettings:
             _, record = GetAutopilot().run(core.machine.reader)
-            return settings_in_force(settings.autopilot, record)
+            return settings_in_force(self.autopilot.configured, record)
 
-        self.autopilot = Autopilot(
-            facts.datacenter, driver, members.pool, autopilot_settings, keys.may_vote
+        self.autopilot: Autopilot = Autopilot(
+            facts.datacenter,
+            driver,
+            members.pool,
+            autopilot_settings,
+            keys.may_vote,
+            configured=settings.autopilot,
         )
         self.verifier = PeerVerifier(
             network.hello,
@@ -642,7 +647,6 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
         readiness=ReadinessProbe(driver, peers, state.admit, cluster.autopilot.has_just_returned),
         request_pass=cluster.reconciler.request_pass,
         node_name=core.settings.facts.node_name,
-        configured_autopilot=core.settings.autopilot,
     )
     migrations = Migrations(driver, members, peers, core.forwarding.wait_for_change)
     return {

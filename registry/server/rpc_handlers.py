@@ -47,7 +47,6 @@ from registry.server.peers.members import Members
 from registry.server.peers.peers import Peers
 from registry.state.backup.dump import StateDump
 from registry.state.base import ReadOptions
-from registry.state.operator import AutopilotSettings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,7 +63,6 @@ class ClusterHandlers:
     #: Makes the leader compare all members with the Raft configuration.
     request_pass: Callable[[], None]
     node_name: str
-    configured_autopilot: AutopilotSettings
 
     def handlers(self) -> CallHandlers:
         return {
@@ -99,7 +97,7 @@ class ClusterHandlers:
                 for each in configuration.servers
             ],
             log=log_status(self.consensus),
-            autopilot=self.configured_autopilot,
+            autopilot=self.autopilot.configured,
             default_min_quorum=min_quorum(0, configuration, self.members.cached_servers()),
         )
 

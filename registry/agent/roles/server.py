@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
+from registry.agent.autopilot import configured_autopilot
 from registry.agent.encryption.foreign import ForeignTls
 from registry.agent.encryption.rules import security_rules
 from registry.agent.extensions import agent_hook
@@ -226,6 +227,7 @@ class ServerRole(AgentRole):
         self._foreign_tls.configure(agent.config)
         if self._issuer is not None:
             self._issuer.configure(agent.config)
+        self.server.autopilot.configured = configured_autopilot(agent.config)
         self.server.driver.reopen_log()
         if (authorizer := self.server.authorizer) is not None:
             authorizer.secrets.configure(secret_settings(agent.config, self._plugins))

@@ -263,6 +263,8 @@ class Autopilot:
     may_vote: Callable[[str], Awaitable[bool]]
     monotonic: Callable[[], float] = time.monotonic
     wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
+    #: The settings of this server's files. A reload replaces them.
+    configured: AutopilotSettings = DEFAULT_SETTINGS
 
     def __post_init__(self) -> None:
         self._since: dict[str, HealthChange] = {}

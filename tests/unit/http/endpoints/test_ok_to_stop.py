@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from registry.testing.in_process import InProcessAgent
+from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.access.secure_agents import member
 from support.timing.waiting import until
 
@@ -99,3 +99,12 @@ async def test_min_quorum_follows_bootstrap_expect_until_it_is_set(tmp_path: Pat
 async def test_a_min_quorum_of_0_in_a_file_wins(tmp_path: Path) -> None:
     async with agents(tmp_path, autopilot={"min_quorum": 0}) as (*_, client):
         assert (await client.http.get(SETTINGS)).json()["MinQuorum"] == 0
+
+
+async def test_a_reload_sets_and_removes_min_quorum() -> None:
+    async with agent_in_process() as agent:
+        for keys in ({"min_quorum": 5}, {"min_quorum": 3}, {}):
+            agent.write_config("autopilot.json", {"autopilot": keys})
+            report = await agent.http.put("/v1/agent/reload")  # empty after the automatic one
+            assert not (report.text and report.json()["PendingRestart"])
+            assert (await agent.http.get(SETTINGS)).json()["MinQuorum"] == keys.get("min_quorum", 0)
