@@ -23,16 +23,15 @@ import yaml
 from cryptography import x509
 
 import registry
+from registry.testing.in_process import agent_in_process
 from support.log_engines.chosen_engine import shared_engine
 from support.network.netns import NamespaceNetwork, unavailable_reason
 from support.network.tunnels import tunnels
-from support.platforms.kube import KubeApiServer, kube_program, running_kube
+from support.platforms.kube import CHART, KubeApiServer, kube_program, running_kube
 from support.platforms.pods import Kubelet, Pod
 from support.plugins.packages import REPOSITORY
 
 pytestmark = pytest.mark.slow
-
-CHART = REPOSITORY / "examples" / "deploy" / "helm" / "registry"
 
 #: The files of values that the README shows, by name.
 DOCUMENTED = dict(
@@ -85,7 +84,7 @@ class Release:
 
     def workloads(self) -> list[Any]:
         kinds = (f"apps/v1/{each}" for each in ("statefulsets", "deployments", "daemonsets"))
-        return self.objects("secrets", "configmaps", "services", "batch/v1/jobs", *kinds)
+        return self.objects("secrets", "configmaps", "services", *kinds)
 
 
 class HelmFailed(Exception):
@@ -121,10 +120,13 @@ def documented(*names: str) -> list[Any]:
 # The objects
 
 
+def objects_in(rendered: str) -> list[Any]:
+    return [each for each in yaml.safe_load_all(rendered) if each]
+
+
 def try_to_create(kube: KubeApiServer, found: Any) -> httpx.Response:
-    path = path_of(
-        found["apiVersion"], found["metadata"].get("namespace"), f"{found['kind'].lower()}s"
-    )
+    plural = re.sub("y$", "ie", found["kind"].lower()) + "s"
+    path = path_of(found["apiVersion"], found["metadata"].get("namespace"), plural)
     return kube.admin.post(path, params={"dryRun": "All", "fieldValidation": "Strict"}, json=found)
 
 
@@ -150,7 +152,8 @@ def pod_of(workload: Any) -> Any:
 def test_the_api_server_accepts_the_documented_values(release: Release, names: list[str]) -> None:
     offline = [] if "gitops" in names else ["--set=secrets.generateOffline=true"]
     rendered = release.helm("template", *offline, values=documented(*names))
-    objects = [each for each in yaml.safe_load_all(rendered) if each]
+    # This API server lacks the types of the Prometheus Operator.
+    objects = [each for each in objects_in(rendered) if "coreos" not in each["apiVersion"]]
     pods = [pod_of(each) for each in objects if "template" in each.get("spec", ())]
     assert pods
     for each in objects:
@@ -162,6 +165,22 @@ def test_the_api_server_accepts_the_documented_values(release: Release, names: l
         assert response.status_code == 201, response.text
     pods[0]["spec"]["securityContext"]["runAsUser"] = 0
     assert "violates PodSecurity" in try_to_create(release.kube, pods[0]).text
+
+
+def test_each_release_has_all_alerts_for_its_own_job(release: Release) -> None:
+    rendered = release.helm("template", values=documented("gitops", "production"))
+    specs = {each["kind"]: each.get("spec") for each in objects_in(rendered)}
+    (endpoint,) = specs["ServiceMonitor"]["endpoints"]
+    labels = {each.get("targetLabel"): each.get("replacement") for each in endpoint["relabelings"]}
+    assert (labels["datacenter"], labels["role"]) == ("dc1", "server")
+    source = yaml.safe_load((REPOSITORY / "examples/deploy/monitoring/alerts.yml").read_text())
+    ours, theirs = (
+        [rule for group in each["groups"] for rule in group["rules"]]
+        for each in (specs["PrometheusRule"], source)
+    )
+    for rule, original in zip(ours, theirs, strict=True):
+        assert rule["annotations"] == original["annotations"]
+        assert set(re.findall(r'job=~?"(.*?)"', rule["expr"])) == {labels["job"]}
 
 
 def test_the_default_tag_is_this_version() -> None:
@@ -187,6 +206,7 @@ def test_own_secrets_render_the_same_each_time(release: Release) -> None:
         ("logEngine=mysql", "/logEngine"),
         ("logEngine=postgres", "postgres.url is required"),
         ("logEngine=postgres,postgres.url=x,server.replicas=1", "at least 2"),
+        ("logEngine=postgres,postgres.url=x,backup.enabled=true", "backup.existingClaim"),
         ("postgres.url=postgresql://db/x", "postgres.url has no effect"),
         ("logEngine=postgres,postgres.url=postgresql://me:pw@db/x", "postgres.passwordSecret"),
         ("client.enabled=true,tls.existingServerSecret=x", "tls.existingClientSecret"),
@@ -207,9 +227,14 @@ def test_secrets_survive_upgrades_and_a_new_installation(release: Release) -> No
     assert len(first) == 4
     release.helm("upgrade", "--set=image.tag=next,server.replicas=5", values=clients)
     assert release.secrets() == first
-    assert len(release.objects("batch/v1/jobs")) == 1
 
-    for change in ("server.replicas=3", "datacenter=dc2", "logEngine=postgres,postgres.url=x"):
+    # Another number of servers replaces no pod.
+    (five,) = release.objects("apps/v1/statefulsets")
+    release.helm("upgrade", "--reuse-values", "--set=server.replicas=3")
+    (three,) = release.objects("apps/v1/statefulsets")
+    assert three["spec"] == five["spec"] | {"replicas": 3}
+
+    for change in ("datacenter=dc2", "logEngine=postgres,postgres.url=x"):
         with pytest.raises(HelmFailed, match=f"{change.partition('=')[0]} must "):
             release.helm("upgrade", "--reuse-values", f"--set={change}")
 
@@ -234,6 +259,8 @@ def test_secrets_survive_upgrades_and_a_new_installation(release: Release) -> No
 
 # The pods
 
+CLIENT_NODE = "registry-client-node"
+
 
 @dataclass(frozen=True)
 class Installed:
@@ -247,20 +274,11 @@ class Installed:
         names = (f"registry-server-{each}" for each in suffixes)
         return [self.kubelet.start(kind, "registry-server", name) for name in names]
 
-    def start_job(self) -> Pod:
-        (job,) = self.release.objects("batch/v1/jobs")
-        return self.kubelet.start("Job", job["metadata"]["name"], "tokens")
-
-    def finish_job(self, pod: Pod) -> None:
-        self.kubelet.wait_for(lambda: pod.process.poll() is not None, "the end of the Job")
-        assert pod.process.returncode == 0, pod.log_path.read_text()
-        self.kubelet.kill(pod)
-
-    def start_cluster(self, kind: str = "StatefulSet") -> list[Pod]:
-        """Start the Job and three servers at once, and wait for them."""
-        job, servers = self.start_job(), self.start_servers("012", kind)
+    def start_cluster(self, kind: str = "StatefulSet", suffixes: str = "012") -> list[Pod]:
+        """Start the servers, and wait for them and their tokens."""
+        servers = self.start_servers(suffixes, kind)
         self.kubelet.wait_until_ready(*servers)
-        self.finish_job(job)
+        self.kubelet.start("Deployment", "registry-tokens", "tokens")
         return servers
 
     def call(self, pod: Pod, line: str, token: str = "management-token", body: Any = None) -> Any:
@@ -277,6 +295,10 @@ class Installed:
                 headers={"X-Consul-Token": self.secrets["registry-secrets"].get(token, "")},
                 extensions={"sni_hostname": f"{service}.{self.release.namespace}.svc"},
             )
+
+    def admin(self, pod: Pod, *words: str) -> str:
+        token = self.secrets["registry-secrets"]["management-token"]
+        return pod.run("env", f"REGISTRY_HTTP_TOKEN={token}", "registry", *words)
 
     def wait_for_address(self, pod: Pod, name: str, address: str) -> None:
         def is_answered() -> bool:
@@ -310,12 +332,13 @@ async def install_and_run(
     port: int = 0,
     pods_max: int = 5,
 ) -> None:
-    """Install the chart, and run the drill. The pods reach this `port` of the machine."""
+    """Install the chart, and run the drill. The pods reach the API server, and this `port`."""
     if reason := unavailable_reason():
         pytest.skip(reason)
     release.helm("install", values=values)
     with NamespaceNetwork(pods_max + 1, seed=0) as network:
-        async with tunnels(network.hosts[1:] if port else (), port):
+        hosts, api_port = network.hosts[1:], httpx.URL(release.kube.url).port
+        async with tunnels(hosts, api_port), tunnels(hosts if port else (), port):
             kubelet = Kubelet(release.directory, network, release.kube, release.workloads())
             with closing(kubelet):
                 await asyncio.to_thread(drill, Installed(release, kubelet, release.secrets()))
@@ -331,13 +354,13 @@ def assert_is_secured(chart: Installed, server: Pod, client: Pod) -> None:
         checks = ("VerifyIncomingRPC", "VerifyOutgoing", "VerifyServerHostname")
         assert all(found["DebugConfig"][each] for each in checks)
     management = chart.secrets["registry-secrets"]["management-token"]
-    assert management not in str(client.environment)
+    assert management not in str([pod.environment for pod in chart.kubelet.pods])
     register = "PUT /v1/catalog/register"
     for token in ("client-token", "dns-token"):
         node = {"Node": server.name, "Address": "192.0.2.1"}
         assert chart.call(server, register, token, node).status_code == 403
     for token in ("server-token", "client-token", "dns-token"):
-        service = {"Node": client.name, "SkipNodeUpdate": True, "Service": {"Service": "x"}}
+        service = {"Node": CLIENT_NODE, "SkipNodeUpdate": True, "Service": {"Service": "x"}}
         assert chart.call(server, register, token, service).status_code == 403
         assert chart.call(server, "GET /v1/kv/a", token).status_code == 403
 
@@ -348,7 +371,18 @@ def form_a_cluster_and_lose_it(chart: Installed) -> None:
     first, *others = chart.start_cluster()
     kubelet.wait_until_ready(client)
     assert_is_secured(chart, first, client)
-    first.run("registry", "kv", "put", "-secret", "password", "hunter2")
+    chart.admin(first, "kv", "put", "-secret", "password", "hunter2")
+
+    # The next pod on a node is the same agent.
+    before = client.run("cat", "/consul/data/node-id")
+    client.process.terminate()
+    client.process.wait()
+    kubelet.kill(client)
+    client = kubelet.start("DaemonSet", "registry-client", "registry-client-b4m9q")
+    kubelet.wait_until_ready(client)
+    assert client.run("cat", "/consul/data/node-id") == before
+    chart.wait_for_address(first, f"{CLIENT_NODE}.node.consul", client.host.address)
+
     web = {"Name": "web", "Address": "192.0.2.7"}
     assert chart.call(client, "PUT /v1/agent/service/register", body=web).is_success
     for pod in (first, client):
@@ -360,14 +394,15 @@ def form_a_cluster_and_lose_it(chart: Installed) -> None:
 
     kubelet.wait_for(have_meta, "the agents have written their nodes")
 
-    # The next revision's Job changes nothing.
-    before = chart.call(first, "GET /v1/acl/tokens").json()
-    chart.finish_job(chart.start_job())
-    assert chart.call(first, "GET /v1/acl/tokens").json() == before
+    # Beside a dead server the hook waits, but not when the quorum is lost.
+    kubelet.kill(others[0])
+    with first.spawn(*first.pre_stop) as hook:
+        assert next(hook.stdout).startswith("No")
+        kubelet.kill(others[1])
+        hook.communicate()
+    assert hook.returncode == 0
 
     # Without a quorum the last server is alive but not ready, and DNS goes on.
-    for pod in others:
-        kubelet.kill(pod)
     kubelet.wait_for(lambda: not kubelet.probe(first, "readiness"), "an unready server")
     kubelet.wait_for(lambda: kubelet.probe(first, "liveness"), "a live server")
     chart.wait_for_address(first, "web.service.consul", "192.0.2.7")
@@ -376,45 +411,34 @@ def form_a_cluster_and_lose_it(chart: Installed) -> None:
     chart.wait_for_address(client, "web.service.consul", "192.0.2.7")
 
 
-def update_and_move_servers(chart: Installed) -> None:
-    kubelet = chart.kubelet
-    client = kubelet.start("DaemonSet", "registry-client", "registry-client-x7k2p")
-    servers = chart.start_cluster()
-    servers[0].run("registry", "kv", "put", "-secret", "password", "hunter2")
-
-    # A rolling update. As soon as a server is ready, the next one may stop.
-    for number in (2, 1, 0):
-        kubelet.delete(servers[number])
-        (servers[number],) = chart.start_servers(str(number))
-        kubelet.wait_until_ready(servers[number])
-        question = f"GET /v1/operator/ok-to-stop?node={servers[number - 1].name}"
-        assert chart.call(servers[number], question).is_success
-
-    # Beside a dead server, the hook waits until that is back.
-    kubelet.kill(servers[0])
-    with servers[2].spawn(*servers[2].pre_stop) as hook:
-        refusals = (line for line in hook.stdout if line.startswith("No, do not stop"))
-        assert next(refusals) == next(refusals)
-        (servers[0],) = chart.start_servers("0")
-        assert "Yes" in hook.stdout.read()
-
-    # All servers return at new addresses.
-    for pod in servers:
-        kubelet.kill(pod)
-    servers = chart.start_servers("012")
-    chart.wait_for_voters(servers)
-    read = "GET /v1/kv/password?raw"
-    kubelet.wait_for(lambda: chart.call(client, read).text == "hunter2", "the client's read")
+async def test_with_volumes_and_a_client(release: Release) -> None:
+    await install_and_run(form_a_cluster_and_lose_it, release, documented("clients"))
 
 
-@pytest.mark.parametrize(
-    "drill",
-    [form_a_cluster_and_lose_it, pytest.param(update_and_move_servers, marks=pytest.mark.campaign)],
-)
-async def test_with_volumes_and_a_client(
-    release: Release, drill: Callable[[Installed], None]
-) -> None:
-    await install_and_run(drill, release, documented("clients"))
+def shrink_and_restore(chart: Installed) -> None:
+    kubelet, release = chart.kubelet, chart.release
+    first, *others = chart.start_cluster()
+
+    # After an upgrade to fewer servers, or such a rollback, the surplus ones give up their votes.
+    release.helm("upgrade", "--set=server.replicas=1")
+    kubelet.delete(*others)
+    chart.wait_for_voters([first])
+
+    # A snapshot of another cluster has none of this release's tokens.
+    chart.admin(first, "snapshot", "restore", "/consul/data/other.snap")
+    chart.wait_for_address(first, "other.node.consul", "192.0.2.7")
+
+    workload = path_of("apps/v1", release.namespace, "statefulsets/registry-server")
+    release.kube.call("DELETE", workload)
+    assert first.run(*first.pre_stop).endswith("All servers stop.\n")
+
+
+async def test_fewer_servers_and_the_snapshot_of_another_cluster(release: Release) -> None:
+    async with agent_in_process() as other:
+        await other.http.put("/v1/catalog/register", json={"Node": "other", "Address": "192.0.2.7"})
+        (volume := release.directory / "data-registry-server-0").mkdir()
+        (volume / "other.snap").write_bytes((await other.http.get("/v1/snapshot")).content)
+    await install_and_run(shrink_and_restore, release, ())
 
 
 def form_a_cluster(chart: Installed) -> list[Pod]:
@@ -466,14 +490,12 @@ async def test_on_postgres(release: Release, drill: Callable[[Installed], None])
     # Other tests share the database.
     ours = {"datacenter": release.namespace, "postgres": {"url": url, "caSecret": {"name": ""}}}
     values = [*documented("postgres"), ours]
-    await install_and_run(drill, release, values, port=database.port, pods_max=6)
+    await install_and_run(drill, release, values, port=database.port, pods_max=7)
 
 
 def mirror_and_log_in(chart: Installed) -> None:
     kube, namespace = chart.release.kube, chart.release.namespace
-    job, (server,) = chart.start_job(), chart.start_servers("0")
-    chart.kubelet.wait_until_ready(server)
-    chart.finish_job(job)
+    (server,) = chart.start_cluster(suffixes="0")
     service = {"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}}
     endpoints = {
         "metadata": {"name": "web", "labels": {"kubernetes.io/service-name": "web"}},
@@ -496,5 +518,4 @@ def mirror_and_log_in(chart: Installed) -> None:
 
 async def test_one_server_uses_its_service_account(release: Release) -> None:
     values = [*documented("kubernetes"), {"server": {"replicas": 1}}]
-    port = httpx.URL(release.kube.url).port
-    await install_and_run(mirror_and_log_in, release, values, port=port, pods_max=2)
+    await install_and_run(mirror_and_log_in, release, values, pods_max=2)

@@ -25,7 +25,9 @@ from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
 from support.access.authorities import FileAuthority
 from support.log_engines.engines import missing, running_engine
+from support.plugins.packages import REPOSITORY
 
+CHART = REPOSITORY / "examples" / "deploy" / "helm" / "registry"
 FOLDER_VARIABLE = "REGISTRY_TEST_KUBERNETES"
 ADMIN_TOKEN = "admin-token"
 ISSUER = "https://kubernetes.default.svc"

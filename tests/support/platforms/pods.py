@@ -1,8 +1,8 @@
 """Runs the pods of Kubernetes objects as processes, in place of a kubelet and the controllers.
 
-A pod has one container. It gets an address of its own, the variables, volumes and user of its
-specification, a read-only root, and the entrypoint of our image. This machine's programs stand for
-the image's. The name of a Service resolves to the addresses of its pods.
+A pod has one container, whose mounts its init containers share. It gets an address of its own, the
+variables, volumes and user of its specification, a read-only root, and the entrypoint of our image.
+This machine's programs stand for the image's. A Service's name resolves to its pods.
 """
 
 from __future__ import annotations
@@ -125,13 +125,13 @@ class Kubelet:
             path = self._directory / f"{claim['metadata']['name']}-{name}"
             volumes[claim["metadata"]["name"]] = _writable(path, security["fsGroup"])
         mounts = {each["mountPath"]: volumes[each["name"]] for each in container["volumeMounts"]}
-        environment = {"PATH": _PATH}
+        shared = {"PATH": _PATH}
         if spec["automountServiceAccountToken"]:
             namespace = self._objects[kind, owner]["metadata"]["namespace"]
             mounts[_ACCOUNT] = self._account(own / "account", namespace, spec["serviceAccountName"])
             # The test must make this port reachable: see `support.network.tunnels`.
             port = self._kube.url.rpartition(":")[2]
-            environment |= {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": port}
+            shared |= {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": port}
         self._hosts_file.touch()
         prefix = [
             *host.prefix,
@@ -142,13 +142,16 @@ class Kubelet:
             str(own / "root"),
         ]
         fields = {"metadata.name": name, "status.podIP": host.address, "spec.nodeName": "node"}
-        for each in container["env"]:
-            environment[each["name"]] = self._variable(each, fields, environment)
-        words = [_expanded(word, environment) for word in container["args"]]
-        with (own / "log").open("wb") as log:
-            process = subprocess.Popen(
-                [*prefix, "sh", ENTRYPOINT, *words], env=environment, stdout=log, stderr=log
-            )
+        for each in (*spec["initContainers"], container):
+            environment = dict(shared)
+            for variable in each["env"]:
+                environment[variable["name"]] = self._variable(variable, fields, environment)
+            words = [_expanded(word, environment) for word in each["args"]]
+            with (own / "log").open("ab") as log:
+                process = subprocess.Popen(
+                    [*prefix, "sh", ENTRYPOINT, *words], env=environment, stdout=log, stderr=log
+                )
+            assert each is container or process.wait() == 0, (own / "log").read_text()
         self.pods.append(Pod(name, host, template, prefix, environment, own / "log", process))
         self._publish()
         return self.pods[-1]

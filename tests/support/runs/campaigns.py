@@ -170,7 +170,7 @@ CAMPAIGNS = {
         _tests("tests/engines/test_size.py -s"),
     ),
     "helm": Campaign(
-        "the chart's pods are updated, killed and replaced, with volumes and on PostgreSQL",
+        "the chart's pods on PostgreSQL are updated, killed and replaced; needs no cluster",
         _tests("tests/examples/test_helm_chart.py -m campaign --timeout=900"),
     ),
     "failover": Campaign(
@@ -188,6 +188,10 @@ CAMPAIGNS = {
     "fuzz": Campaign(
         "20,000 requests made out of the API's document, most of them nonsense",
         _tests("tests/cluster/test_fuzz.py tests/cluster/test_bad_input.py -s"),
+    ),
+    "kubernetes": Campaign(
+        "the chart's 10 procedures and their 100 pairs in the cluster of KUBECONFIG; takes hours",
+        _tests("tests/examples/test_kubernetes.py -s --timeout=0"),
     ),
     "leak": Campaign(
         "20,000 requests with random weak tokens must not leak or change anything",

@@ -57,7 +57,31 @@ dns:
   # Create kube-system/coredns-custom with the stub domain, for k3s and AKS. It needs clusterIPs.
   corednsCustom: false
 
-# With either of these, the servers get a token and permissions in Kubernetes.
+# Snapshots on a schedule, with plugins/registry-backup.
+backup:
+  enabled: false
+  # Your claim with ReadWriteMany, which all servers mount at /backups. Without one, each leader
+  # writes to /consul/data/backups, and those snapshots are lost with its volume.
+  existingClaim: ""
+  # The plugin's settings, such as interval_s and keep.
+  settings: {}
+
+# ServiceMonitors and a PrometheusRule. The cluster needs the Prometheus Operator.
+monitoring:
+  enabled: false
+  # The labels by which your Prometheus selects them.
+  labels: {}
+  # Your copy of the manual, for the links in alerts.
+  manualURL: http://127.0.0.1:8000
+
+# Only the release's own pods reach gossip and the server port.
+networkPolicy:
+  enabled: false
+  # Who else reaches the HTTP API and DNS, as `from` of a NetworkPolicy. Empty allows all.
+  apiFrom: []
+  dnsFrom: []
+
+# With either of these, the servers get more permissions in Kubernetes.
 kubernetes:
   # Let the servers review tokens of service accounts, for auth methods of the type kubernetes.
   login: {enabled: false}
@@ -75,7 +99,7 @@ server:
   volume: {size: 10Gi, storageClass: ""}
   # required: each server has its own node. preferred: also runs on fewer nodes, for trials.
   antiAffinity: required
-  # How long a terminating server waits for a yes of `registry operator ok-to-stop`.
+  # How long a terminating server waits until the others can do without it.
   stopWaitSeconds: 120
   resources:
     requests: {cpu: 250m, memory: 256Mi}
@@ -93,6 +117,8 @@ server:
 # A client agent on each node. The keys mean the same as for servers.
 client:
   enabled: false
+  # A directory of the node in which registrations outlive the pod. The namespace must allow it.
+  hostPath: ""
   resources:
     requests: {cpu: 50m, memory: 128Mi}
   extraConfig: {}

@@ -41,6 +41,8 @@
 {{- define "registry.serverConfig" -}}
 server: true
 bootstrap_expect: {{ .Values.server.replicas }}
+# The leader reloads this, and then removes surplus servers that could not leave.
+autopilot: {min_quorum: {{ .Values.server.replicas }}}
 ui_config: {enabled: true}
 {{- if .Values.acl.enabled }}
 secrets: {key_file: /etc/registry/keys/secrets-key}
@@ -51,7 +53,7 @@ log_engine: postgres
 leave_on_terminate: true
 {{- end }}
 {{- $sync := .Values.kubernetes.sync }}
-{{- if or $sync.enabled (eq .Values.logEngine "postgres") }}
+{{- if or $sync.enabled .Values.backup.enabled (eq .Values.logEngine "postgres") }}
 plugins:
   settings:
     {{- if eq .Values.logEngine "postgres" }}
@@ -60,6 +62,10 @@ plugins:
       {{- if .Values.postgres.caSecret.name }}
       ca_file: /etc/registry/postgres/ca.crt
       {{- end }}
+    {{- end }}
+    {{- if .Values.backup.enabled }}
+    {{- $directory := ternary "/consul/data/backups" "/backups" (empty .Values.backup.existingClaim) }}
+    backup: {{ merge (deepCopy .Values.backup.settings) (dict "directory" $directory) | toJson }}
     {{- end }}
     {{- if $sync.enabled }}
     kubernetes-sync: {{ merge (dict "namespaces" $sync.namespaces) $sync.settings | toJson }}
@@ -72,8 +78,53 @@ plugins:
 labels:
   {{- merge (include "registry.selector" . | fromYaml) $own.podLabels | toYaml | nindent 2 }}
 annotations:
-  {{- $checksum := dict "checksum/config" (include "registry.config" . | sha256sum) }}
-  {{- merge $checksum $own.podAnnotations | toYaml | nindent 2 }}
+  {{- /* Another number of servers needs no restart. */}}
+  {{- $config := regexReplaceAll `"(bootstrap_expect|min_quorum)": \d+` (include "registry.config" .) "" }}
+  {{- $ours := dict "checksum/config" (sha256sum $config) "kubectl.kubernetes.io/default-container" "registry" }}
+  {{- merge $ours $own.podAnnotations | toYaml | nindent 2 }}
+{{- end }}
+
+{{/* The init container. It writes keys and tokens to a file, so no lasting process has them in its environment. */}}
+{{- define "registry.configure" -}}
+{{- $ := first . }}{{ $role := last . -}}
+name: configure
+{{ include "registry.containerDefaults" $ }}
+{{- if eq $role "server" }}
+args: ["true"]
+{{- else }}
+# The next pod on this node is the same agent, also without its data.
+args:
+  - python3
+  - -c
+  - |
+    import json, uuid
+    with open("/consul/config/node.json", "w") as file:
+        name = "{{ include "registry.name" $ }}-client-$(NODE_NAME)"
+        json.dump({"node_name": name, "node_id": str(uuid.uuid5(uuid.NAMESPACE_DNS, name))}, file)
+{{- end }}
+env:
+  - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+  {{- include "registry.secretVariable" (list $ "GOSSIP_KEY" "gossip-key") | nindent 2 }}
+  {{- $secrets := dict "encrypt" "$(GOSSIP_KEY)" }}
+  {{- if $.Values.acl.enabled }}
+  {{- $tokens := dict "agent" "$(AGENT_TOKEN)" "dns" "$(DNS_TOKEN)" }}
+  {{- include "registry.secretVariable" (list $ "AGENT_TOKEN" (printf "%s-token" $role)) | nindent 2 }}
+  {{- include "registry.secretVariable" (list $ "DNS_TOKEN" "dns-token") | nindent 2 }}
+  {{- if eq $role "server" }}
+  {{- /* The leader needs it after the restore of another cluster's snapshot. */}}
+  {{- include "registry.secretVariable" (list $ "MANAGEMENT_TOKEN" "management-token") | nindent 2 }}
+  {{- include "registry.secretVariable" (list $ "RECOVERY_TOKEN" "recovery-token") | nindent 2 }}
+  {{- $_ := set $tokens "initial_management" "$(MANAGEMENT_TOKEN)" }}
+  {{- $_ := set $tokens "agent_recovery" "$(RECOVERY_TOKEN)" }}
+  {{- end }}
+  {{- $_ := set $secrets "acl" (dict "tokens" $tokens) }}
+  {{- end }}
+  # The kubelet fills in the variables, and the entrypoint writes this to /consul/config.
+  - name: CONSUL_LOCAL_CONFIG
+    value: {{ toJson $secrets | squote }}
+resources: {{ toJson (get $.Values $role).resources }}
+volumeMounts:
+  - {name: local-config, mountPath: /consul/config}
 {{- end }}
 
 {{/* The container, without its probes for start and readiness. */}}
@@ -85,7 +136,9 @@ name: registry
 args:
   - agent
   - -config-dir=/etc/registry/config
+  {{- if $isServer }}
   - -node=$(POD_NAME)
+  {{- end }}
   - -node-meta=kubernetes-node:$(NODE_NAME)
   - -bind=$(POD_IP)
   - -client=127.0.0.1 $(POD_IP)
@@ -94,24 +147,10 @@ env:
   - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
   - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-  {{- include "registry.secretVariable" (list $ "GOSSIP_KEY" "gossip-key") | nindent 2 }}
-  {{- $secrets := dict "encrypt" "$(GOSSIP_KEY)" }}
-  {{- if $values.acl.enabled }}
-  {{- $tokens := dict "agent" "$(AGENT_TOKEN)" "dns" "$(DNS_TOKEN)" }}
-  {{- include "registry.secretVariable" (list $ "AGENT_TOKEN" (printf "%s-token" $role)) | nindent 2 }}
-  {{- include "registry.secretVariable" (list $ "DNS_TOKEN" "dns-token") | nindent 2 }}
-  {{- if $isServer }}
-  {{- /* The command line reads this variable too: in the preStop hook, and after `kubectl exec`. */}}
-  {{- include "registry.secretVariable" (list $ "REGISTRY_HTTP_TOKEN" "management-token") | nindent 2 }}
-  {{- include "registry.secretVariable" (list $ "RECOVERY_TOKEN" "recovery-token") | nindent 2 }}
-  {{- $_ := set $tokens "initial_management" "$(REGISTRY_HTTP_TOKEN)" }}
-  {{- $_ := set $tokens "agent_recovery" "$(RECOVERY_TOKEN)" }}
+  {{- if and $isServer $values.acl.enabled }}
+  {{- /* For the command line: in the preStop hook, and after `kubectl exec`. */}}
+  {{- include "registry.secretVariable" (list $ "REGISTRY_HTTP_TOKEN" "server-token") | nindent 2 }}
   {{- end }}
-  {{- $_ := set $secrets "acl" (dict "tokens" $tokens) }}
-  {{- end }}
-  # The kubelet fills in the variables, and the entrypoint writes this to /consul/config.
-  - name: CONSUL_LOCAL_CONFIG
-    value: {{ toJson $secrets | squote }}
   {{- if and $usesPostgres $values.postgres.passwordSecret.name }}
   - name: PGPASSWORD
     valueFrom:
@@ -149,6 +188,12 @@ volumeMounts:
   {{- if and $usesPostgres $values.postgres.caSecret.name }}
   - {name: postgres, mountPath: /etc/registry/postgres, readOnly: true}
   {{- end }}
+  {{- if $isServer }}
+  - {name: hook, mountPath: /etc/registry/hook, readOnly: true}
+  {{- end }}
+  {{- if and $isServer $values.backup.existingClaim }}
+  - {name: backups, mountPath: /backups}
+  {{- end }}
   {{- with $own.extraVolumeMounts }}
   {{- toYaml . | nindent 2 }}
   {{- end }}
@@ -159,7 +204,12 @@ volumeMounts:
 {{- $isServer := eq $role "server" }}{{ $usesPostgres := and $isServer (eq $values.logEngine "postgres") -}}
 - {name: local-config, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
 - {name: tmp, emptyDir: {}}
-{{- if or (not $isServer) $usesPostgres }}
+{{- if and (not $isServer) $values.client.hostPath }}
+- name: data
+  hostPath:
+    path: {{ printf "%s/%s/%s" $values.client.hostPath $.Release.Namespace (include "registry.name" $) | quote }}
+    type: DirectoryOrCreate
+{{- else if or (not $isServer) $usesPostgres }}
 - {name: data, emptyDir: {}}
 {{- end }}
 - name: config
@@ -175,13 +225,21 @@ volumeMounts:
   secret:
     secretName: {{ include "registry.secretName" $ | quote }}
     defaultMode: 288
-    items: [{key: secrets-key, path: secrets-key}]
+    items: [{key: secrets-key, path: secrets-key}, {key: recovery-token, path: recovery-token}]
 {{- end }}
 {{- if and $usesPostgres $values.postgres.caSecret.name }}
 - name: postgres
   secret:
     secretName: {{ quote $values.postgres.caSecret.name }}
     items: [{key: {{ quote $values.postgres.caSecret.key }}, path: ca.crt}]
+{{- end }}
+{{- if $isServer }}
+- name: hook
+  configMap: {name: {{ include "registry.name" $ }}-hook}
+{{- end }}
+{{- if and $isServer $values.backup.existingClaim }}
+- name: backups
+  persistentVolumeClaim: {claimName: {{ quote $values.backup.existingClaim }}}
 {{- end }}
 {{- with (get $values $role).extraVolumes }}
 {{ toYaml . }}

@@ -1,4 +1,4 @@
-{{/* The prefix of all names. It leaves room for the suffixes of pods and of the Job. */}}
+{{/* The prefix of all names. It leaves room for the suffixes of pods. */}}
 {{- define "registry.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-registry" .Release.Name) (contains "registry" .Release.Name) -}}
 {{- $name | replace "." "-" | trunc 39 | trimSuffix "-" -}}
@@ -41,6 +41,11 @@ labels:
 {{- $tls := (first .).Values.tls -}}
 {{- $existing := ternary $tls.existingServerSecret $tls.existingClientSecret (eq (last .) "server") -}}
 {{ $existing | default (printf "%s-%s-tls" (include "registry.name" (first .)) (last .)) }}
+{{- end }}
+
+{{/* Agents accept only a certificate with this name as a server's. */}}
+{{- define "registry.serverName" -}}
+server.{{ .Values.datacenter }}.{{ .Values.domain }}
 {{- end }}
 
 {{- define "registry.scheme" -}}

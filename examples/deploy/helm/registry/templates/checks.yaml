@@ -14,6 +14,9 @@
   {{- if regexMatch "^[^/]*//[^/@]*:[^/@]*@|[?&]password=" .Values.postgres.url }}
   {{- fail "postgres.url goes into a ConfigMap, so it must have no password: use postgres.passwordSecret" }}
   {{- end }}
+  {{- if and .Values.backup.enabled (not .Values.backup.existingClaim) }}
+  {{- fail "backup.existingClaim is required with logEngine=postgres: the servers have no volumes" }}
+  {{- end }}
   {{- if lt $replicas 2 }}
   {{- fail "server.replicas must be at least 2 with logEngine=postgres: a replacement needs a running server to join" }}
   {{- end }}
@@ -67,8 +70,8 @@
     {{- fail (printf "%s must stay %s: install another release, and restore a snapshot there" $key (get $running $key)) }}
     {{- end }}
   {{- end }}
-  {{- if and (eq $engine "raft") (lt $replicas (int $running.bootstrap_expect)) }}
-  {{- fail (printf "server.replicas must be at least %d: removed servers would keep their votes. Install a smaller release, and restore a snapshot there" (int $running.bootstrap_expect)) }}
+  {{- if and (eq $engine "raft") (lt $replicas (int $running.bootstrap_expect)) (not $running.autopilot) }}
+  {{- fail (printf "server.replicas must stay %d in this upgrade: the pods of the chart 1.0 cannot give up their votes. Lower it in the next one" (int $running.bootstrap_expect)) }}
   {{- end }}
   {{- if not (or $.Values.secrets.existingSecret (lookup "v1" "Secret" $namespace (printf "%s-secrets" $name))) }}
   {{- fail (printf "the Secret %s-secrets is missing, and new keys would not fit the running cluster: restore it, or set secrets.existingSecret" $name) }}

@@ -22,6 +22,21 @@ spec:
       {{- include "registry.podDefaults" . | nindent 6 }}
       {{- include "registry.scheduling" .Values.client | nindent 6 }}
       automountServiceAccountToken: false
+      initContainers:
+        - {{ include "registry.configure" $role | indent 10 | trim }}
+        {{- if .Values.client.hostPath }}
+        {{- /* The kubelet creates the directory for root, and applies no fsGroup to it. */}}
+        {{- $user := required "client.hostPath needs podSecurityContext.runAsUser" .Values.podSecurityContext.runAsUser }}
+        {{- $container := include "registry.containerDefaults" . | fromYaml }}
+        {{- $_ := set $container.securityContext "runAsUser" 0 }}
+        {{- $_ := set $container.securityContext "runAsNonRoot" false }}
+        {{- $_ := set $container.securityContext.capabilities "add" (list "CHOWN") }}
+        - name: own-data
+          {{- toYaml $container | nindent 10 }}
+          command: [chown, {{ int $user | quote }}, /consul/data]
+          resources: {{ toJson .Values.client.resources }}
+          volumeMounts: [{name: data, mountPath: /consul/data}]
+        {{- end }}
       containers:
         - {{ include "registry.agent" $role | indent 10 | trim }}
           # A client must reach a leader once. Then it stays ready, and answers from its views.

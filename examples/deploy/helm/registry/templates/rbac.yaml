@@ -35,6 +35,15 @@ subjects:
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
 {{- end }}
 
+{{- /* The preStop hook reads the wanted number of servers. */}}
+{{- define "registry.hookRules" -}}
+- apiGroups: [apps]
+  resources: [{{ include "registry.serverKind" . | lower }}s]
+  resourceNames: [{{ include "registry.name" . }}-server]
+  verbs: [get]
+{{- end }}
+
+{{- include "registry.grant" (list $ "hook" .Release.Namespace (include "registry.hookRules" $)) }}
 {{- if .Values.kubernetes.login.enabled }}
 {{- include "registry.grant" (list $ "login" "*" (include "registry.loginRules" $)) }}
 {{- end }}

@@ -16,7 +16,7 @@ data:
   {{- range list "gossip-key" "secrets-key" }}
   {{ . }}: {{ get $stored . | default (randBytes 32 | b64enc) | quote }}
   {{- end }}
-  {{- range list "management-token" "recovery-token" "server-token" "client-token" "dns-token" }}
+  {{- range list "management-token" "recovery-token" "server-token" "client-token" "dns-token" "metrics-token" }}
   {{ . }}: {{ get $stored . | default (uuidv4 | b64enc) | quote }}
   {{- end }}
 {{- end }}
@@ -44,8 +44,7 @@ data:
 {{- $names := list "localhost" }}
 {{- $services := list (printf "%s-%s" $name $role) }}
 {{- if eq $role "server" }}
-{{- /* Agents accept only a certificate with this name as a server's. */}}
-{{- $names = concat $names (list (printf "server.%s.%s" $.Values.datacenter $.Values.domain)) $tls.extraNames }}
+{{- $names = concat $names (list (include "registry.serverName" $)) $tls.extraNames }}
 {{- $services = append $services $name }}
 {{- end }}
 {{- range $services }}

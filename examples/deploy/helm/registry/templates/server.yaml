@@ -17,6 +17,14 @@ metadata:
 data:
   {{- include "registry.config" $role | nindent 2 }}
 ---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "registry.metadata" (list $ "server" "-hook") | nindent 2 }}
+data:
+  pre_stop.py: |
+    {{- .Files.Get "files/pre_stop.py" | nindent 4 }}
+---
 apiVersion: apps/v1
 kind: {{ include "registry.serverKind" . }}
 metadata:
@@ -53,7 +61,7 @@ spec:
       {{- include "registry.podDefaults" . | nindent 6 }}
       {{- include "registry.scheduling" $server | nindent 6 }}
       serviceAccountName: {{ $name }}
-      automountServiceAccountToken: {{ or .Values.kubernetes.login.enabled .Values.kubernetes.sync.enabled }}
+      automountServiceAccountToken: true
       terminationGracePeriodSeconds: {{ add $hookSeconds 30 }}
       {{- $servers := dict "matchLabels" (include "registry.selector" $role | fromYaml) }}
       {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $servers }}
@@ -70,6 +78,8 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: {{ toJson $servers }}
+      initContainers:
+        - {{ include "registry.configure" $role | indent 10 | trim }}
       containers:
         - {{ include "registry.agent" $role | indent 10 | trim }}
           # Ten minutes to open a large store.
@@ -82,21 +92,17 @@ spec:
             {{- include "registry.probe" (list $ "/v1/status/ready") | nindent 12 }}
             periodSeconds: 3
             failureThreshold: 3
-          {{- if $hasPeers }}
           lifecycle:
             preStop:
               exec:
                 command:
                   - timeout
                   - {{ $hookSeconds | quote }}
-                  - sh
-                  - -c
-                  - |
-                    # Let the Services drop this pod.
-                    sleep {{ $pauseSeconds }}
-                    # The status 2 means "do not stop now".
-                    while registry operator ok-to-stop "$POD_NAME"; [ $? = 2 ]; do sleep 2; done
-          {{- end }}
+                  - python3
+                  - /etc/registry/hook/pre_stop.py
+                  - {{ include "registry.serverKind" . | lower }}s
+                  - {{ $name }}
+                  - {{ $pauseSeconds | quote }}
       volumes:
         {{- include "registry.volumes" $role | nindent 8 }}
 {{- if $hasPeers }}

@@ -1,8 +1,12 @@
 {{- define "registry.tokenRules" -}}
 {{- $name := include "registry.name" . -}}
+# Also for the preStop hook and `registry status` in a server's pod.
 server: |
   node_prefix "{{ $name }}-server-" { policy = "write" }
+  node_prefix "" { policy = "read" }
   service_prefix "" { policy = "read" }
+  agent_prefix "" { policy = "read" }
+  operator = "read"
 {{- if .Values.client.enabled }}
 client: |
   node_prefix "{{ $name }}-client-" { policy = "write" }
@@ -12,71 +16,94 @@ dns: |
   node_prefix "" { policy = "read" }
   service_prefix "" { policy = "read" }
   query_prefix "" { policy = "read" }
+{{- if .Values.monitoring.enabled }}
+metrics: |
+  agent_prefix "" { policy = "read" }
+{{- end }}
 {{- end }}
 
-{{- define "registry.tokensPod" -}}
-{{- $rules := include "registry.tokenRules" . | fromYaml -}}
-metadata:
-  labels:
-    {{- merge (include "registry.selector" (list $ "tokens") | fromYaml) .Values.server.podLabels | toYaml | nindent 4 }}
-spec:
-  {{- include "registry.podDefaults" . | nindent 2 }}
-  {{- include "registry.scheduling" .Values.server | nindent 2 }}
-  automountServiceAccountToken: false
-  restartPolicy: OnFailure
-  containers:
-    - name: tokens
-      {{- include "registry.containerDefaults" . | nindent 6 }}
-      args: [python3, /etc/registry/tokens/create_tokens.py, {{ include "registry.name" . }}, {{ keys $rules | sortAlpha | join ", " }}]
-      env:
-        - {name: REGISTRY_HTTP_ADDR, value: {{ include "registry.url" . | quote }}}
-        {{- include "registry.secretVariable" (list $ "REGISTRY_HTTP_TOKEN" "management-token") | nindent 8 }}
-        {{- range $role, $text := $rules }}
-        {{- include "registry.secretVariable" (list $ (printf "%s_TOKEN" (upper $role)) (printf "%s-token" $role)) | nindent 8 }}
-        - {name: {{ upper $role }}_RULES, value: {{ quote $text }}}
-        {{- end }}
-        {{- if .Values.tls.enabled }}
-        - {name: REGISTRY_CACERT, value: /etc/registry/tls/ca.crt}
-        # The one name that every certificate of the servers has.
-        - {name: REGISTRY_TLS_SERVER_NAME, value: server.{{ .Values.datacenter }}.{{ .Values.domain }}}
-        {{- end }}
-      resources:
-        requests: {cpu: 50m, memory: 64Mi}
-        limits: {cpu: "1", memory: 256Mi}
-      volumeMounts:
-        - {name: script, mountPath: /etc/registry/tokens, readOnly: true}
-        {{- if .Values.tls.enabled }}
-        - {name: tls, mountPath: /etc/registry/tls, readOnly: true}
-        {{- end }}
-  volumes:
-    - name: script
-      configMap: {name: {{ include "registry.name" . }}-tokens}
-    {{- if .Values.tls.enabled }}
-    - name: tls
-      secret:
-        secretName: {{ include "registry.tlsSecretName" (list $ "server") | quote }}
-        items: [{key: ca.crt, path: ca.crt}]
-    {{- end }}
+{{/* Takes (list $ NAME FLAG). */}}
+{{- define "registry.tokensContainer" -}}
+{{- $ := first . -}}
+name: {{ index . 1 }}
+{{ include "registry.containerDefaults" $ }}
+args: [acl, token, ensure, {{ last . | quote }}, /etc/registry/wanted/tokens.json]
+env:
+  - {name: REGISTRY_HTTP_ADDR, value: {{ include "registry.url" $ | quote }}}
+  - {name: REGISTRY_HTTP_TOKEN_FILE, value: /etc/registry/tokens/management-token}
+  {{- if $.Values.tls.enabled }}
+  - {name: REGISTRY_CACERT, value: /etc/registry/tls/ca.crt}
+  - {name: REGISTRY_TLS_SERVER_NAME, value: {{ include "registry.serverName" $ }}}
+  {{- end }}
+resources:
+  requests: {cpu: 10m, memory: 64Mi}
+  limits: {cpu: "1", memory: 256Mi}
+volumeMounts:
+  - {name: wanted, mountPath: /etc/registry/wanted, readOnly: true}
+  - {name: tokens, mountPath: /etc/registry/tokens, readOnly: true}
+  {{- if $.Values.tls.enabled }}
+  - {name: tls, mountPath: /etc/registry/tls, readOnly: true}
+  {{- end }}
 {{- end }}
 
 {{- if .Values.acl.enabled }}
-{{- $pod := include "registry.tokensPod" . }}
+{{- $name := include "registry.name" . }}
+{{- $rules := include "registry.tokenRules" . | fromYaml }}
+{{- $selector := include "registry.selector" (list $ "tokens") }}
+{{- $wanted := list }}
+{{- range $role, $text := $rules }}
+{{- $file := printf "/etc/registry/tokens/%s-token" $role }}
+{{- $wanted = append $wanted (dict "Name" (printf "%s-%s" $name $role) "SecretFile" $file "Rules" $text) }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "registry.metadata" (list $ "tokens" "-tokens") | nindent 2 }}
 data:
-  create_tokens.py: |
-    {{- .Files.Get "files/create_tokens.py" | nindent 4 }}
+  tokens.json: |
+    {{- toPrettyJson $wanted | nindent 4 }}
 ---
-# Not a hook, so that it also runs after `kubectl apply`, and after `helm install --wait` has given
-# up. A Job cannot be changed, so each revision and each changed pod get another name.
-apiVersion: batch/v1
-kind: Job
+# It keeps running, because a restore replaces all tokens with those of the snapshot.
+apiVersion: apps/v1
+kind: Deployment
 metadata:
-  {{- $suffix := printf "%s %d" $pod .Release.Revision | sha256sum | trunc 8 }}
-  {{- include "registry.metadata" (list $ "tokens" (printf "-tokens-%s" $suffix)) | nindent 2 }}
+  {{- include "registry.metadata" (list $ "tokens" "-tokens") | nindent 2 }}
 spec:
+  replicas: 1
+  # Two pods with different rules would undo each other's writes.
+  strategy: {type: Recreate}
+  selector:
+    matchLabels:
+      {{- $selector | nindent 6 }}
   template:
-    {{- $pod | nindent 4 }}
+    metadata:
+      labels:
+        {{- merge (fromYaml $selector) .Values.server.podLabels | toYaml | nindent 8 }}
+      annotations: {checksum/config: {{ toJson $wanted | sha256sum | quote }}}
+    spec:
+      {{- include "registry.podDefaults" . | nindent 6 }}
+      {{- include "registry.scheduling" .Values.server | nindent 6 }}
+      automountServiceAccountToken: false
+      # So the pod is ready, and `helm --wait` returns, only when the tokens exist.
+      initContainers:
+        - {{ include "registry.tokensContainer" (list $ "create" "-wait=10m") | indent 10 | trim }}
+      containers:
+        - {{ include "registry.tokensContainer" (list $ "watch" "-watch") | indent 10 | trim }}
+      volumes:
+        - name: wanted
+          configMap: {name: {{ $name }}-tokens}
+        - name: tokens
+          secret:
+            secretName: {{ include "registry.secretName" . | quote }}
+            defaultMode: 288  # 0440
+            items:
+              {{- range append (keys $rules | sortAlpha) "management" }}
+              - {key: {{ . }}-token, path: {{ . }}-token}
+              {{- end }}
+        {{- if .Values.tls.enabled }}
+        - name: tls
+          secret:
+            secretName: {{ include "registry.tlsSecretName" (list $ "server") | quote }}
+            items: [{key: ca.crt, path: ca.crt}]
+        {{- end }}
 {{- end }}

@@ -1,0 +1,34 @@
+"""The rule of the chart's preStop hook. `test_helm_chart.py` runs the hook itself."""
+
+from __future__ import annotations
+
+import runpy
+
+import pytest
+
+from support.platforms.kube import CHART
+
+HOOK = runpy.run_path(str(CHART / "files" / "pre_stop.py"))
+
+
+@pytest.mark.parametrize(
+    ("own", "wanted", "healthy", "down", "step"),
+    [
+        pytest.param(2, 3, "012", "", "ask", id="an update"),
+        pytest.param(4, 3, "01234", "", "leave", id="the last leaves first"),
+        pytest.param(3, 3, "01234", "", "wait", id="one at a time"),
+        pytest.param(3, 3, "0123", "", "leave", id="then the next"),
+        pytest.param(2, 3, "0123", "", "wait", id="a rollback shrinks before it updates"),
+        pytest.param(3, 3, "0123", "4", "leave", id="a dead one holds none up"),
+        pytest.param(4, 3, "234", "01", "wait", id="the rest would have no quorum"),
+        pytest.param(4, 3, "012", "", "leave", id="no vote yet"),
+        pytest.param(1, 1, "01", "", "leave", id="one of two"),
+        pytest.param(0, 1, "01", "", "wait", id="the other of two"),
+        pytest.param(0, 1, "0", "", "stop", id="the only one never gets a yes"),
+        pytest.param(0, 3, "0", "", "ask", id="unless others come"),
+        pytest.param(2, 3, "012", "?", "ask", id="a voter without a number"),
+    ],
+)
+def test_the_next_step(own: int, wanted: int, healthy: str, down: str, step: str) -> None:
+    voters = [HOOK["Voter"](f"r-1-server-{each}", each in healthy) for each in healthy + down]
+    assert HOOK["next_step"](f"r-1-server-{own}", wanted, voters) == step
