@@ -72,7 +72,9 @@ class AuditFile(LogFile):
         # As long as a line lasts if files are rotated only by age.
         age_s_max = self.max_age_s * (self.max_files + 1) or math.inf
         while archives := self._surplus():
-            kept = KeptLines(min(self.max_bytes, KEPT_BYTES_MAX), time.time() - age_s_max)
+            # The last write before the rotation: a jump of the clock may have caused that.
+            now_s = min(time.time(), self._archive_path(max(self._archives())).stat().st_mtime)
+            kept = KeptLines(min(self.max_bytes, KEPT_BYTES_MAX), now_s - age_s_max)
             for path in (target, *archives):
                 with suppress(FileNotFoundError), path.open("rb") as file:
                     for line in file:

@@ -39,6 +39,7 @@ from registry.state.topics import Topic, feed_topic
 from registry.storage.keys import STATE, encode_parts
 from registry.storage.store import Reader, prefix_stop
 
+#: Only below `RELEASE_LEVEL`. One command of a leader with a wrong clock makes all entries old.
 AGE_MS_MAX: Final = 7 * 24 * 3_600_000
 WINDOW_MS: Final = 10 * 60_000
 
@@ -210,7 +211,7 @@ class Writer:
 
     @classmethod
     def of(cls, tx: Transaction) -> Writer:
-        """The writer for the current command. Once a minute, it first removes old entries."""
+        """The writer for the current command. Once a minute, it first closes old folds."""
         writer: Writer | None = tx.decoded.get(_ENTRIES)
         if writer is None:
             writer = tx.decoded[_ENTRIES] = cls(_lanes(tx), _folds(tx))
@@ -290,7 +291,8 @@ class Writer:
         for name, fold in sorted(self.folds.items()):
             if abs(tx.now_ms - fold.opened_ms) >= WINDOW_MS:
                 self._close(tx, name, fold)
-        lanes, until_ms = self.lanes.by_name.items(), tx.now_ms - AGE_MS_MAX
+        lanes = () if has_level(tx, RELEASE_LEVEL) else self.lanes.by_name.items()
+        until_ms = tx.now_ms - AGE_MS_MAX
         # With more to remove, the next command continues.
         if not any(_trim(tx, name, lane, until_ms) == TRIMMED_AT_ONCE for name, lane in lanes):
             self.lanes.tidied_ms = tx.now_ms

@@ -242,6 +242,8 @@ def make_room(tx: Transaction, new: Release) -> Iterator[int]:
     excess_bytes = sum(map(_weight, (*ended, new))) - STORED_BYTES_MAX
     if excess_bytes <= 0:
         return
+    # A burst of aborted rollouts must not push out the release that they have left in place.
+    ended.sort(key=lambda each: current_release(tx, min(each.changed)).number == each.number)
     order = _largest_share_first([*ended, new], lambda each: min(each.changed))
     for length in range(_PREFIX_MAX, 0, -1):
         order = _largest_share_first(order, partial(_prefix_of, length))

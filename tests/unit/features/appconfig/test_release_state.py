@@ -188,6 +188,19 @@ def test_a_busy_team_pushes_out_only_its_own_releases(
     assert_exactly_the_used_objects(replica)
 
 
+def test_aborted_rollouts_do_not_push_out_the_last_good_release(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(releases, "STORED_BYTES_MAX", 3 * RELEASE_BYTES)
+    replica = newest_replica()
+    replica.apply(Register(node="n", address="10.0.0.1", service=Service(id="w1", name="web")))
+    release(replica, web={"a": 1})
+    for number in range(2, 7):
+        replica.apply(release_of({"web": {"a": number}}, terms=Terms()))
+        replica.apply(AbortRollout(number=number))
+    assert [each.number for each in replica.ask(ListReleases())] == [6, 5, 1]
+
+
 def test_the_oldest_release_goes_and_is_still_served(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(releases, "STORED_BYTES_MAX", 3 * RELEASE_BYTES)
     replica = newest_replica()

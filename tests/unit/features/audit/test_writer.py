@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import threading
+import time
 from pathlib import Path
 
 import pytest
@@ -76,4 +77,18 @@ def test_kept_lines_outlast_restarts_but_not_their_age(tmp_path: Path) -> None:
         file = AuditFile(sink)
         file.append(lines)
         file.close()
+    assert (tmp_path / "a-kept.json").read_bytes() == recent
+
+
+def test_kept_lines_outlast_a_jump_of_the_clock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = AuditFile(
+        AuditSink(path=str(tmp_path / "a.json"), rotate_bytes=1000, rotate_max_files=1)
+    )
+    for lines in (recent := gap_line(1), *[b"torn" * 250 + b"\n"] * 3):
+        file.append(lines)
+    monkeypatch.setattr(time, "time", lambda: time.time_ns() / 1e9 + 8 * 86_400)
+    file.append(b"later\n")
+    file.close()
     assert (tmp_path / "a-kept.json").read_bytes() == recent

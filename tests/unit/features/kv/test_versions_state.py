@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from registry.features.kv.versions import recording, shares, storage
+from registry.features.kv.versions.leader import DOUBT_S, WorkTimer
 from registry.features.kv.versions.queries import (
     PAGE_BYTES_MAX,
     CompareVersions,
@@ -202,6 +203,21 @@ def test_old_versions_and_deleted_keys_expire_but_current_ones_stay() -> None:
     assert (values(replica), values(replica, b"config/gone")) == ([b"2"], [])
     assert next_work_ms(replica.machine.reader) is None
     assert "begin at index" in str(tree_at(replica, b"config/", both))
+
+
+def test_the_leader_doubts_a_clock_by_which_versions_are_long_overdue() -> None:
+    replica, timer = newest_replica(), WorkTimer()
+    replica.apply_all([KvSet(key=KEY, value=b"1"), KvSet(key=KEY, value=b"2")])
+
+    def wait_s(day: int, monotonic_s: float) -> float | None:
+        return timer.wait_s(replica.machine.reader, replica.now_ms + day * DAY_MS, monotonic_s)
+
+    assert [wait_s(98, 0), wait_s(98, 5)] == [DOUBT_S, DOUBT_S - 5]
+    assert wait_s(90, 6) == 0  # on time
+    assert [wait_s(98, DOUBT_S), wait_s(99, 2 * DOUBT_S)] == [DOUBT_S, 0]  # it was right
+    assert wait_s(10, 2 * DOUBT_S)
+    replica.apply(SetVersioning(age_ms_max=DAY_MS))
+    assert wait_s(10, 2 * DOUBT_S) == 0
 
 
 def test_the_size_is_limited_without_the_leader() -> None:

@@ -295,8 +295,17 @@ def test_a_read_is_bounded_and_scans_nothing_without_permissions() -> None:
     assert (ReadTimeline().run_as(NO_PERMISSIONS, reader)[1].entries, reader.rows) == ([], 1)
 
 
-def test_old_entries_are_removed_and_the_time_of_a_status_stays() -> None:
+def test_a_leader_with_a_wrong_clock_erases_nothing() -> None:
     replica = newest_replica()
+    for key, step in ("before", 0), ("during", 8), ("after", -8):
+        replica.now_ms += step * 24 * HOUR_MS
+        replica.apply(write(key))
+    assert {each.key for each in entries(replica)} == {b"before", b"during", b"after"}
+
+
+def test_beside_1_0_old_entries_are_removed_and_the_time_of_a_status_stays() -> None:
+    replica = Replica()
+    replica.apply(RaiseLevel(to=HISTORY_LEVEL))
     began = replica.now_ms
     replica.apply_all([status("passing"), status("critical")])
     replica.now_ms += AGE_MS_MAX + 1
