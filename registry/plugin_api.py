@@ -182,6 +182,9 @@ class SnapshotInfo(msgspec.Struct, frozen=True, kw_only=True):
     index: int
     term: int
     state_bytes: int
+    cluster_id: str = ""  # of the cluster that saved it
+    origin: str = ""  # the id of the cluster in which its data began; a restore keeps it
+    needed_keys: bytes = b""  # opaque, for `Snapshots.keys_error`
 
 
 class AgentCertificate(msgspec.Struct, frozen=True, kw_only=True):
@@ -498,11 +501,16 @@ class Snapshots(Protocol):
         """Yield a new snapshot file in parts. Use `contextlib.aclosing` to stop early."""
         ...
 
-    async def verify(self, path: Path) -> SnapshotInfo:
+    async def verify(self, path: Path, *, restore: bool = False) -> SnapshotInfo:
         """Check a file's checksums and decode every row, as a restore does. Changes nothing.
 
-        Raises `Corrupt` if this version cannot restore the file, and `OSError`.
+        With `restore`, also write the state to a store in a temporary directory, and read it back.
+        Raises `Corrupt` if this version cannot restore the file, `StorageError` and `OSError`.
         """
+        ...
+
+    async def keys_error(self, snapshot: SnapshotInfo) -> str:
+        """Which secrets keys of a verified snapshot the voters lack now; "" if none."""
         ...
 
 

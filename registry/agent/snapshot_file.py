@@ -15,8 +15,9 @@ import tarfile
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from itertools import zip_longest
 from pathlib import Path
 from typing import IO, Any
 
@@ -29,11 +30,14 @@ from registry.errors import Corrupt, ServerTooOld
 from registry.plugin_api import SnapshotInfo
 from registry.runtime.background import Throttle, file_in_background
 from registry.runtime.tar_files import TAR_ERRORS, open_tar
-from registry.server.secrets.calls import KeyReportCall
+from registry.server.secrets.calls import KeyReportCall, NeededKey
 from registry.server.secrets.census import KeyCensus
-from registry.state.backup.dump import StateDump, read_dump
+from registry.state.backup.dump import STATE_STOP, StateDump, read_dump
 from registry.state.backup.rows import RowReader
+from registry.state.cluster import IDENTITY_KEY, ClusterIdentity
 from registry.state.machine import SCHEMA
+from registry.storage.keys import STATE
+from registry.storage.store import Batch
 from registry.values.quote import quote
 
 #: Largest uncompressed `state.bin`, as a protection from zip bombs.
@@ -59,16 +63,18 @@ class Content:
 
     tables: set[bytes] = field(default_factory=set)  # their prefixes
     keys: KeyCensus = field(default_factory=KeyCensus)
+    identity: ClusterIdentity = field(default_factory=ClusterIdentity)
 
-    async def keys_error(self, backend: Backend) -> str:
-        """Why a voter could not decrypt the secrets, or "". Servers of 1.0 cannot be asked."""
-        if not self.keys.needed:
-            return ""
-        try:
-            report = await backend.ask(KeyReportCall(of_snapshot=self.keys.needed))
-        except ServerTooOld:
-            return ""
-        return "; ".join(text for _, text in report.gaps())
+
+async def keys_error(backend: Backend, needed: list[NeededKey]) -> str:
+    """Why a voter could not decrypt a snapshot's secrets, or "". Servers of 1.0 cannot be asked."""
+    if not needed:
+        return ""
+    try:
+        report = await backend.ask(KeyReportCall(of_snapshot=needed))
+    except ServerTooOld:
+        return ""
+    return "; ".join(report.gaps())
 
 
 def spool() -> IO[bytes]:
@@ -186,16 +192,42 @@ def is_consul_state(state: IO[bytes]) -> bool:
     return b"\x81" <= head[:1] <= b"\x8f" and b"\xa9LastIndex" in head
 
 
-def inspect_archive(path: Path, throttle: Throttle) -> SnapshotInfo:
+def inspect_archive(path: Path, throttle: Throttle, *, restore: bool) -> SnapshotInfo:
     """Verify a snapshot file like `read_archive`, and return what it says about itself."""
     with path.open("rb") as archive, spool() as state:
         meta = unpack_archive(archive, state, throttle)
-        _validate_state(state, throttle, Content())
+        _validate_state(state, throttle, content := Content())
+        if restore:
+            _restore_on_trial(state, throttle)
         size = state.seek(0, io.SEEK_END)
     index, term = meta.get("Index"), meta.get("Term")
     if not (isinstance(index, int) and isinstance(term, int)):
         raise Corrupt("meta.json has no index or no term")
-    return SnapshotInfo(index=index, term=term, state_bytes=size)
+    return SnapshotInfo(
+        index=index,
+        term=term,
+        state_bytes=size,
+        cluster_id=content.identity.id,
+        origin=content.identity.origin,
+        needed_keys=msgspec.msgpack.encode(content.keys.needed),
+    )
+
+
+def _restore_on_trial(state: IO[bytes], throttle: Throttle) -> None:
+    """Write a dump to a temporary store as a restore does, open that again, and compare."""
+    from registry.storage.rocks import RocksStore  # client agents do not load RocksDB
+
+    def pairs() -> Iterator[tuple[bytes, bytes]]:
+        state.seek(0)
+        return throttle.through(read_dump(_pieces(state)))
+
+    with tempfile.TemporaryDirectory(prefix="registry-restore-") as scratch:
+        with closing(RocksStore.open(Path(scratch))) as store:
+            store.replace(Batch(), store.stage(pairs()))
+            store.sync()
+        with closing(RocksStore.open(Path(scratch))) as store:
+            if any(a != b for a, b in zip_longest(pairs(), store.scan(STATE, STATE_STOP))):
+                raise Corrupt("the restored state differs from the snapshot")
 
 
 def unpack_archive(archive: IO[bytes], state: IO[bytes], throttle: Throttle) -> dict[str, Any]:
@@ -212,6 +244,8 @@ def _validate_state(state: IO[bytes], throttle: Throttle, content: Content) -> N
     rows = RowReader(SCHEMA.modules)
     for key, value in rows.validate_rows(throttle.through(read_dump(_pieces(state)))):
         content.keys.add(key, value)
+        if key == IDENTITY_KEY:
+            content.identity = msgspec.msgpack.decode(value, type=ClusterIdentity)
     content.tables = rows.found
 
 

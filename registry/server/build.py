@@ -243,6 +243,7 @@ def build_server(
         syncs=cluster.syncs,
         sessions=sessions,
         comparer=comparer,
+        key_trials=keys,
         admit=core.admit,
         use_plugins=use_plugins,
         tasks=(

@@ -31,6 +31,7 @@ from registry.server.peers.peers import Peers
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.reads import Reads
 from registry.server.routing import CallRouter, ReadRouter, WriteRouter
+from registry.server.secrets.trials import KeyTrials
 from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
 from registry.server.writing.proposals import Proposer
@@ -68,6 +69,7 @@ class Server:
     syncs: AgentSyncs
     sessions: SessionExpiry
     comparer: Comparer
+    key_trials: KeyTrials
     #: Counts a request from outside, with its consistency mode. Raises `RateLimited`.
     admit: Callable[[object, str], None]
     #: Makes the server use these contributions from now on.

@@ -40,6 +40,12 @@ def needed(agent: GuardedThread) -> dict[str, Any]:
     return {each["Fingerprint"]: each["Secrets"] for each in found}
 
 
+def findings(agent: GuardedThread, check: str = "secrets") -> list[tuple[str, str]]:
+    """The node and severity of each finding that names the new key."""
+    found = [each for each in agent.ok("GET operator/findings") if each["Check"] == check]
+    return [(each["Node"], each["Severity"]) for each in found if NEW_ID in each["Text"]]
+
+
 def voters(agent: GuardedThread) -> set[str]:
     servers = agent.ok("GET operator/raft/configuration")["Servers"]
     return {each["Node"] for each in servers if each["Voter"]}
@@ -72,9 +78,25 @@ def test_a_restore_with_the_retired_key_is_refused(
         assert run(agent, "snapshot restore", "-allow-missing-keys", file) == 0
         assert run(agent, "kv get", "v/k") == 1
         assert f"lacks the key whose SHA-256 starts with {NEW_ID}" in capsys.readouterr().err
+        assert findings(agent) == [("b", "critical")]
         write_keys(tmp_path / "b.keys", OLD, NEW)
+        assert findings(agent) == []
         assert run(agent, "snapshot restore", file) == 0
         assert agent.send("GET kv/v/k?raw").text == "second"
+
+
+def test_the_finding_follows_the_last_secret_of_a_lost_key(tmp_path: Path) -> None:
+    with server(tmp_path, "a", NEW) as agent:
+        wait_until(lambda: agent.send("PUT operator/versioning?add=v/").status == 200, "versions")
+        for key in ("v/a", "v/b"):
+            agent.ok(f"PUT kv/{key}?secret", body="text")
+        write_keys(tmp_path / "a.keys", OLD)  # reads work until the next reload
+        for key in ("v/a", "v/b"):
+            assert findings(agent) == [("a", "critical")]
+            agent.ok(f"DELETE kv/{key}")
+        assert findings(agent) == [("a", "warning")]
+        assert run(agent, "kv purge", "v/a") == run(agent, "kv purge", "v/b") == 0
+        assert findings(agent) == []
 
 
 @pytest.mark.slow
@@ -94,5 +116,7 @@ def test_a_server_gets_its_vote_only_with_the_keys_that_the_voters_have(
         stack.enter_context(server(tmp_path, "c", NEW, join))
         wait_until(lambda: "c" in voters(first), "the vote of a later server")
         assert voters(first) == {"a", "c"}
+        wait_until(lambda: findings(first) == [("b", "critical")], "the finding")
+        wait_until(lambda: findings(first, "secrets-keys") == [("b", "warning")], "the comparison")
         write_keys(tmp_path / "b.keys", NEW)
         wait_until(lambda: "b" in voters(first), "the vote")

@@ -8,10 +8,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from registry.agent.api.actor import Actor
-from registry.agent.snapshot_file import inspect_archive, save_archive
+from registry.agent.snapshot_file import inspect_archive, keys_error, save_archive
+from registry.calls.base import decode
 from registry.errors import Corrupt
 from registry.plugin_api import SnapshotInfo
 from registry.runtime.background import close_in_thread, in_background
+from registry.server.secrets.calls import NeededKey
 from registry.state.backup.rows import BadRow
 
 _PART_BYTES = 1 << 20
@@ -33,8 +35,16 @@ class AgentSnapshots:
         finally:
             await close_in_thread(file)
 
-    async def verify(self, path: Path) -> SnapshotInfo:
+    async def verify(self, path: Path, *, restore: bool = False) -> SnapshotInfo:
         try:
-            return await in_background(lambda throttle: inspect_archive(path, throttle))
+            return await in_background(
+                lambda throttle: inspect_archive(path, throttle, restore=restore)
+            )
         except BadRow as error:
             raise Corrupt(f"the snapshot cannot be restored: {error}") from error
+
+    async def keys_error(self, snapshot: SnapshotInfo) -> str:
+        self._actor.reaches("path", "/v1/snapshot")
+        self._actor.require("acl", "", "write")
+        needed = decode(snapshot.needed_keys, list[NeededKey])
+        return await self._actor.run(lambda: keys_error(self._actor.target().backend, needed))

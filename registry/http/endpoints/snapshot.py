@@ -10,7 +10,14 @@ from typing import IO, Any
 from msgspec.structs import replace
 
 from registry.agent.consul_import import SnapshotRefused, consul_import
-from registry.agent.snapshot_file import STATE_BYTES_MAX, Content, read_archive, save_archive, spool
+from registry.agent.snapshot_file import (
+    STATE_BYTES_MAX,
+    Content,
+    keys_error,
+    read_archive,
+    save_archive,
+    spool,
+)
 from registry.errors import Corrupt
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
 from registry.http.bodies import BODY_TOO_LARGE
@@ -111,9 +118,8 @@ async def restore(request: ApiRequest) -> ApiResponse:
     finally:
         await close_in_thread(archive)
     try:
-        if not _WITHOUT_KEYS.of(request) and (
-            gap := await content.keys_error(request.agent.backend)
-        ):
+        needed = [] if _WITHOUT_KEYS.of(request) else content.keys.needed
+        if gap := await keys_error(request.agent.backend, needed):
             raise _NO_KEY.error(f"{gap}. {_KEY_REMEDY}")
         accepted(await replace_state(partial(_write_step, request), state))
     finally:

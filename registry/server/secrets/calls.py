@@ -53,14 +53,14 @@ class KeyReport(msgspec.Struct, frozen=True):
     needed: list[NeededKey]
     servers: list[ServerKeys]
 
-    def gaps(self) -> list[tuple[NeededKey, str]]:
-        """Each key that a voter lacks, with a text that names the key, the voters and a reason."""
+    def gaps(self) -> list[str]:
+        """For each key that a voter lacks, a text that names the key, the voters and a reason."""
         found = []
         for key in self.needed:
             if lacking := [s for s in self.servers if s.voter and key.fingerprint in s.missing]:
                 names = ", ".join(each.node for each in lacking)
                 reason = lacking[0].missing[key.fingerprint]
-                found.append((key, f"the secrets key {key} is missing on {names}: {reason}"))
+                found.append(f"the secrets key {key} is missing on {names}: {reason}")
         return found
 
 

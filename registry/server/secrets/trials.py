@@ -19,6 +19,7 @@ from registry.server.secrets.calls import (
     TRIAL_S,
     KeyReport,
     KeyReportCall,
+    NeededKey,
     ServerKeys,
     TryKeysCall,
 )
@@ -79,30 +80,35 @@ class KeyTrials:
         needed = call.of_snapshot
         if needed is None:
             needed = await self.census.needed(recount=True)
-        servers = self.consensus.configuration.servers
-        asked = (self._ask(each.id, TryKeysCall(needed)) for each in servers)
-        return KeyReport(needed, await asyncio.gather(*asked))
+        return KeyReport(needed, await self.ask_all(needed, TRIAL_S))
+
+    async def ask_all(self, needed: list[NeededKey], limit_s: float) -> list[ServerKeys]:
+        servers, call = self.consensus.configuration.servers, TryKeysCall(needed)
+        return await asyncio.gather(*(self._ask(each.id, call, limit_s) for each in servers))
 
     def _voter_ids(self) -> tuple[str, ...]:
         return voter_ids(self.consensus.configuration)
 
-    async def _ask(self, server_id: str, call: TryKeysCall) -> ServerKeys:
+    async def _ask(self, server_id: str, call: TryKeysCall, limit_s: float = TRIAL_S) -> ServerKeys:
         try:
             if server_id == self.consensus.server_id:
                 found = await self._try_keys(call)
             else:
                 address = self.peers.address_of(server_id)
-                found = await asyncio.wait_for(self.peers.probe(address, call, self.token), TRIAL_S)
+                found = await asyncio.wait_for(self.peers.probe(address, call, self.token), limit_s)
         except (RegistryError, TimeoutError) as error:
             is_too_old = isinstance(error, ServerTooOld)
             found = ServerKeys(error=str(error) or "it does not answer", is_too_old=is_too_old)
         node = self.consensus.name_of(server_id)
         return replace(found, id=server_id, node=node, voter=server_id in self._voter_ids())
 
-    async def _try_keys(self, call: TryKeysCall) -> ServerKeys:
+    async def own_keys(self, needed: list[NeededKey]) -> ServerKeys:
         if self.keeper is None:
-            return ServerKeys(missing={key.fingerprint: _NO_ACL for key in call.needed})
-        found = await self.keeper.encryptor.try_keys(call.needed)
+            return ServerKeys(missing={key.fingerprint: _NO_ACL for key in needed})
+        return await self.keeper.encryptor.try_keys(needed)
+
+    async def _try_keys(self, call: TryKeysCall) -> ServerKeys:
+        found = await self.own_keys(call.needed)
         if call.decides_vote and found.missing:
             self._log_no_vote(self.consensus.server_id, found)
         return found

@@ -26,7 +26,7 @@ from registry.errors import (
     WaitedTooLong,
 )
 from registry.hooks import HttpRoute, hookimpl
-from registry.plugin_api import Api, KeyOperation, Rule
+from registry.plugin_api import Api, KeyOperation, Rule, SnapshotInfo
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values.catalog import Check, Node, Service
 from support.access.guarded import ROOT, guarded_agent
@@ -263,6 +263,9 @@ UNDECLARED: dict[str, Callable[[Api], Awaitable[object]]] = {
     "renew": lambda api: api.sessions.renew(str(uuid.uuid4())),
     "sessions": lambda api: api.sessions.list(),
     "save": lambda api: anext(api.snapshots.save()),
+    "keys_error": lambda api: api.snapshots.keys_error(
+        SnapshotInfo(index=1, term=1, state_bytes=1)
+    ),
 }
 
 

@@ -1,0 +1,46 @@
+"""The self-checks of secrets keys."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from registry.server.secrets.trials import KeyTrials
+from registry.values.findings import Finding
+
+#: A server that is slower is left out of the comparison. Another check reports it.
+_ANSWER_S: Final = 1.5
+
+
+async def undecryptable(trials: KeyTrials, node: str) -> list[Finding]:
+    """The keys that this server's state needs and that it lacks."""
+    needed = await trials.census.needed()
+    missing = (await trials.own_keys(needed)).missing
+    return [
+        Finding(
+            severity="critical" if key.is_current else "warning",
+            text=f"{node} cannot decrypt the secrets of the key {key}: {missing[key.fingerprint]}.",
+            remedy=f"Give {node} that key, from another server or from admin/secrets.keys. If it "
+            "is lost, write these secrets again, and purge their versions and releases.",
+        )
+        for key in needed
+        if key.fingerprint in missing
+    ]
+
+
+async def unshared_keys(trials: KeyTrials) -> list[Finding]:
+    """The servers that could not read a secret which another one would write as the leader."""
+    if trials.keeper is None:
+        return []
+    servers = [each for each in await trials.ask_all([], _ANSWER_S) if not each.error]
+    writers = {each.encrypts: each.node for each in servers if each.encrypts}
+    return [
+        Finding(
+            severity="warning",
+            node=server.node,
+            text=f"{server.node} lacks the secrets key {key}, with which {writer} encrypts.",
+            remedy="Give all servers the same secrets.key_file, and run `registry reload` on each.",
+        )
+        for server in servers
+        for key, writer in writers.items()
+        if key not in server.loaded
+    ]
