@@ -7,22 +7,26 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from registry.errors import NotFound
 from registry.hooks import (
     CallHandler,
     CliCommand,
+    Finding,
     HttpRoute,
     LeaderTask,
     PanelRequest,
     PluginContext,
+    SelfCheck,
     UiPanel,
     hookimpl,
 )
 from registry.plugin_api import Rule
 
-from .commands import COMMANDS, PATH, rows
+from .checks import warning
+from .commands import COMMANDS, PATH, VERIFY_PATH, rows
 from .schedule import Schedule
 from .settings import Settings
-from .status import Report
+from .status import Report, Verdict
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -43,16 +47,37 @@ async def _request_backup(context: PluginContext, request: None, node: str) -> N
     context.state.request_backup()
 
 
+async def _verify(context: PluginContext, is_new: bool, node: str) -> Verdict | None:
+    schedule: Schedule = context.state
+    return await schedule.verify(is_new=is_new)
+
+
 REPORT = CallHandler(
     name="report", request=None, response=Report, answer=_report, needs=("operator", "", "read")
 )
 
-#: Only for management tokens: with many backups, a client could push out all older snapshots.
+#: Only for management tokens: both read the whole state.
 BACK_UP = CallHandler(name="back-up", request=None, response=None, answer=_request_backup)
+VERIFY = CallHandler(name="verify", request=bool, response=Verdict | None, answer=_verify)
 
 
-async def _ask_leader(handler: CallHandler, request: Request) -> Any:
-    return await request.state.context.call(handler, None, token=request.state.api_request.token)
+async def _ask_leader(handler: CallHandler, request: Request, body: object = None) -> Any:
+    return await request.state.context.call(handler, body, token=request.state.api_request.token)
+
+
+async def _findings(context: PluginContext) -> list[Finding]:
+    """The leader checks the backups. The other servers check that it makes any."""
+    schedule: Schedule = context.state
+    if schedule.is_leading:
+        return await schedule.findings()
+    try:
+        await context.call(REPORT, None)
+    except NotFound:
+        remedy = "Give every server the backup plugin and its settings."
+        return [
+            warning(f"The leader makes no backups, although {context.node_name} would.", remedy)
+        ]
+    return []
 
 
 async def _panel(request: PanelRequest) -> str:
@@ -88,7 +113,12 @@ def registry_leader_tasks() -> list[LeaderTask]:
 
 @hookimpl
 def registry_calls() -> list[CallHandler]:
-    return [REPORT, BACK_UP]
+    return [REPORT, BACK_UP, VERIFY]
+
+
+@hookimpl
+def registry_self_checks() -> list[SelfCheck]:
+    return [SelfCheck(name="backup", run=_findings)]
 
 
 @hookimpl
@@ -106,7 +136,15 @@ def registry_http_routes() -> list[HttpRoute]:
         await _ask_leader(BACK_UP, request)
         return Response()
 
+    async def verify(request: Request) -> Response:
+        """Make the leader restore the last backup in a temporary directory."""
+        verdict = await _ask_leader(VERIFY, request, True)
+        while verdict is None:  # each call waits for some seconds
+            verdict = await _ask_leader(VERIFY, request, False)
+        return Response(msgspec.json.encode(verdict), media_type="application/json")
+
     return [
+        HttpRoute(Route(VERIFY_PATH, verify, methods=["POST"]), needs=VERIFY.needs),
         HttpRoute(Route(PATH, status), needs=REPORT.needs),
         HttpRoute(Route(PATH, back_up, methods=["POST"]), needs=BACK_UP.needs),
     ]

@@ -1,4 +1,4 @@
-"""The commands `registry backup status` and `registry backup now`."""
+"""The commands `registry backup status`, `now` and `verify`."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ import msgspec
 from registry.client import ApiError, Client, Response, Settings
 from registry.hooks import CliCommand
 
-from .status import Report
+from .status import Report, Verdict
 
 PATH = "/v1/backup"
+VERIFY_PATH = f"{PATH}/verify"
 
 
 def _configure(parser: argparse.ArgumentParser) -> None:
@@ -27,11 +28,11 @@ def _configure_status(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-format", "--format", choices=("pretty", "json"), default="pretty")
 
 
-def _send(method: str, arguments: argparse.Namespace) -> Response | None:
+def _send(method: str, arguments: argparse.Namespace, path: str = PATH) -> Response | None:
     """Return the response, or print the error and return None."""
     client = Client(Settings(address=arguments.http_addr, token=arguments.token))
     try:
-        return client.request(method, PATH)
+        return client.request(method, path)
     except ApiError as error:
         text = error.text.strip() or error
         if error.status == 404:
@@ -71,6 +72,17 @@ def _now(arguments: argparse.Namespace) -> int:
     return 0
 
 
+def _verify(arguments: argparse.Namespace) -> int:
+    if (response := _send("POST", arguments, VERIFY_PATH)) is None:
+        return 1
+    found = msgspec.json.decode(response.body, type=Verdict)
+    if found.error:
+        print(f"Error: cannot restore {found.node}:{found.file}: {found.error}", file=sys.stderr)
+        return 1
+    print(f"Restored {found.node}:{found.file} in a temporary directory")
+    return 0
+
+
 def _time(time_ms: int) -> str:
     return f"{datetime.fromtimestamp(time_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
@@ -87,5 +99,11 @@ COMMANDS = [
         help="Make the leader save a snapshot into its backup directory",
         configure=_configure,
         run=_now,
+    ),
+    CliCommand(
+        name="backup verify",
+        help="Restore the last backup in a temporary directory, and try its secrets keys",
+        configure=_configure,
+        run=_verify,
     ),
 ]

@@ -1,4 +1,8 @@
-"""The files in the backup directory. All methods wait for the disk: call them in a thread."""
+"""The files in the backup directory. All methods wait for the disk: call them in a thread.
+
+A snapshot is named `DATACENTER-TIME-INDEX-SERIES.snap`, and pushes out only those of its series.
+The series is the cluster's id, then the origin of restored data, then "extra" if it was not due.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +12,13 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import BinaryIO
 
+from registry.plugin_api import SnapshotInfo
+
+_NAME_END = r"(?P<index>\d+)-(?P<series>(?P<cluster>[0-9a-f]{8})(-[0-9a-f]{8})?(-extra)?)\.snap"
+
+#: In place of the id, which a cluster lacks in its first moments.
+_NO_ID = "0" * 8
+
 
 class Directory:
     """The snapshots of one datacenter in a directory, which several servers may share."""
@@ -15,7 +26,7 @@ class Directory:
     def __init__(self, path: Path, datacenter: str) -> None:
         self._path, self._datacenter = path, datacenter
         name = re.escape(datacenter)
-        self._snapshot = re.compile(rf"{name}-\d{{8}}T\d{{6}}\.\d{{3}}Z-\d+\.snap")
+        self._snapshot = re.compile(rf"{name}-\d{{8}}T\d{{6}}\.\d{{3}}Z-{_NAME_END}")
         self._partial = re.compile(rf"\.{name}\.term-(\d+)\.partial")
 
     def partial_path(self, term: int) -> Path:
@@ -34,11 +45,13 @@ class Directory:
         descriptor = os.open(self.partial_path(term), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         return os.fdopen(descriptor, "wb")
 
-    def publish(self, partial: Path, time_ms: int, index: int) -> Path:
+    def publish(self, partial: Path, time_ms: int, info: SnapshotInfo, *, is_extra: bool) -> Path:
         """Give a complete file its final name, durably. The names sort by time."""
         time = datetime.fromtimestamp(time_ms // 1000, UTC)
-        name = f"{self._datacenter}-{time:%Y%m%dT%H%M%S}.{time_ms % 1000:03}Z-{index}.snap"
-        path = partial.replace(self._path / name)
+        ids = dict.fromkeys(each[:8] or _NO_ID for each in (info.cluster_id, info.origin))
+        series = "-".join(ids) + ("-extra" if is_extra else "")
+        name = f"{self._datacenter}-{time:%Y%m%dT%H%M%S}.{time_ms % 1000:03}Z-{info.index}"
+        path = partial.replace(self._path / f"{name}-{series}.snap")
         descriptor = os.open(self._path, os.O_RDONLY)
         try:
             os.fsync(descriptor)
@@ -47,15 +60,29 @@ class Directory:
         return path
 
     def prune(self, keep: int, latest: Path) -> int:
-        """Delete the oldest snapshots until `keep` are left, and return how many that were.
+        """Leave `keep` snapshots of the series of `latest`, and return how many were deleted.
 
-        `latest` always stays, even if a wrong clock has given other files later times.
+        The lowest indexes go, because a clock may be wrong. `latest` always stays.
         """
-        found = (path for path in self._path.iterdir() if self._snapshot.fullmatch(path.name))
-        old = sorted((path for path in found if path != latest), reverse=True)[keep - 1 :]
-        for path in old:
-            path.unlink(missing_ok=True)
+        found = {each.string: each for each in self._snapshots()}
+        if (last := found.pop(latest.name, None)) is None:
+            return 0
+        series = (each for each in found.values() if each["series"] == last["series"])
+        old = sorted(((int(each["index"]), each.string) for each in series), reverse=True)[
+            keep - 1 :
+        ]
+        for _, name in old:
+            (self._path / name).unlink(missing_ok=True)
         return len(old)
+
+    def foreign_file(self, info: SnapshotInfo) -> str:
+        """The newest snapshot of another cluster; "" if this one has the data of another."""
+        own = info.cluster_id[:8], _NO_ID
+        names = [each.string for each in self._snapshots() if each["cluster"] not in own]
+        return str(self._path / max(names)) if names and info.origin == info.cluster_id else ""
+
+    def _snapshots(self) -> list[re.Match[str]]:
+        return [it for path in self._path.iterdir() if (it := self._snapshot.fullmatch(path.name))]
 
 
 def sync(file: BinaryIO) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 import time
 from contextlib import aclosing, suppress
 from pathlib import Path
@@ -15,12 +16,13 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from registry.errors import RegistryError
-from registry.hooks import PluginContext
+from registry.errors import RegistryError, Rejected
+from registry.hooks import Finding, PluginContext
 
+from .checks import Checker, schedule_findings
 from .directory import Directory, sync
 from .settings import Settings
-from .status import Backup, Failure, Report, Status
+from .status import Backup, Failure, Report, Status, Verdict
 
 #: The key of the `Status` in the plugin's store.
 KEY = "status"
@@ -33,6 +35,10 @@ class Schedule:
 
     def __init__(self, context: PluginContext) -> None:
         self.context = context
+        self.is_leading = False
+        self._checker = Checker(context)
+        #: The last file that this agent wrote, and the monotonic time of its last regular backup.
+        self._own_file, self._regular_s = "", -math.inf
         self._changed = asyncio.Event()
         self._is_requested = False
         #: Whether the cause of a failure may be gone: the settings or the leader are new.
@@ -54,14 +60,27 @@ class Schedule:
         due_ms = status.due_ms(self.context.settings.interval_s, _now_ms())
         return Report(last=status.last, failure=status.failure, next_time_ms=due_ms)
 
+    async def findings(self) -> list[Finding]:
+        status, _ = await self._read()
+        found = schedule_findings(status, self.context.settings.interval_s, _now_ms())
+        return found + (await self._checker.findings(status.last.file) if status.last else [])
+
+    async def verify(self, *, is_new: bool) -> Verdict | None:
+        """Restore the last backup on trial. Returns None while that is running."""
+        status, _ = await self._read()
+        if status.last is None:
+            raise Rejected("there is no backup yet; see `registry backup status`")
+        return await self._checker.restore(status.last.file, is_new=is_new)
+
     async def lead(self, term: int) -> None:
         """Make backups until cancelled."""
-        self._may_retry = True
+        self._may_retry = self.is_leading = True
         following = self.context.tasks.supervise(self._follow_status, name="follow status")
         try:
             while True:
                 await self._step(term)
         finally:
+            self.is_leading = False
             following.cancel()
             self._set_gauges(None)
 
@@ -79,18 +98,27 @@ class Schedule:
         now_ms = _now_ms()
         left_ms = status.due_ms(settings.interval_s, now_ms) - now_ms
         is_urgent = self._is_requested or (self._may_retry and status.failure is not None)
+        # A clock that jumps, or a restore, makes a backup due although no time has passed.
+        is_early = time.monotonic() - self._regular_s < settings.interval_s / 2
+        is_extra = is_early or (left_ms > 0 and status.failure is None)
         self._is_requested = self._may_retry = False
-        if left_ms and not is_urgent:
+        if left_ms and not is_urgent and not await self._lacks_last_file(status):
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), left_ms / 1000)
             return
         directory = Directory(Path(settings.directory), self.context.datacenter)
         try:
-            backup = await self._save(directory, term)
+            backup = await self._save(directory, term, is_extra=is_extra)
             if await self._write(Status(last=backup), index):
                 await self._prune(directory, settings.keep, Path(backup.file))
         except (OSError, RegistryError) as error:
             await self._record_failure(error, status, index)
+
+    async def _lacks_last_file(self, status: Status) -> bool:
+        """Whether the last backup is out of this leader's reach. Its server may be gone."""
+        if status.last is None or status.failure or status.last.file == self._own_file:
+            return False
+        return not await asyncio.to_thread(os.path.exists, status.last.file)
 
     async def _prune(self, directory: Directory, keep: int, latest: Path) -> None:
         try:
@@ -100,7 +128,7 @@ class Schedule:
         else:
             self.context.metrics.count("deleted", deleted)
 
-    async def _save(self, directory: Directory, term: int) -> Backup:
+    async def _save(self, directory: Directory, term: int, *, is_extra: bool) -> Backup:
         """Write a snapshot, load it on trial, and only then give it its name."""
         context, partial = self.context, directory.partial_path(term)
         time_ms, began_s, size_bytes = _now_ms(), time.monotonic(), 0
@@ -110,11 +138,15 @@ class Schedule:
                     async for part in parts:
                         size_bytes += await asyncio.to_thread(file.write, part)
                 await asyncio.to_thread(sync, file)
-            index = (await context.api.snapshots.verify(partial)).index
-            path = await asyncio.to_thread(directory.publish, partial, time_ms, index)
+            info = await context.api.snapshots.verify(partial)
+            path = await asyncio.to_thread(
+                directory.publish, partial, time_ms, info, is_extra=is_extra
+            )
         finally:
             with suppress(OSError):  # it has its final name, or was never created
                 await asyncio.to_thread(partial.unlink)
+        self._own_file, self._regular_s = str(path), self._regular_s if is_extra else began_s
+        await self._checker.remember(str(path), info)
         context.metrics.count("saved")
         context.metrics.sample("duration_ms", (time.monotonic() - began_s) * 1000)
         context.logger.info("saved a snapshot: file=%s bytes=%d", path, size_bytes)
@@ -122,8 +154,9 @@ class Schedule:
             time_ms=time_ms,
             node=context.node_name,
             file=str(path),
-            index=index,
+            index=info.index,
             size_bytes=size_bytes,
+            foreign_file=await asyncio.to_thread(directory.foreign_file, info),
         )
 
     async def _record_failure(self, error: Exception, status: Status, index: int) -> None:

@@ -16,6 +16,16 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     file: str
     index: int
     size_bytes: int
+    #: The newest snapshot of another cluster beside it, if this cluster has restored none.
+    foreign_file: str = ""
+
+
+class Verdict(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """The body of `POST /v1/backup/verify`. `error` is empty if the file was restored."""
+
+    node: str
+    file: str
+    error: str
 
 
 class Failure(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):

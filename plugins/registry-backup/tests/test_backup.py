@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import re
 import stat
 import sys
 import time
@@ -20,14 +21,16 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import registry_backup
-from registry_backup import commands, schedule
+from registry_backup import checks, commands, schedule
 from registry_backup.directory import Directory
 from registry_backup.settings import Settings
 from registry_backup.status import Backup, Failure, Status
 
 from registry.errors import DiskFull
+from registry.plugin_api import SnapshotInfo
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.access.guarded import ACL, Guarded
+from support.access.guarded import ACL, AS_ROOT, ROOT, Guarded
+from support.leaks.cluster import new_key, write_keys
 from support.timing.waiting import until
 
 
@@ -69,6 +72,11 @@ async def back_up(agent: InProcessAgent, after: Path) -> Path:
     return await next_backup(agent, after)
 
 
+async def findings(agent: InProcessAgent) -> str:
+    found = (await agent.http.get("/v1/operator/findings")).raise_for_status().json()
+    return " ".join(each["Text"] for each in found if each["Check"] == "backup")
+
+
 async def test_the_panel_shows_the_status(tmp_path: Path) -> None:
     config = {**section(tmp_path / "<b>"), "ui_config": {"enabled": True}}
     async with agent_with(config) as agent:
@@ -93,10 +101,10 @@ async def test_backups_are_private_can_be_restored_and_old_ones_go(
     async with agent_with(section(directory, keep=2)) as agent:
         first = await next_backup(agent)
         await agent.http.put("/v1/kv/a", content=b"saved")
-        second = await back_up(agent, first)
+        second = await back_up(agent, await back_up(agent, first))
         assert await run("now", agent) == 0
         third = await next_backup(agent, second)
-        await until(lambda: set(directory.iterdir()) == {second, third})
+        await until(lambda: set(directory.iterdir()) == {first, second, third})
         assert [stat.S_IMODE(each.stat().st_mode) for each in (directory, third)] == [0o700, 0o600]
 
         status = await status_of(agent)
@@ -106,7 +114,7 @@ async def test_backups_are_private_can_be_restored_and_old_ones_go(
         assert f"File          test-node:{third}\n" in capsys.readouterr().out
         assert await run("status", agent, "-format=json") == 0
         assert json.loads(capsys.readouterr().out) == status
-        assert "consul_plugins_backup_saved 3\n" in (await agent.http.get("/metrics")).text
+        assert "consul_plugins_backup_saved 4\n" in (await agent.http.get("/metrics")).text
 
         await agent.http.put("/v1/kv/a", content=b"changed")
         (await agent.http.put("/v1/snapshot", content=third.read_bytes())).raise_for_status()
@@ -127,11 +135,12 @@ async def test_a_damaged_snapshot_does_not_count_and_deletes_nothing(
             assert status["Last"]["File"] == str(good)
             assert status["Failure"]["Error"].startswith("Corrupt: ")
             await until(lambda: list(tmp_path.iterdir()) == [good])
+            assert "The last backup failed on test-node: Corrupt" in await findings(agent)
             assert await run("status", agent) == 1
             assert "on test-node: Corrupt: " in capsys.readouterr().out
         retried = await next_backup(agent, good)
         assert (await status_of(agent))["Failure"] is None
-        await until(lambda: list(tmp_path.iterdir()) == [retried])
+        await until(lambda: set(tmp_path.iterdir()) == {good, retried})
 
 
 @pytest.mark.parametrize("is_store_full", [False, True])
@@ -164,8 +173,11 @@ async def test_after_a_failure_a_request_and_new_settings_act_at_once(
 async def test_a_backup_counts_even_if_old_ones_cannot_be_deleted(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    (tmp_path / "dc1-19700101T000000.000Z-1.snap").mkdir()
     async with agent_with(section(tmp_path, keep=1)) as agent:
+        old = await back_up(agent, await next_backup(agent))
+        old.unlink()
+        old.mkdir()
+        await back_up(agent, old)
         await until(lambda: "cannot delete old snapshots" in caplog.text)
         await back_up(agent, await next_backup(agent))
         assert agent.report("backup")["Errors"] == []
@@ -177,6 +189,7 @@ async def test_it_does_nothing_until_a_reload_configures_it(
     async with agent_with({}) as agent:
         assert (await agent.http.get("/v1/backup")).status_code == 404
         assert agent.report("backup")["Tasks"] == []
+        assert await findings(agent) == ""
         agent.write_config("backup.json", section(tmp_path))
         await agent.http.put("/v1/agent/reload")
         first = await next_backup(agent)
@@ -194,7 +207,72 @@ async def test_with_access_control_it_needs_no_token_but_its_clients_do(tmp_path
         assert (await agent.send("GET backup", "")).status_code == 403
         assert (await agent.send("GET backup", operator)).status_code == 200
         assert (await agent.send("POST backup", operator)).status_code == 403
+        assert (await agent.send("POST backup/verify", operator)).status_code == 403
         assert (await agent.send("POST backup")).status_code == 200
+
+
+async def test_a_blank_server_deletes_no_backup_and_names_the_good_one(tmp_path: Path) -> None:
+    async with agent_with(section(tmp_path, keep=1)) as agent:
+        good = await back_up(agent, first := await next_backup(agent))
+    async with agent_with(section(tmp_path, keep=1)) as agent:
+        empty = await back_up(agent, await next_backup(agent))
+        await back_up(agent, empty)
+        await until(lambda: not empty.exists())
+        assert (first.exists(), good.exists()) == (True, True)
+        assert f"{good} is a backup of another" in await findings(agent)
+        first.unlink()  # the restored status names it
+        (await agent.http.put("/v1/snapshot", content=good.read_bytes())).raise_for_status()
+        await next_backup(agent, first)
+        assert await findings(agent) == ""
+
+
+async def test_a_clock_that_jumps_pushes_out_no_regular_backup(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with agent_with(section(tmp_path, keep=1)) as agent:
+        files = [await next_backup(agent)]
+        for days in (8, 16):
+            now_ms = time.time_ns() // 1_000_000 + days * 86_400_000
+            monkeypatch.setattr(schedule, "_now_ms", lambda now_ms=now_ms: now_ms)
+            files.append(await back_up(agent, files[-1]))
+        await until(lambda: not files[1].exists())
+        assert files[0].exists()
+
+
+async def test_verify_and_the_findings_notice_a_missing_key_and_a_damaged_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(checks, "WAIT_S", 0.001)  # so that a restore takes several calls
+    secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
+    async with agent_with({**section(tmp_path), "acl": ACL, "secrets": secrets}) as agent:
+        agent.http.headers.update(AS_ROOT)
+        await until(Guarded(agent).is_ready)
+        first = await next_backup(agent)
+        await Guarded(agent).ok("PUT kv/a?secret", body="text")
+        file = await back_up(agent, first)
+        assert (await run("verify", agent, f"-token={ROOT}"), await findings(agent)) == (0, "")
+        for harm, reason in (
+            (lambda: write_keys(tmp_path / "keys", new_key()), "is missing on test-node"),
+            (lambda: file.write_bytes(file.read_bytes()[:200]), "failed to decompress"),
+            (file.unlink, "No such file"),
+        ):
+            harm()
+            assert reason in await findings(agent)
+            assert await run("verify", agent, f"-token={ROOT}") == 1
+            assert reason in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("age_s", "count"), [(3700, 0), (7300, 1)])
+def test_an_old_backup_is_a_finding(age_s: int, count: int) -> None:
+    assert len(checks.schedule_findings(Status(last=saved_at(0)), 3600, age_s * 1000)) == count
+
+
+def test_our_systemd_unit_can_write_to_the_documented_directory() -> None:
+    folders = Path(__file__).resolve().parents
+    (directory,) = re.findall(r'"directory": "(.*?)"', (folders[1] / "README.md").read_text())
+    unit = (folders[3] / "examples/deploy/systemd/registry.service").read_text()
+    (names,) = re.findall(r"(?m)^StateDirectory=(.*)", unit)
+    assert directory in [f"/var/lib/{name}" for name in names.split()]
 
 
 def saved_at(time_ms: int) -> Backup:
@@ -226,12 +304,14 @@ def test_retention_spares_the_latest_snapshot_and_foreign_files(tmp_path: Path) 
     for path in foreign:
         path.touch()
 
-    def save(time_ms: int) -> Path:
+    def save(time_ms: int, index: int, origin: str = "a" * 36) -> Path:
         directory.create_partial(1).close()
-        return directory.publish(directory.partial_path(1), time_ms, index=7)
+        info = SnapshotInfo(index=index, term=1, state_bytes=1, cluster_id="a" * 36, origin=origin)
+        return directory.publish(directory.partial_path(1), time_ms, info, is_extra=False)
 
-    *_, newest, latest = map(save, (2_000, 3_000, 10_000, 1_005))  # then the clock was set back
-    assert latest.name == "dc1-19700101T000001.005Z-7.snap"
+    foreign.add(save(1, 1, origin="b" * 36))
+    *_, newest, latest = map(save, (2_000, 99_000, 3_000, 1_005), (8, 9, 10, 7))
+    assert latest.name == "dc1-19700101T000001.005Z-7-aaaaaaaa.snap"
     assert directory.prune(2, latest) == 2
     assert set(tmp_path.iterdir()) == {*foreign, newest, latest}
 
