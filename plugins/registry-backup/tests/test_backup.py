@@ -262,6 +262,25 @@ async def test_verify_and_the_findings_notice_a_missing_key_and_a_damaged_file(
             assert reason in capsys.readouterr().err
 
 
+@pytest.mark.slow
+async def test_a_follower_reports_a_leader_without_the_settings(tmp_path: Path) -> None:
+    def server(name: str, flag: str, **config: Any) -> Any:
+        return agent_in_process(
+            {"backup": registry_backup},
+            config={"node_name": name, **config},
+            arguments=("-server", flag),
+            data_dir=tmp_path / name,
+        )
+
+    async def is_reported() -> bool:
+        return "The leader makes no backups, although b would" in await findings(leader)
+
+    async with server("a", "-bootstrap") as leader:
+        port = (await leader.http.get("/v1/agent/self")).json()["Member"]["Port"]
+        async with server("b", f"-retry-join=127.0.0.1:{port}", **section(tmp_path)):
+            await until(is_reported)
+
+
 @pytest.mark.parametrize(("age_s", "count"), [(3700, 0), (7300, 1)])
 def test_an_old_backup_is_a_finding(age_s: int, count: int) -> None:
     assert len(checks.schedule_findings(Status(last=saved_at(0)), 3600, age_s * 1000)) == count

@@ -10,6 +10,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.tokens import TokenCheck
 from registry.hooks import SelfCheck
 from registry.runtime.wall_clock import now_ms
+from registry.server.secrets.findings import undecryptable, unshared_keys
 from registry.server.server import Server
 from registry.state.indexes import last_indexes
 from registry.values.findings import LOG_ENGINE, Finding
@@ -27,6 +28,10 @@ def core_checks(server: Server) -> list[SelfCheck]:
         SelfCheck(name="disk", run=disk),
         SelfCheck(name=LOG_ENGINE, run=log_engine),
         SelfCheck(name="lost-data", run=partial(lost_data, server), where="leader"),
+        SelfCheck(name="secrets", run=lambda it: undecryptable(server.key_trials, it.node_name)),
+        SelfCheck(
+            name="secrets-keys", run=lambda _: unshared_keys(server.key_trials), where="leader"
+        ),
         SelfCheck(name="tokens", run=TokenCheck(server).run, where="leader"),
     ]
 
