@@ -20,6 +20,7 @@ from collections.abc import (
     Iterator,
     Mapping,
 )
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol
@@ -35,6 +36,7 @@ from registry.agent.clock import LoopClock
 from registry.agent.consul_import import consul_import
 from registry.agent.data_directory import prepare_data_directory
 from registry.agent.encryption.expiry import ExpiryWarnings
+from registry.agent.encryption.fingerprints import LoadedFiles
 from registry.agent.extensions import SyncParts, agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.coordinates import CoordinateSync
@@ -63,8 +65,9 @@ from registry.agent.watches.runner import Render, Watches
 from registry.calls.syncs import AgentProof, OwnRecordsCall
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
+from registry.errors import RegistryError
 from registry.hooks import FrontEndServer
-from registry.membership.serf.values import UserEvent
+from registry.membership.serf.values import QueryEvent, UserEvent
 from registry.plugin_api import HttpRelay
 from registry.plugins.lifecycle import Lifecycle
 from registry.raft.shell.disk import stored_identity
@@ -295,7 +298,10 @@ class AgentParts:
             systemd,
             self._config_changed,
             self._plugins_changed,
+            pools.lan.keys,
         )
+        self._files = LoadedFiles(config)
+        pools.fingerprint_queries.subscribe(self._tell_fingerprints)
 
     async def start_views(self) -> None:
         views, own = self._role.views, OwnNode(self.local, self.facade.node_id)
@@ -362,8 +368,15 @@ class AgentParts:
         elif name.startswith(PREFIX):
             self._events.receive_gossip(name, payload)
 
+    def _tell_fingerprints(self, query: QueryEvent) -> None:
+        answer = self._files.answer(self.reloader.loaded.config.encrypt)
+        with suppress(RegistryError):  # too late or too long: the asker reports the silence
+            self._role.pools.lan.respond(query, answer)
+
     def _config_changed(self) -> None:
+        files = LoadedFiles(self.facade.config)  # first, to be never newer than the contexts
         self._role.configure(self.facade)
+        self._files = files
         self.expiries.reloaded()
         for front_end in self.front_ends:
             front_end.configure(self.facade)

@@ -11,6 +11,7 @@ from registry.calls.base import Call
 from registry.calls.datacenters import DatacenterServers
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.coordinates import Coordinate
+from registry.values.fingerprints import Fingerprints
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member
 
@@ -75,6 +76,10 @@ class Membership(Protocol):
 
     async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
         """Mark a failed member as left. Raises `NotFound` if no member has that name."""
+        ...
+
+    async def fingerprints(self) -> dict[str, Fingerprints]:
+        """Ask all members of the datacenter. Returns the answers that came in time, by node."""
         ...
 
     async def keys(

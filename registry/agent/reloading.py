@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from asyncio import sleep
+from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 
@@ -56,7 +57,9 @@ class Reloader:
         systemd: Systemd,
         on_config: Callable[[], None],
         on_plugins: Callable[[], None],
+        gossip_keys: Callable[[], Sequence[bytes]],
     ) -> None:
+        self._gossip_keys = gossip_keys
         self._flags, self._plugins, self._started = startup
         self.loaded = self._started
         self._facade = facade
@@ -126,6 +129,7 @@ class Reloader:
         before = self._plugins.settings
         try:
             new = await asyncio.to_thread(self._read, only_if_changed)
+            self._accept_rotated(new.config.encrypt)
             report = plan_reload(self.loaded, new)
             if only_if_changed and not report.items and new.watched == self.loaded.watched:
                 return report
@@ -155,6 +159,14 @@ class Reloader:
         if pending:
             logger.warning("reload: a restart is pending for: %s", ", ".join(pending))
         return replace(report, pending_restart=pending)
+
+    def _accept_rotated(self, key: str) -> None:
+        """A new `encrypt` that is in the keyring already needs no restart."""
+        if key != self._started.config.encrypt and b64decode(key) in self._gossip_keys():
+            self._started, self.loaded = (
+                replace(each, config=replace(each.config, encrypt=key))
+                for each in (self._started, self.loaded)
+            )
 
     def _read(self, after_edit: bool) -> LoadedConfig:
         """Read and validate the configuration files.

@@ -21,6 +21,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from registry.errors import Rejected
 from registry.values.certificate_names import dns_name_error
+from registry.values.fingerprints import fingerprint
 
 #: A certificate is valid from this long ago, for hosts whose clocks are behind.
 CLOCK_SKEW = timedelta(minutes=5)
@@ -84,15 +85,34 @@ def new_certificate(
 
     Its holder can be a TLS client and, with `serves`, a TLS server.
     """
+    uses = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if serves else [])]
+    rights = x509.ExtendedKeyUsage(uses), x509.SubjectAlternativeName(_names(dns_names, addresses))
+    return _issued(authority, authority_key, public, _subject(name), lifetime, rights)
+
+
+def renewed_certificate(
+    former: str, authority: str, authority_key: str, public: str, lifetime: timedelta
+) -> str:
+    """Like `new_certificate`, with the names and uses of the certificate `former`."""
+    old, kinds = _certificate(former), (x509.ExtendedKeyUsage, x509.SubjectAlternativeName)
+    rights = [each.value for each in old.extensions if isinstance(each.value, kinds)]
+    return _issued(authority, authority_key, public, old.subject, lifetime, rights)
+
+
+def _issued(
+    authority: str,
+    authority_key: str,
+    public: str,
+    subject: x509.Name,
+    lifetime: timedelta,
+    rights: Iterable[x509.ExtensionType],
+) -> str:
     issuer, signer = _certificate(authority), _private_key(authority_key)
     if issuer.public_key() != signer.public_key():
         raise Rejected("the key does not belong to the certificate of the authority")
-    uses = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if serves else [])]
-    builder = (
-        _builder(_subject(name), issuer.subject, _public_key(public), lifetime, is_authority=False)
-        .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
-        .add_extension(x509.SubjectAlternativeName(_names(dns_names, addresses)), critical=False)
-    )
+    builder = _builder(subject, issuer.subject, _public_key(public), lifetime, is_authority=False)
+    for each in rights:
+        builder = builder.add_extension(each, critical=False)
     for extension in issuer.extensions:
         if isinstance(extension.value, x509.SubjectKeyIdentifier):
             link = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(extension.value)
@@ -110,13 +130,30 @@ def dns_names_of(certificate: str) -> list[str]:
 
 def read_certificate_files(files: Iterable[Path]) -> dict[x509.Certificate, Path]:
     """Return the certificates of these files in order. Skips what cannot be read."""
-    found = {}
+    found: dict[x509.Certificate, Path] = {}
     for file in files:
         with suppress(OSError):
-            for block in _PEM_BLOCK.findall(file.read_bytes()):
-                with suppress(ValueError, x509.InvalidVersion):
-                    found[x509.load_pem_x509_certificate(block)] = file
+            found |= dict.fromkeys(certificates_in(file.read_bytes()), file)
     return found
+
+
+def certificates_in(content: bytes) -> list[x509.Certificate]:
+    """Return the certificates of a PEM file in order. Skips invalid ones."""
+    found = []
+    for block in _PEM_BLOCK.findall(content):
+        with suppress(ValueError, x509.InvalidVersion):
+            found.append(x509.load_pem_x509_certificate(block))
+    return found
+
+
+def fingerprint_of(certificate: x509.Certificate) -> str:
+    return fingerprint(certificate.public_bytes(Encoding.DER))
+
+
+def by_fingerprint(text: str) -> dict[str, str]:
+    """Return the certificates of a PEM text in order, each as a text of its own."""
+    found = certificates_in(text.encode())
+    return {fingerprint_of(each): each.public_bytes(Encoding.PEM).decode() for each in found}
 
 
 def lifetime_of(certificate: x509.Certificate) -> tuple[int, int]:

@@ -88,6 +88,7 @@ from registry.server.rpc_handlers import (
 )
 from registry.server.secrets.census import StateCensus
 from registry.server.secrets.keeper import SecretKeeper
+from registry.server.secrets.reencryption import reencryption
 from registry.server.secrets.trials import KeyTrials
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
@@ -281,6 +282,7 @@ def _write_steps(
     guards = [step for each in extensions for step in each.guards]
     preparations = [
         preparation("prepare restore", SwitchState, restore),
+        reencryption(access.state, parts.secrets),
         *(step for each in extensions for step in each.preparations),
     ]
     prepared = tuple(kind for step in preparations for kind in step.commands)

@@ -183,7 +183,21 @@ PLAIN_ROWS: Final = PlainRows(
         _RELEASES: _read_release,
     }
 )
-SECRET_ROWS: Final = SecretRows("keys", ENTRIES, lambda raw: sealed_value(decode_entry(raw).value))
+
+
+def _reseal(tx: Transaction, row: bytes, raw: bytes, sealed: bytes) -> None:
+    entry = msgspec.structs.replace(decode_entry(raw), value=SecretValue(sealed=sealed))
+    tx.put(row, _encode(entry))
+    tx.touch(kv_topic(row[len(ENTRIES) :]))  # caches hold the ciphertext
+
+
+SECRET_ROWS: Final = SecretRows(
+    "keys",
+    ENTRIES,
+    sealed=lambda raw: sealed_value(decode_entry(raw).value),
+    key=lambda row, raw: row[len(ENTRIES) :],
+    reseal=_reseal,
+)
 
 
 # Reading

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from registry.state.base import Transaction
+
 
 class SecretRows(NamedTuple):
     """Rows that may hold a secret. A command that stores a new one must mark `kv.SECRETS_INDEX`."""
@@ -13,5 +15,9 @@ class SecretRows(NamedTuple):
     prefix: bytes
     #: Returns the ciphertext in the value of a row; empty if it has none.
     sealed: Callable[[bytes], bytes]
+    #: Takes a row and its value, and returns the name of the key to which the ciphertext is bound.
+    key: Callable[[bytes, bytes], bytes]
+    #: Takes a row, its value and a new ciphertext of the same secret, and stores that.
+    reseal: Callable[[Transaction, bytes, bytes, bytes], None]
     #: Whether only reads of the past need these rows.
     is_history: bool = False

@@ -23,6 +23,7 @@ from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN
 from registry.testing.consensus import InstantBackend
 from registry.values.coordinates import Coordinate
+from registry.values.fingerprints import Fingerprints
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member
 
@@ -56,6 +57,9 @@ class OneMember:
 
     async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
         raise NotFound(f"No node found with name '{node}'")
+
+    async def fingerprints(self) -> dict[str, Fingerprints]:
+        return {}
 
     async def keys(
         self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0, token: str = ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gzip
 import json
 import logging
@@ -31,6 +32,7 @@ from registry.hooks import (
     hookimpl,
 )
 from registry.server import long_reads
+from registry.server.secrets import reencryption
 from registry.server.secrets.encryption import Encryptor
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
@@ -251,7 +253,7 @@ def test_the_secret_of_a_release_is_in_no_file_log_or_snapshot(
 
 def test_after_reencrypt_no_release_needs_the_old_key(tmp_path: Path) -> None:
     old, new, path = new_key(), new_key(), tmp_path / "keys"
-    first = {f"s{n}": f"{TEXT}{n}" for n in range(30)}  # more than one command takes
+    first = {f"s{n}": f"{TEXT}{n}" for n in range(30)}
     with guarded_thread(
         tmp_path, "a", *SERVER, secrets={"key_file": write_keys(path, old)}
     ) as agent:
@@ -264,14 +266,15 @@ def test_after_reencrypt_no_release_needs_the_old_key(tmp_path: Path) -> None:
         for secrets in (first, {"s0": "second"}):
             agent.ok("PUT /v1/release/apply", body=with_secrets("pay", **secrets))
         use(new)
-        for line in ("GET /v1/appconfig/pay", "PUT /v1/release/reencrypt"):
+        for line in ("GET /v1/appconfig/pay", "PUT /v1/operator/reencrypt"):
             assert "lacks the key whose SHA-256" in agent.send(line).text
         for body in ({"Files": {"pay/default.yaml": "a: 1"}}, {"Rollback": 1, "Secrets": True}):
             assert (
                 "cannot decrypt the secret" in agent.send("PUT /v1/release/apply", body=body).text
             )
         use(new, old)
-        assert main(["release", "reencrypt", f"-http-addr={agent.address}", f"-token={ROOT}"]) == 0
+        flags = ["-reencrypt", f"-http-addr={agent.address}", f"-token={ROOT}"]
+        assert main(["rotate", "secrets", *flags]) == 0
         use(new)
         assert agent.ok("GET /v1/appconfig/pay") == first | {"s0": "second"}
         assert (
@@ -279,6 +282,60 @@ def test_after_reencrypt_no_release_needs_the_old_key(tmp_path: Path) -> None:
         )
         assert agent.ok("GET /v1/appconfig/pay") == first
     assert TEXT.encode() not in inflated(files(tmp_path))
+
+
+def test_a_release_that_a_rotation_overtakes_gets_the_new_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    encrypt, path, later = Encryptor.encrypt, tmp_path / "keys", [new_key()]
+
+    async def overtaken(encryptor: Encryptor, key: bytes, plain: bytes) -> bytes:
+        sealed = await encrypt(encryptor, key, plain)
+        if later:
+            write_keys(path, later.pop())
+            await asyncio.to_thread(agent.ok, "PUT /v1/agent/reload")
+        return sealed
+
+    monkeypatch.setattr(Encryptor, "encrypt", overtaken)
+    settings = {"key_file": write_keys(path, new_key())}
+    with guarded_thread(tmp_path, "a", *SERVER, secrets=settings) as agent:
+        wait_until(lambda: agent.send("GET /v1/release/list").status == 200, "the feature level")
+        agent.ok("PUT /v1/release/apply", body=with_secrets("pay", password=TEXT))
+        assert agent.ok("GET /v1/appconfig/pay") == {"password": TEXT}
+
+
+def test_reencrypt_is_no_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    old, new, path = new_key(), new_key(), tmp_path / "keys"
+    reencrypt, races = Encryptor.reencrypt, {b"deleted": "DELETE", b"written": "PUT"}
+
+    async def overtaken(encryptor: Encryptor, key: bytes, raw: bytes) -> bytes:
+        if method := races.pop(key, None):
+            await asyncio.to_thread(agent.ok, f"{method} /v1/kv/{key.decode()}", body=TEXT)
+        return await reencrypt(encryptor, key, raw)
+
+    monkeypatch.setattr(Encryptor, "reencrypt", overtaken)
+    monkeypatch.setattr(reencryption, "ROWS_MAX", 3)
+    settings = {"key_file": write_keys(path, old)}
+    with guarded_thread(tmp_path, "a", *SERVER, secrets=settings) as agent:
+        wait_until(lambda: agent.send("GET /v1/release/list").status == 200, "the feature level")
+        for key in ("deleted", "written", *(f"config/{n}" for n in range(20))):
+            agent.ok(f"PUT /v1/kv/{key}?secret", body=key)
+        index = agent.ok("GET /v1/kv/config/0")[0]["ModifyIndex"]
+        session = agent.ok("PUT /v1/session/create", body={"Checks": []})["ID"]
+        assert agent.ok(f"PUT /v1/kv/config/0?flags=7&acquire={session}", body="second")
+        reads = ["kv/config/?recurse", "kv/config/0", "history/config/0"] * 3  # fills the caches
+        before = [agent.ok(f"GET /v1/{each}") for each in reads]
+        for keys in ((new, old), (new,)):
+            write_keys(path, *keys)
+            agent.ok("PUT /v1/agent/reload")
+            if old in keys:
+                agent.ok("PUT /v1/operator/reencrypt")
+        assert [agent.ok(f"GET /v1/{each}") for each in reads] == before
+        assert shown(agent, "written") == (ENCODED, True)
+        assert agent.send("GET /v1/kv/deleted").status == 404
+        agent.ok(f"PUT /v1/kv/config/0?release={session}")
+        agent.ok(f"PUT /v1/history-rollback/config/0?to={index}")
+        assert agent.send("GET /v1/kv/config/0?raw").text == "config/0"
 
 
 @pytest.mark.parametrize(("key", "status"), [("refused", 400), ("fails", 403)])

@@ -29,12 +29,14 @@ from registry.membership.agent_tags import (
 )
 from registry.membership.serf.key_queries import PLAIN_TEXT
 from registry.membership.serf.messages import encode_tags
-from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEvent
+from registry.membership.serf.queries import NewQuery
+from registry.membership.serf.values import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from registry.membership.shell.pool import GossipPool
 from registry.membership.swim.wire import META_BYTES_MAX
 from registry.runtime.tasks import task_group
 from registry.values.certificate_expiry import EXPIRY_TAGS
 from registry.values.coordinates import Coordinate
+from registry.values.fingerprints import QUERY, Fingerprints
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member, MemberStatus
 from registry.values.publisher import Publisher
@@ -69,6 +71,7 @@ class Pools:
         #: Each change and each user event in the LAN pool, in order. Subscribers must not block.
         self.member_changes = Publisher[Member]()
         self.user_events = Publisher[UserEvent]()
+        self.fingerprint_queries = Publisher[QueryEvent]()
         #: The name of each restarting member that an operator has forced to leave.
         self.forced_leaves = Publisher[str]()
         self.has_started = self._is_leaving = False
@@ -195,6 +198,8 @@ class Pools:
                     self.forced_leaves.publish(event.payload.decode(errors="replace"))
                 elif isinstance(event, UserEvent):
                     self.user_events.publish(event)
+                elif event.name == QUERY:
+                    self.fingerprint_queries.publish(event)
 
     def _member_changed(self, member: Member) -> None:
         self.missing_servers.member_changed(member)
@@ -283,6 +288,13 @@ class Pools:
         call = KeysCall(operation, key, relay_factor)
         ask = self._ask_server_for_keys
         return await (ask(call, token) if ask else self.change_keys(call))
+
+    async def fingerprints(self) -> dict[str, Fingerprints]:
+        found = {}
+        for node, payload in (await self.lan.ask_all(NewQuery(name=QUERY)))[1].items():
+            with suppress(msgspec.DecodeError, UnicodeError):  # it counts as no answer
+                found[node] = msgspec.msgpack.decode(payload, type=Fingerprints)
+        return found
 
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
         """Like `keys`, but only in the pools that this agent is in."""

@@ -23,6 +23,9 @@ CONFIG_DIR, DATA_DIR = Path("/etc/registry.d"), Path("/var/lib/registry")
 #: The audit log shares a disk with the data, so it has a limit: about 250 MB.
 _AUDIT_ROTATION = {"rotate_bytes": 25_000_000, "rotate_max_files": 10}
 
+#: The comment after a key in `admin/secrets.keys` that only older snapshots need.
+RETIRED = "# retired"
+
 #: Texts by the names of their files.
 Files = dict[str, str]
 
@@ -84,6 +87,11 @@ def agent_token(cluster: Cluster, node: str, secret: str) -> dict[str, Any]:
     }
 
 
+def keys_in_use(text: str) -> str:
+    """Return the lines of `admin/secrets.keys` that the servers get."""
+    return "".join(line for line in text.splitlines(keepends=True) if RETIRED not in line)
+
+
 def cli_files(cluster: Cluster, secrets: Secrets) -> Files:
     """Return a certificate for clients of the HTTPS API, and its key."""
     return _certificate_files("cli", cluster, secrets, addresses=[])
@@ -99,7 +107,7 @@ def host_files(
         return files | {"client.json": _json({"auto_encrypt": {"tls": True}})}
     return files | {
         "server.json": _json(_server_config(cluster, secrets, host, config_dir)),
-        "secrets.keys": secrets.secrets_keys,
+        "secrets.keys": keys_in_use(secrets.secrets_keys),
         **_certificate_files("server", cluster, secrets, ["127.0.0.1", host.address]),
     }
 

@@ -138,6 +138,8 @@ def _add(directory: ClusterDirectory, hosts: Sequence[Host]) -> None:
     directory.add(hosts)
     _print_hosts(directory, hosts)
     _print_commands(hosts, [_tokens_command(directory), *_start_commands(directory, hosts)])
+    if directory.rotation_file("gossip").exists():
+        print(f"Then finish `{PROGRAM} rotate gossip`: until then, they may be unable to join.")
 
 
 def _create_tokens(directory: ClusterDirectory, wait_s: float, revived: Sequence[str]) -> None:

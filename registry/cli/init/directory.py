@@ -7,12 +7,14 @@ data/          data, logs and process ids of the agents that run on this machine
 
 from __future__ import annotations
 
+import fcntl
 import json
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -36,13 +38,15 @@ from registry.cli.init.cluster import (
 from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME
 from registry.client import Settings
 from registry.runtime.certificates import new_authority, new_key
-from registry.runtime.private_files import open_private, replace_private_file
+from registry.runtime.private_files import open_private, replace_private_file, sync_directory
+
+T = TypeVar("T")
 
 #: The name of the DNS token among those of the hosts. No host can have it.
 DNS_TOKEN = "_dns"
 
 #: The file of each secret. `tls cert create` finds the authority by these names.
-_SECRET_FILES = Secrets(
+SECRET_FILES = Secrets(
     authority=f"{DOMAIN}-agent-ca.pem",
     authority_key=f"{DOMAIN}-agent-ca-key.pem",
     management_token="management.token",
@@ -55,6 +59,7 @@ class ClusterDirectory:
         self.path = path
         self.admin, self.hosts, self.data = path / "admin", path / "hosts", path / "data"
         self._description = self.admin / "cluster.json"
+        self._journal = self.admin / "unwritten-files.json"
 
     def create(self, datacenter: str, hosts: Sequence[Host]) -> None:
         """Write a new cluster. Raises `CommandError` unless the directory is missing or empty."""
@@ -71,12 +76,17 @@ class ClusterDirectory:
             folder.mkdir(mode=0o700)
         if servers[0].is_local:
             self.data.mkdir(mode=0o700)
-        _write(self.admin, dict(zip(_SECRET_FILES, secrets, strict=True)))
+        _write(self.admin, dict(zip(SECRET_FILES, secrets, strict=True)))
         _write(self.admin, cli_files(cluster, secrets) | {"env.sh": self._variables(servers[0])})
         self._write_hosts(cluster, hosts)
 
     def add(self, hosts: Sequence[Host]) -> None:
         """Write further hosts. Raises `CommandError` if a name or a server's address is in use."""
+        self.cluster()  # its error is clearer than that of the lock
+        with self.locked():
+            self._add(hosts)
+
+    def _add(self, hosts: Sequence[Host]) -> None:
         cluster = self.cluster()
         names = {each.name.lower() for each in self.hosts.iterdir()}
         for host in hosts:
@@ -90,16 +100,46 @@ class ClusterDirectory:
         servers = (*kept, *(each for each in hosts if each.is_server))
         self._write_hosts(msgspec.structs.replace(cluster, servers=servers), hosts)
 
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Exclude other commands from the files, and complete an interrupted `replace`."""
+        with open(self.admin / SECRET_FILES.management_token) as lock:  # no command replaces it
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if self._journal.exists():
+                self._apply_journal()
+            yield
+
+    def replace(self, files: Mapping[Path, str]) -> None:
+        """Write all files or none, durably: a key is useless without its certificate."""
+        texts = {str(path.relative_to(self.path)): text for path, text in files.items()}
+        replace_private_file(self._journal, json.dumps(texts).encode())
+        sync_directory(self.admin)
+        self._apply_journal()
+
+    def _apply_journal(self) -> None:
+        for name, text in read_json(self._journal, dict[str, str]).items():
+            if (path := self.path / name).parent.exists():  # else its host was removed
+                replace_private_file(path, text.encode())
+                sync_directory(path.parent)
+        self._journal.unlink()
+        sync_directory(self.admin)
+
+    def rotation_file(self, kind: str) -> Path:
+        """The progress of an unfinished `rotate`."""
+        return self.admin / f"rotation-{kind}.json"
+
+    def described(self, cluster: Cluster) -> dict[Path, str]:
+        """The description as a file for `replace`."""
+        return {self._description: msgspec.json.format(msgspec.json.encode(cluster)).decode()}
+
     def cluster(self) -> Cluster:
         """Read the description. Raises `CommandError` if it is missing or invalid."""
         try:
-            return msgspec.json.decode(self._description.read_bytes(), type=Cluster)
+            return read_json(self._description, Cluster)
         except FileNotFoundError:
             raise CommandError(
                 f"{self._description} is missing: run {PROGRAM} init first, or name its -dir"
             ) from None
-        except msgspec.DecodeError as error:
-            raise CommandError(f"{self._description}: {error}") from error
 
     def tokens(self) -> dict[str, dict[str, Any]]:
         """The token of each present host by its name, and `DNS_TOKEN`. Raises `CommandError`."""
@@ -125,8 +165,8 @@ class ClusterDirectory:
         admin = self.admin.absolute()
         return Settings(
             address=f"https://{server.url_address}:{HTTPS_PORT}",
-            token_file=str(admin / _SECRET_FILES.management_token),
-            ca_file=str(admin / _SECRET_FILES.authority),
+            token_file=str(admin / SECRET_FILES.management_token),
+            ca_file=str(admin / SECRET_FILES.authority),
             client_cert=str(admin / "cli.pem"),
             client_key=str(admin / "cli-key.pem"),
         )
@@ -145,7 +185,7 @@ class ClusterDirectory:
         return "".join(f"export REGISTRY_{name}={value}\n" for name, value in values.items())
 
     def _write_hosts(self, cluster: Cluster, hosts: Sequence[Host]) -> None:
-        secrets = Secrets(*((self.admin / name).read_text() for name in _SECRET_FILES))
+        secrets = Secrets(*((self.admin / name).read_text() for name in SECRET_FILES))
         for host in hosts:
             folder = self.hosts / host.name
             local = (folder.absolute(), self.data.absolute() / host.name)
@@ -153,7 +193,7 @@ class ClusterDirectory:
             files = host_files(cluster, secrets, host, new_id(), *places)
             folder.mkdir(mode=0o700)
             _write(folder, files)
-        replace_private_file(self._description, msgspec.json.format(msgspec.json.encode(cluster)))
+        self.replace(self.described(cluster))
 
 
 def validate_hosts(hosts: Sequence[Host]) -> None:
@@ -171,6 +211,14 @@ def validate_hosts(hosts: Sequence[Host]) -> None:
             if word in seen:
                 raise CommandError(f"Two hosts have {word}: give each its own name and address")
             seen.add(word)
+
+
+def read_json(path: Path, kind: type[T]) -> T:
+    """Raises `CommandError` if the content is invalid."""
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=kind)
+    except msgspec.DecodeError as error:
+        raise CommandError(f"{path}: {error}") from error
 
 
 def _write(folder: Path, files: Files) -> None:

@@ -185,15 +185,6 @@ def remove(call: Invocation) -> int:
     return plan_and_apply(call, body)
 
 
-@command("release reencrypt [options]")
-def reencrypt(call: Invocation) -> None:
-    """Encrypts the secrets of all stored releases again, after a rotation of their key."""
-    call.validate_argument_count(0)
-    with fails_as("Error! Failed to encrypt the secrets"):
-        count = call.client.put("/v1/release/reencrypt").json()
-    print(f"Success! Encrypted {screen.counted(count, 'secret')} with the present key")
-
-
 def _scope(call: Invocation, what: str) -> tuple[dict[str, str], list[str]]:
     if len(call.arguments) < 2:
         raise CommandError(f"Missing APP or {what} argument")

@@ -20,7 +20,9 @@ from registry.http.operations import (
 from registry.http.params import NO_BOOL, NO_INT
 from registry.http.schemas.body_readers import fields, read_body, text
 from registry.http.schemas.objects import ApiObject
+from registry.values.fingerprints import Fingerprints
 from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.members import MemberStatus
 from registry.values.quote import listed
 
 routes = Routes()
@@ -78,6 +80,36 @@ async def list_keys(request: ApiRequest) -> list[PoolKeysObject]:
             num_nodes=pool.nodes,
         )
         for pool in await _run_in_pools(request, KeyOperation.LIST, b"")
+    ]
+
+
+class FingerprintsObject(ApiObject, frozen=True):
+    node: str
+    alive: bool
+    answered: bool
+    gossip_key: str
+    authorities: tuple[str, ...]
+    issuer: str
+
+
+@routes.get("/v1/operator/keyring/fingerprints", Requires("acl", "", "write"))
+async def fingerprints(request: ApiRequest) -> list[FingerprintsObject]:
+    """Ask each member of the datacenter which gossip key and authorities it has in its files.
+
+    It reports those of its start or last reload. Members that have left are omitted. No name is
+    hidden, because a rotation must miss no agent; so it needs the permission of a snapshot.
+    """
+    membership = request.agent.membership
+    answers = await membership.fingerprints()
+    return [
+        FingerprintsObject.of(
+            answers.get(each.name, Fingerprints()),
+            node=each.name,
+            alive=each.status is MemberStatus.ALIVE,
+            answered=each.name in answers,
+        )
+        for each in membership.members()
+        if each.status is not MemberStatus.LEFT
     ]
 
 

@@ -1,12 +1,15 @@
-"""`/v1/operator/secrets-keys`: which keys the secrets need, and which servers have them."""
+"""Which keys the secrets need, which servers have them, and the change to the present key."""
 
 from __future__ import annotations
 
 from registry.http.api import ApiRequest, Routes
+from registry.http.endpoints.kv import UNDECRYPTABLE
+from registry.http.operations import ErrorResponse
 from registry.http.params import DATACENTER
 from registry.http.schemas.objects import ApiObject
-from registry.http.targets import validate_datacenter
+from registry.http.targets import validate_datacenter, write
 from registry.server.secrets.calls import KeyReportCall
+from registry.state.reencryption import Reencrypt
 
 routes = Routes()
 
@@ -49,3 +52,11 @@ async def secrets_keys(request: ApiRequest) -> SecretsKeysObject:
     return SecretsKeysObject(
         list(map(NeededKeyObject.of, report.needed)), list(map(ServerKeysObject.of, report.servers))
     )
+
+
+@routes.put("/v1/operator/reencrypt", DATACENTER, UNDECRYPTABLE, ErrorResponse(409, "…"))
+async def reencrypt(request: ApiRequest) -> None:
+    """Encrypt all stored secrets with the leader's present key. No value or index changes."""
+    start = b""
+    while start := await write(request, Reencrypt(start=start)):
+        pass

@@ -322,13 +322,17 @@ class GossipPool:
 
         Returns the answers of all members, or those that came before the timeout.
         """
-        alive = sum(member.status is MemberStatus.ALIVE for member in self.members())
         name, payload = key_queries.NAMES[operation], key_queries.encode_request(key)
         question = NewQuery(name=name, payload=payload, relay_factor=relay_factor)
+        return key_queries.tally(*await self.ask_all(question), wan=self.settings.label == "wan")
+
+    async def ask_all(self, question: NewQuery) -> tuple[int, dict[str, bytes]]:
+        """Return the number of live members, and by name the answers that came in time."""
+        alive = sum(member.status is MemberStatus.ALIVE for member in self.members())
         answers: dict[str, bytes] = {}
         async with aclosing(self.query(question)) as stream:
             async for answer in stream:
                 answers[answer.node] = answer.payload
                 if len(answers) >= alive:
                     break
-        return key_queries.tally(alive, answers, wan=self.settings.label == "wan")
+        return alive, answers

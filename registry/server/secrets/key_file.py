@@ -7,19 +7,14 @@ unwrap. A wrapped key starts with the id of its key, so that an error can name t
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from base64 import b64decode
 from pathlib import Path
 
 from registry.errors import SecretUnavailable
+from registry.values.fingerprints import fingerprint
 
 _KEY_BYTES = 32
 ID_BYTES = 8
-
-
-def fingerprint(key: bytes) -> str:
-    """The id of a key, as operators see it."""
-    return hashlib.sha256(key).digest()[:ID_BYTES].hex()
 
 
 def read_keys(path: str) -> dict[bytes, bytes]:

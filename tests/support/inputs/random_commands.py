@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from hashlib import sha256
 from typing import Any, Final
 
 import msgspec
@@ -19,8 +20,8 @@ from registry.features.appconfig.releases.purging import PurgeRelease
 from registry.features.appconfig.rollouts import commands as rollouts
 from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
 from registry.features.appconfig.rollouts.records import BAKING, CONFIRMING, STARTING, Instance
+from registry.features.appconfig.store.objects import OBJECTS
 from registry.features.appconfig.store.revisions import Override
-from registry.features.appconfig.store.secrets import ReencryptSecrets
 from registry.features.console.state.agent_actions import (
     BEGIN_MAINTENANCE,
     END_MAINTENANCE,
@@ -68,6 +69,7 @@ from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.operator import AutopilotSettings, SetAutopilot
 from registry.state.plugin_store import StoreWrite
+from registry.state.reencryption import NewCiphertext, Reencrypt
 from registry.state.retired.reports import FormerReport
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionRenew
 from registry.state.sinks import AdvanceSink
@@ -293,7 +295,9 @@ class RandomCommands:
         return range(1, self._releases)
 
     def reencrypt(self) -> Command:
-        return ReencryptSecrets(sealed={SECRET_ID: self._one(b"1", b"2")})
+        new, row = self._one(b"1", b"2"), OBJECTS.key(SECRET_ID)
+        digests = (sha256(old).digest() for old in (b"sealed", b"1"))
+        return Reencrypt(ciphertexts=tuple(NewCiphertext(row, each, new) for each in digests))
 
     def start_rollout(self) -> Command:
         terms = Terms(steps=("1", "all"), services=SERVICES)

@@ -325,7 +325,6 @@ _RELEASES = [
         )
     ),
     AccessRow("PUT /v1/release/init", "", {"Files": canaries.FILES}, allowed=403),  # no rule at all
-    AccessRow("PUT /v1/release/reencrypt", OPERATOR_W),
     AccessRow(_APPLY, _OWNER, {"Files": {**canaries.FILES, "<app>/schema.json": "{}"}}),
     AccessRow(
         _APPLY, f"{_FOLDER} key:config/<app>/default/:write-tree", {"Set": [canaries.OVERRIDE]}
@@ -348,6 +347,8 @@ _OPERATOR = [
     AccessRow("GET /v1/operator/secrets-keys", "operator::read"),
     AccessRow("GET /v1/operator/ok-to-stop?node=<node>", "operator::read", allowed=404),
     *_rows("operator::read", "GET /debug/pprof/cmdline", "POST /debug/pprof/cmdline"),
+    AccessRow("PUT /v1/operator/reencrypt", "acl::write"),
+    AccessRow(f"GET {_KEYRING}/fingerprints", "acl::write"),
     AccessRow(f"GET {_KEYRING}", "keyring::read", refused=(500,)),
     AccessRow(f"PUT {_KEYRING}", "keyring::write", {"Key": "<gossip_key>"}, refused=(500,)),
     AccessRow(f"POST {_KEYRING}", "keyring::write", {"Key": "<other_key>"}, refused=(500,)),

@@ -44,7 +44,6 @@ from registry.features.appconfig.rollouts.endpoints import (
 )
 from registry.features.appconfig.store.releases import unknown_release
 from registry.features.appconfig.store.rights import validate_any
-from registry.features.appconfig.store.secrets import ReencryptSecrets
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.bodies import UNDECODABLE, json_body, validate_shape
 from registry.http.errors import accepted
@@ -155,18 +154,6 @@ async def init(request: ApiRequest) -> ManifestObject:
     body = await _body(request, DirectoryBody)
     upload = await in_background(lambda _: body.upload())
     return ManifestObject(*await in_sandbox(request.team, proposed_manifest, upload))
-
-
-@routes.put("/v1/release/reencrypt", DATACENTER, _INVALID, CONFLICT)
-async def reencrypt(request: ApiRequest) -> int:
-    """Encrypt the secrets of all stored releases with the present key, and return their number.
-
-    It needs operator write. No configuration changes.
-    """
-    count, after = 0, ""
-    while ids := await write(request, ReencryptSecrets(after=after)):
-        count, after = count + len(ids), ids[-1]
-    return count
 
 
 # Stored releases

@@ -48,13 +48,12 @@ from registry.features.appconfig.store.rights import (
     validate_owner,
     validate_rollback,
 )
-from registry.features.appconfig.store.secrets import REENCRYPT, ReencryptSecrets, secrets_after
 from registry.runtime.background import in_background
 from registry.runtime.sandbox import in_sandbox
 from registry.runtime.wall_clock import now_ms
 from registry.server.extensions import ServerParts
 from registry.server.secrets.keeper import SecretKeeper
-from registry.server.writing.steps import Proceed, Write, WriteStep, preparation
+from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state.authors import author_of
 from registry.state.base import ReadOptions, Refused, Transaction
 from registry.storage.store import Reader, Snapshot
@@ -63,8 +62,8 @@ from registry.storage.throttled import ThrottledReader
 T = TypeVar("T")
 
 _ATTEMPTS: Final = range(3)
-#: The limit for the JSON of an override or a secret. So many secrets fit into one entry of the log.
-VALUE_BYTES_MAX, _REENCRYPTED_MAX = 32 << 10, 24
+#: The limit for the JSON of an override or a secret.
+VALUE_BYTES_MAX: Final = 32 << 10
 
 _TOO_SLOW: Final = Refused(
     "the release could not be checked in time: release fewer applications at a time", "bad-request"
@@ -72,16 +71,14 @@ _TOO_SLOW: Final = Refused(
 
 
 def steps(server: ServerParts) -> list[WriteStep]:
-    return [
-        WriteStep(PREPARE.name, PREPARE.commands, partial(_release, server)),
-        preparation(REENCRYPT.name, ReencryptSecrets, partial(_reencrypted, server)),
-    ]
+    return [WriteStep(PREPARE.name, PREPARE.commands, partial(_release, server))]
 
 
 async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
     deadline_s = asyncio.get_running_loop().time() + ApplyRelease.takes_s
     for _ in _ATTEMPTS:
         await server.state.admit(ReadOptions())  # a new leader first applies what others wrote
+        encryptor = server.secrets and server.secrets.encryptor
         try:
             async with asyncio.timeout_at(deadline_s):
                 with closing(server.state.machine.snapshot()) as snapshot:
@@ -90,10 +87,12 @@ async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
             return _TOO_SLOW
         if not isinstance(found, ApplyRelease):
             return found
+        if server.secrets and server.secrets.encryptor is not encryptor:
+            continue  # a rotation may be about to remove the key of its secrets
         commit = partial(_commit, write, proceed)
         if (result := await server.authorize.run(replace(write, command=found), commit)) != MOVED:
-            break
-    return result
+            return result
+    return MOVED
 
 
 async def _commit(judged: Write, proceed: Proceed, write: Write) -> Any:
@@ -101,16 +100,6 @@ async def _commit(judged: Write, proceed: Proceed, write: Write) -> Any:
     if write.permissions.rules != judged.permissions.rules:
         return Refused("the rules of the token have changed meanwhile: try again", "conflict")
     return await proceed(write)
-
-
-async def _reencrypted(server: ServerParts, command: ReencryptSecrets) -> ReencryptSecrets:
-    await server.state.admit(ReadOptions())
-    encryptor, reader = _keeper(server).encryptor, server.state.machine.reader
-    sealed = {
-        secret_id: await encryptor.encrypt(it.key, await encryptor.decrypt(it.key, it.packed))
-        for secret_id, it in list(secrets_after(reader, command.after, _REENCRYPTED_MAX))
-    }
-    return replace(command, sealed=sealed)
 
 
 def _keeper(server: ServerParts) -> SecretKeeper:

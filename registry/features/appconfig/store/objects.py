@@ -21,6 +21,7 @@ from registry.state.base import Transaction
 from registry.state.kv import SECRETS_INDEX, SECRETS_TOPIC
 from registry.state.secret_rows import SecretRows
 from registry.state.tables import Table
+from registry.storage.keys import decode_part
 from registry.storage.store import Reader
 
 #: The prefixes of ids.
@@ -39,7 +40,13 @@ class Uses(msgspec.Struct, frozen=True, array_like=True, gc=False):
 OBJECTS: Final = Table("config-objects", Stored)
 USES: Final = Table("config-uses", Uses)
 SECRET_ROWS: Final = SecretRows(
-    "releases", OBJECTS.prefix + SECRET.encode(), lambda raw: OBJECTS.decode(raw).packed
+    "releases",
+    OBJECTS.prefix + SECRET.encode(),
+    sealed=lambda raw: OBJECTS.decode(raw).packed,
+    key=lambda row, raw: OBJECTS.decode(raw).key,
+    reseal=lambda tx, row, raw, sealed: OBJECTS.put(
+        tx, Stored(sealed, OBJECTS.decode(raw).key), decode_part(row[len(OBJECTS.prefix) :])
+    ),
 )
 
 _decode_revision = msgspec.msgpack.Decoder(Revision).decode

@@ -29,10 +29,10 @@ import msgspec
 
 from registry.state.authors import Author
 from registry.state.base import Transaction
-from registry.state.kv import KvValue, sealed_value
+from registry.state.kv import KvValue, SecretValue, sealed_value
 from registry.state.secret_rows import SecretRows
 from registry.state.tables import PlainRows, Table, any_row, rows_under, u64_row
-from registry.storage.keys import STATE, encode_part, encode_parts, encode_u64
+from registry.storage.keys import STATE, decode_part, encode_part, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
 
 DAY_MS: Final = 24 * 3_600_000
@@ -211,7 +211,12 @@ PLAIN_ROWS: Final = PlainRows(
     }
 )
 SECRET_ROWS: Final = SecretRows(
-    "versions", VALUES, lambda raw: sealed_value(_decode_value(raw)), is_history=True
+    "versions",
+    VALUES,
+    sealed=lambda raw: sealed_value(_decode_value(raw)),
+    key=lambda row, raw: decode_part(row[len(VALUES) : -8]),
+    reseal=lambda tx, row, raw, sealed: tx.put(row, encode(SecretValue(sealed=sealed))),
+    is_history=True,
 )
 
 

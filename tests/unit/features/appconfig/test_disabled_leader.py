@@ -9,7 +9,6 @@ import pytest
 from registry.calls.base import with_token
 from registry.calls.state import CommandCall
 from registry.errors import Rejected
-from registry.features.appconfig.store.secrets import ReencryptSecrets
 from support.access.guarded import ROOT, Guarded, guarded_agent
 from support.inputs.releases import release_of
 
@@ -24,6 +23,5 @@ async def agent() -> AsyncIterator[Guarded]:
 
 async def test_what_the_leader_must_prepare_is_refused(agent: Guarded) -> None:
     async with agent.rpc() as server:
-        for command in (release_of({"web": {"a": 1}}), ReencryptSecrets(sealed={})):
-            with pytest.raises(Rejected, match=OFF):
-                await CommandCall(command=command).send(with_token(server, ROOT))
+        with pytest.raises(Rejected, match=OFF):
+            await CommandCall(command=release_of({"web": {"a": 1}})).send(with_token(server, ROOT))

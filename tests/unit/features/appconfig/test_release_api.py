@@ -188,7 +188,8 @@ async def test_a_secret_is_released_and_rolled_back(agent: Guarded) -> None:
     for path in ("info/3", "diff/3", "overrides/web", "list"):
         assert "hunter" not in str(await agent.ok(f"GET release/{path}"))
     assert await agent.status("PUT release/apply", body=setting("pw", "plain")) == 400
-    assert await agent.ok("PUT release/reencrypt") == 2
+    await agent.ok("PUT agent/reload")  # for a new data key
+    await agent.ok("PUT operator/reencrypt")
     for number in (1, 2):  # only secrets differ, so "no changes" would mislead
         assert await agent.status("PUT release/apply", body={"Rollback": number}) == 409
     await agent.ok("PUT release/apply", body=body(web={"a": 2}))

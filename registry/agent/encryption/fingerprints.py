@@ -1,0 +1,43 @@
+"""Answers the gossip query for fingerprints. Only gossip reaches all client agents."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from registry.config.tls import authority_files, uses_issued
+from registry.config.values import AgentConfig
+from registry.values.fingerprints import Fingerprints, fingerprint
+
+
+class LoadedFiles:
+    """The fingerprints of the certificates in use. Create it when the TLS contexts read them."""
+
+    def __init__(self, config: AgentConfig) -> None:
+        settings = config.tls.internal_rpc
+        self._own = self._trusted = b""
+        self._found: Fingerprints | None = None
+        with suppress(OSError):  # they were readable a moment ago; the next reload reports it
+            if settings.cert_file and not uses_issued(config, "internal_rpc"):
+                self._own = Path(settings.cert_file).read_bytes()
+            files = authority_files(settings.ca_file) + authority_files(settings.ca_path)
+            self._trusted = b"".join(map(Path.read_bytes, files))
+
+    def answer(self, encrypt: str) -> bytes:
+        """The payload for the query. `encrypt` is the gossip key in the configuration files."""
+        if self._found is None:
+            self._found = self._parse() if self._trusted else Fingerprints()
+        key = encrypt and fingerprint(b64decode(encrypt))
+        return msgspec.msgpack.encode(msgspec.structs.replace(self._found, gossip_key=key))
+
+    def _parse(self) -> Fingerprints:
+        from registry.runtime.certificates import certificates_in, chain_of, fingerprint_of
+
+        own, trusted = certificates_in(self._own), certificates_in(self._trusted)
+        return Fingerprints(
+            authorities=tuple(map(fingerprint_of, trusted)),
+            issuer=fingerprint_of(chain_of(own[0], own + trusted)[-1]) if own else "",
+        )

@@ -1,0 +1,79 @@
+"""Asks the agents of a cluster until all of them confirm a step."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from registry.cli.command import PROGRAM, CommandError, duration_flag
+from registry.cli.output import warn
+from registry.client import AgentUnreachable, ApiError, Client, Settings
+
+WAIT = duration_flag("wait", "How long each step waits for the agents; default 5m.", 300)
+
+#: Why each agent has not confirmed a step, by its name.
+Behind = dict[str, str]
+
+ABSENT = "is not running"
+SILENT = "does not answer, or has version 1.0"
+
+ANSWER_S = 70.0  # more than a query of both gossip pools takes
+#: No request can wait for a file on another host, so the command asks again after a growing pause.
+_PAUSE_S_MIN, _PAUSE_S_MAX = 0.1, 5.0
+_QUIET_S = 3.0
+_NAMED_MAX = 10
+
+
+class Agents:
+    """A cluster, reached through any of `entries`."""
+
+    def __init__(self, entries: Iterable[Settings], wait_s: float) -> None:
+        self._entries, self.wait_s = deque(entries), wait_s
+
+    def ask(self, method: str, path: str, *, timeout: float = ANSWER_S, **more: Any) -> Any:
+        """Return the JSON of a response. Call it within `until`, which handles the errors."""
+        # A new client, because the rotation may have replaced the command's own certificate.
+        response = Client(self._entries[0]).request(method, path, timeout=timeout, **more)
+        if response.incomplete:
+            raise CommandError(f"{response.incomplete}: use the management token")
+        return response.json()
+
+    def is_federated(self) -> bool:
+        return len(self.ask("GET", "/v1/catalog/datacenters")) > 1
+
+    def until(self, goal: str, check: Callable[[], Behind]) -> None:
+        """Repeat `check` until no agent is behind. Raises `CommandError` after `wait_s`."""
+        began_s, told = time.monotonic(), ""
+        while reason := self._reason(check):
+            waited_s = time.monotonic() - began_s
+            if waited_s >= self.wait_s:
+                raise CommandError(f"Stopped before {goal}: {reason}. The same command continues")
+            if waited_s > _QUIET_S and reason != told:
+                warn(f"Waiting: {(told := reason)}.")
+            self._entries.rotate(-1)  # this server may be the one that is cut off
+            time.sleep(min(max(waited_s / 4, _PAUSE_S_MIN), _PAUSE_S_MAX))
+        print(f"Checked: {goal}.", flush=True)
+
+    def _reason(self, check: Callable[[], Behind]) -> str:
+        for _ in range(len(self._entries)):
+            try:
+                return _described(check())
+            except ApiError as error:
+                text = " ".join(error.text.split()) or str(error)
+                if not error.is_transient:
+                    raise CommandError(f"The cluster refuses the rotation: {text}") from error
+                return text
+            except AgentUnreachable as error:
+                unreachable = str(error)
+                self._entries.rotate(-1)
+        return unreachable
+
+
+def _described(behind: Behind) -> str:
+    parts = [f"{name} {reason}" for name, reason in sorted(behind.items())[:_NAMED_MAX]]
+    if len(behind) > _NAMED_MAX:
+        parts.append(f"and {len(behind) - _NAMED_MAX} more")
+    gone = f" (if a host is gone for good, run `{PROGRAM} force-leave NAME` and delete hosts/NAME)"
+    return "; ".join(parts) + (gone if ABSENT in behind.values() else "")

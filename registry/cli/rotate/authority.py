@@ -1,0 +1,119 @@
+"""`rotate ca`: the certificate authority, and the certificates of the servers and of `admin/`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from registry.cli.command import PROGRAM, CommandError, Invocation, command, fails_as
+from registry.cli.init.directory import SECRET_FILES
+from registry.cli.rotate.agents import Behind
+from registry.cli.rotate.rotation import FLAGS, Rotation, open_rotation
+from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME, CERTIFICATE_DAYS
+from registry.runtime.certificates import (
+    by_fingerprint,
+    new_authority,
+    new_key,
+    public_key,
+    renewed_certificate,
+)
+from registry.values.goflags import switch
+
+_BY_HAND = f'follow "Rotations" in `{PROGRAM} docs security`'
+
+
+@command(
+    "rotate ca [options]",
+    *FLAGS,
+    switch("keep-old", "Stop while both authorities are trusted, to renew other certificates."),
+    http="",
+)
+def rotate_ca(call: Invocation) -> None:
+    """Replaces the certificate authority of `init` and its certificates, without a restart.
+
+    All agents must run. After an interruption, the same command continues. Your other clients of
+    the HTTPS API need the new authority and a certificate of it.
+    """
+    call.validate_argument_count(0)
+    with open_rotation(call, "ca", _BY_HAND) as rotation:
+        if not rotation.progress.step:
+            _begin(rotation)
+        if rotation.progress.step == 1:
+            _deploy(rotation, "all agents trust the new authority")
+        rotation.advance(2, partial(_signed_files, rotation))
+        if rotation.progress.step == 2:
+            _deploy(rotation, "all servers have certificates of it")
+            if call["keep-old"]:
+                print("The old authority is trusted until you repeat this without -keep-old.")
+                return
+        old = rotation.progress.old_authority
+        rotation.advance(3, partial(_trusting, rotation, lambda trusted: trusted | {old: ""}))
+        _deploy(rotation, "no agent trusts the old authority")
+        rotation.finish()
+    print(f"The authority is replaced. Back up {rotation.directory.admin} again.")
+
+
+def _begin(rotation: Rotation) -> None:
+    path = rotation.directory.admin / SECRET_FILES.authority
+    old = next(iter(by_fingerprint(path.read_text())), "")
+    running = rotation.by_fingerprints(
+        lambda agent: None if agent["Issuer"] in ("", old) else f"has no certificate of {path}"
+    )
+
+    def is_ready() -> Behind:
+        if rotation.agents.is_federated():
+            raise CommandError(f"Other datacenters depend on this authority: {_BY_HAND}")
+        return running()
+
+    rotation.agents.until("all agents run", is_ready)
+    key = new_key()
+    authority = new_authority(key, AUTHORITY_NAME, timedelta(days=AUTHORITY_DAYS))
+    files = partial(_trusting, rotation, lambda trusted: trusted | by_fingerprint(authority))
+    rotation.advance(1, files, key=key, authority=authority, old_authority=old)
+
+
+def _deploy(rotation: Rotation, goal: str) -> None:
+    progress = rotation.progress
+    [new] = by_fingerprint(progress.authority)
+
+    def error(agent: Any) -> str | None:
+        if new not in agent["Authorities"]:
+            return "lacks the new authority"
+        if progress.step >= 2 and agent["Issuer"] not in ("", new):
+            return "has its old certificate"
+        if progress.step >= 3 and progress.old_authority in agent["Authorities"]:
+            return "trusts the old authority"
+        return None
+
+    rotation.deploy_until(goal, rotation.by_fingerprints(error))
+
+
+def _trusting(
+    rotation: Rotation, change: Callable[[dict[str, str]], dict[str, str]]
+) -> dict[Path, str]:
+    """All files of authorities after a change. Authorities that the operator has added stay."""
+    paths = [each / "ca.pem" for each in rotation.hosts().values()]
+    paths.append(rotation.directory.admin / SECRET_FILES.authority)
+    return {each: "".join(change(by_fingerprint(each.read_text())).values()) for each in paths}
+
+
+def _signed_files(rotation: Rotation) -> dict[Path, str]:
+    admin, new = rotation.directory.admin, rotation.progress
+    # `init -add` and `tls cert create` sign with the first authority of the file.
+    files = _trusting(rotation, lambda trusted: by_fingerprint(new.authority) | trusted)
+    files[admin / SECRET_FILES.authority_key] = new.key
+    servers = rotation.hosts(only_servers=True).values()
+    for path in (admin / "cli.pem", *(each / "server.pem" for each in servers)):
+        key = files[path.with_stem(f"{path.stem}-key")] = new_key()
+        with fails_as(str(path)):
+            files[path] = renewed_certificate(
+                path.read_text(),
+                new.authority,
+                new.key,
+                public_key(key),
+                timedelta(CERTIFICATE_DAYS),
+            )
+    return files

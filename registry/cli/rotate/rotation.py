@@ -1,0 +1,171 @@
+"""One rotation in the directory of `init`: its progress, and how its files reach the hosts."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shlex
+import subprocess
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from registry.cli.command import CommandError, Invocation
+from registry.cli.init.cluster import CONFIG_DIR
+from registry.cli.init.command import DEFAULT_DIRECTORY
+from registry.cli.init.directory import DNS_TOKEN, ClusterDirectory, read_json
+from registry.cli.processes import exit_text
+from registry.cli.rotate.agents import ABSENT, ANSWER_S, SILENT, WAIT, Agents, Behind
+from registry.client import AgentUnreachable, Client, Settings
+from registry.runtime.private_files import open_private
+from registry.values.durations import SECOND
+from registry.values.goflags import Flag
+
+FLAGS = (
+    Flag(
+        "deploy",
+        "Shell command that copies the directory $FILES to the host $NODE, and reloads its agent. "
+        "Without it, the rotation waits until you have done that.",
+        default="",
+        metavar="command",
+    ),
+    Flag("dir", f"Directory of `init`; default {DEFAULT_DIRECTORY}.", default="", metavar="path"),
+    WAIT,
+)
+
+
+class Progress(msgspec.Struct, frozen=True):
+    step: int = 0  # the last one whose files are written
+    key: str = ""  # the new one
+    authority: str = ""
+    old_authority: str = ""
+
+
+class Rotation:
+    def __init__(self, directory: ClusterDirectory, kind: str, deploy: str, wait_s: float) -> None:
+        self.directory, self._deploy = directory, deploy
+        self._file = directory.rotation_file(kind)
+        self._servers = directory.cluster().servers
+        self.agents = Agents(map(directory.client_settings, self._servers), wait_s)
+        self.progress = Progress()
+        with directory.locked(), suppress(FileNotFoundError):
+            self.progress = read_json(self._file, Progress)
+
+    def advance(self, step: int, files: Callable[[], dict[Path, str]] = dict, **new: str) -> None:
+        """Store the files of a step together with the progress, unless an earlier run has."""
+        if self.progress.step < step:
+            self.progress = msgspec.structs.replace(self.progress, step=step, **new)
+            self.write(lambda: {self._file: msgspec.json.encode(self.progress).decode(), **files()})
+
+    def write(self, files: Callable[[], dict[Path, str]]) -> None:
+        with self.directory.locked():  # `init -add` comes before or after
+            self.directory.replace(files())
+
+    def finish(self) -> None:
+        self._file.unlink()
+
+    def hosts(self, *, only_servers: bool = False) -> dict[str, Path]:
+        """The directory of each host by its name. `init -add` may add one at any time."""
+        servers = {each.name for each in self.directory.cluster().servers}
+        names = sorted(self.directory.tokens().keys() - {DNS_TOKEN})
+        return {n: self.directory.hosts / n for n in names if n in servers or not only_servers}
+
+    def by_fingerprints(self, error: Callable[[Any], str | None]) -> Callable[[], Behind]:
+        """Return a check that asks all hosts and members. `error` judges the answer of one."""
+        confirmed: set[str] = set()  # in a large pool, each query may lose some answers
+
+        def check() -> Behind:
+            behind = dict.fromkeys(self.hosts(), ABSENT)
+            for agent in self.agents.ask("GET", "/v1/operator/keyring/fingerprints"):
+                name = agent["Node"]
+                if agent["Answered"]:
+                    behind[name] = error(agent) or ""
+                    (confirmed.discard if behind[name] else confirmed.add)(name)
+                elif agent["Alive"]:
+                    behind[name] = "" if name in confirmed else SILENT
+                else:
+                    behind[name] = ABSENT
+            return {name: reason for name, reason in behind.items() if reason}
+
+        return check
+
+    def deploy_until(self, goal: str, check: Callable[[], Behind]) -> None:
+        """Like `Agents.until`, and bring its files to each host that is behind."""
+        served: set[str] = set()
+
+        def deploy_and_check() -> Behind:
+            behind, hosts = check(), self.hosts()
+            if due := sorted((behind.keys() & hosts.keys()) - served):
+                self._bring([hosts[name] for name in due])
+                served.update(due)
+                behind = check()
+            by_hand = " (it is not in hosts/: change its files yourself)"
+            return {
+                name: reason if name in hosts or reason == ABSENT else reason + by_hand
+                for name, reason in behind.items()
+            }
+
+        self.agents.until(goal, deploy_and_check)
+
+    def _bring(self, folders: Sequence[Path]) -> None:
+        if self._deploy or self._servers[0].is_local:
+            for folder in folders:
+                (self._run_deploy if self._deploy else self._reload)(folder)
+            return
+        copy = f"scp -p {shlex.quote(str(self.directory.hosts))}/$h/* root@$h:{CONFIG_DIR}/"
+        reload = f"ssh root@$h 'chown -R registry: {CONFIG_DIR} && systemctl reload registry'"
+        loop = f"for h in {' '.join(each.name for each in folders)}; do {copy} && {reload}; done"
+        print(f"\nRun in another terminal, or use -deploy:\n\n    {loop}\n", flush=True)
+
+    def _run_deploy(self, folder: Path) -> None:
+        variables = os.environ | {"NODE": folder.name, "FILES": str(folder.absolute())}
+        if status := subprocess.call(["sh", "-c", self._deploy], env=variables):
+            raise CommandError(
+                f"-deploy failed for {folder.name}: {exit_text(status)}. The same command continues"
+            )
+
+    def _reload(self, folder: Path) -> None:
+        host = agent_config(folder).get("client_addr", "127.0.0.1")
+        address = f"http://[{host}]:8500" if ":" in host else f"http://{host}:8500"
+        token_file = self.directory.client_settings(self._servers[0]).token_file
+        with suppress(AgentUnreachable):  # it reads the files when it starts
+            Client(Settings(address, token_file=token_file)).put(
+                "/v1/agent/reload", timeout=ANSWER_S
+            )
+
+
+def has_directory(call: Invocation) -> bool:
+    """Whether the command is about a cluster of `init`, and not about the one of `-http-addr`."""
+    if call.command.http and call["http-addr"]:
+        if call["dir"]:
+            raise CommandError("-dir names the servers itself: leave out -http-addr")
+        return False
+    return bool(call["dir"]) or Path(DEFAULT_DIRECTORY).exists()
+
+
+@contextmanager
+def open_rotation(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotation]:
+    """Begin or continue the only running rotation. `otherwise` is advice for other clusters."""
+    if not has_directory(call):
+        raise CommandError(f"Name the directory of `init` with -dir. Without one, {otherwise}")
+    directory = ClusterDirectory(Path(call["dir"] or DEFAULT_DIRECTORY))
+    if not directory.cluster().servers:
+        raise CommandError(f"{directory.admin}/cluster.json names no server")
+    with open(directory.admin / ".rotating", "w", opener=open_private) as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise CommandError(f"Another rotation is running in {directory.path}") from None
+        yield Rotation(directory, kind, call["deploy"], call["wait"] / SECOND)
+
+
+def addressed_agents(call: Invocation) -> Agents:
+    """The cluster of the HTTP flags."""
+    return Agents([call.client.settings], call["wait"] / SECOND)
+
+
+def agent_config(folder: Path) -> dict[str, Any]:
+    return read_json(folder / "agent.json", dict[str, Any])

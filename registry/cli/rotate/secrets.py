@@ -1,0 +1,170 @@
+"""`rotate secrets`: the key of secret values. `admin/secrets.keys` never loses a key."""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from registry.cli.command import PROGRAM, CommandError, Invocation, UsageError, command
+from registry.cli.commands.local import new_gossip_key
+from registry.cli.init.cluster import RETIRED, keys_in_use
+from registry.cli.init.directory import SECRET_FILES
+from registry.cli.rotate.agents import ABSENT, ANSWER_S, Agents, Behind
+from registry.cli.rotate.rotation import FLAGS, Rotation, addressed_agents, open_rotation
+from registry.server.secrets.key_file import read_keys
+from registry.values.fingerprints import fingerprint
+from registry.values.goflags import Flag, switch
+
+_REPORT = "/v1/operator/secrets-keys"
+
+
+@command(
+    "rotate secrets [options]",
+    *FLAGS,
+    switch("reencrypt", "Only encrypt all secrets with the present key; it needs no `init`."),
+    Flag(
+        "restore-key",
+        "Only give a retired key back to the servers, for an older snapshot; repeatable.",
+        repeat=True,
+        metavar="fingerprint",
+    ),
+    http="client",
+)
+def rotate_secrets(call: Invocation) -> None:
+    """Replaces the key of secret values, and encrypts all of them again, without a restart.
+
+    That includes old versions and stored releases. Clients may write meanwhile. All servers must
+    run. After an interruption, the same command continues. admin/secrets.keys keeps the old keys.
+    """
+    call.validate_argument_count(0)
+    if call["reencrypt"]:
+        if call["dir"] or call["deploy"] or call["restore-key"]:
+            raise UsageError("-reencrypt changes no files, and takes only -wait and the HTTP flags")
+        _reencrypt(addressed_agents(call))
+        return
+    by_hand = f'use -reencrypt: see "Rotations" in `{PROGRAM} docs security`'
+    with open_rotation(call, "secrets", by_hand) as rotation:
+        keys = _Keys(rotation)
+        keys.survey()
+        if call["restore-key"]:
+            keys.restore(call["restore-key"])
+        else:
+            keys.rotate()
+
+
+def _reencrypt(agents: Agents) -> None:
+    def attempt() -> Behind:
+        agents.ask("PUT", "/v1/operator/reencrypt", timeout=max(agents.wait_s, ANSWER_S))
+        report = agents.ask("GET", _REPORT)
+        needed = {each["Fingerprint"] for each in report["Needed"]}
+        return _behind(
+            report, lambda server: needed <= {server["Encrypts"]}, "has secrets of another key"
+        )
+
+    def checked_attempt() -> Behind:
+        # Otherwise the leader would make all secrets unreadable for a server that lacks its key.
+        report = agents.ask("GET", _REPORT)
+        keys = {each["Encrypts"] for each in report["Servers"] if not each["Error"]}
+        return _behind(report, lambda _: len(keys) == 1, "differs in its first key") or attempt()
+
+    agents.until("all secrets are encrypted with the first key", checked_attempt)
+
+
+def _behind(report: Any, is_done: Callable[[Any], bool], otherwise: str) -> Behind:
+    return {
+        each["Node"]: f"does not answer ({each['Error']})" if each["Error"] else otherwise
+        for each in report["Servers"]
+        if each["Error"] or not is_done(each)
+    }
+
+
+class _Keys:
+    """The keys of `admin/` and of the servers. Methods name a key by its fingerprint."""
+
+    def __init__(self, rotation: Rotation) -> None:
+        self._rotation = rotation
+        self._path = rotation.directory.admin / SECRET_FILES.secrets_keys
+        #: Also those that the operator has added only in `hosts/`.
+        self._known = {
+            fingerprint(key): b64encode(key).decode()
+            for path in (self._path, *self._host_files())
+            for key in read_keys(str(path)).values()
+        }
+        #: Those that a server has or needs. The first one encrypts.
+        self._used: list[str] = []
+
+    def survey(self) -> None:
+        """Find the keys in use. Raises `CommandError` if new files would take one away."""
+
+        def check() -> Behind:
+            report = self._rotation.agents.ask("GET", _REPORT)
+            servers = report["Servers"]
+            used = [each["Encrypts"] for each in servers if each["Encrypts"]]
+            used = sorted(used, key=used.count, reverse=True)  # one server may have old files
+            used += [key for each in servers for key in each["Loaded"]]
+            used += [each["Fingerprint"] for each in report["Needed"]]
+            if unknown := ", ".join(sorted(set(used) - self._known.keys())):
+                raise CommandError(
+                    f"The cluster uses a key that {self._path} lacks: {unknown}. Add it there, or "
+                    "delete its secrets. With a key service, use -reencrypt"
+                )
+            self._used = used
+            return self._absent(report) | _behind(report, lambda server: True, "")
+
+        self._rotation.agents.until("all servers run", check)
+
+    def restore(self, wanted: Sequence[str]) -> None:
+        for key in wanted:
+            if key not in self._known:
+                raise CommandError(f"{self._path} has no key {key}, only {', '.join(self._known)}")
+        in_files = keys_in_use(self._path.read_text())  # with that of an unfinished rotation
+        keys = [*self._used, *wanted, *(k for k, text in self._known.items() if text in in_files)]
+        self._give(keys, "all servers have the key, until the next rotation")
+
+    def rotate(self) -> None:
+        """A repetition encrypts again, because a restore may have brought old secrets back."""
+        rotation = self._rotation
+        rotation.advance(1, key=new_gossip_key())
+        new = fingerprint(b64decode(rotation.progress.key))
+        self._known[new] = rotation.progress.key
+        if rotation.progress.step == 1:
+            self._give([*self._used, new], "all servers can decrypt with the new key")
+        rotation.advance(2)
+        self._give([new, *self._used], "all servers encrypt with it")
+        _reencrypt(rotation.agents)
+        self._give([new], "no server has an old key")
+        rotation.finish()
+        print(f"The key of secret values is now {new}. Back up {self._path} again.")
+        print(f"Earlier snapshots need a retired key: save one, or run `{PROGRAM} backup now`.")
+
+    def _give(self, keys: Sequence[str], goal: str) -> None:
+        """Write these keys for the servers, and wait until each has exactly them."""
+
+        def is_done(server: Any) -> bool:
+            return (server["Encrypts"], set(server["Loaded"])) == (keys[0], set(keys))
+
+        def check() -> Behind:
+            report = self._rotation.agents.ask("GET", _REPORT)
+            if any(each["Fingerprint"] not in keys for each in report["Needed"]):
+                raise CommandError("A secret of an old key has come back: repeat the command")
+            return self._absent(report) | _behind(
+                report, is_done, "has not loaded its secrets.keys"
+            )
+
+        self._rotation.write(partial(self._files, keys))
+        self._rotation.deploy_until(goal, check)
+
+    def _files(self, keys: Sequence[str]) -> dict[Path, str]:
+        used = "".join(f"{self._known[key]}  # {key}\n" for key in dict.fromkeys(keys))
+        retired = (f"{text}  {RETIRED} {k}\n" for k, text in self._known.items() if k not in keys)
+        return {self._path: used + "".join(retired), **dict.fromkeys(self._host_files(), used)}
+
+    def _host_files(self) -> Iterable[Path]:
+        return (each / "secrets.keys" for each in self._rotation.hosts(only_servers=True).values())
+
+    def _absent(self, report: Any) -> Behind:
+        answered = {each["Node"] for each in report["Servers"]}
+        return dict.fromkeys(self._rotation.hosts(only_servers=True).keys() - answered, ABSENT)

@@ -1,0 +1,60 @@
+"""The leader's step for `Reencrypt`: it finds the next secrets, and makes their new ciphertexts."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from registry.server.host import ReplicatedState
+from registry.server.secrets.keeper import SecretKeeper
+from registry.server.writing.steps import Proceed, Write, WriteStep
+from registry.state.base import ReadOptions, Refused
+from registry.state.reencryption import NewCiphertext, Reencrypt, secret_tables
+from registry.storage.store import Reader, prefix_stop
+
+#: One command visits so many rows, or bytes and one more row. They limit a step of the event loop.
+ROWS_MAX: Final = 128
+_BYTES_MAX: Final = 128 << 10
+
+
+def reencryption(state: ReplicatedState, keeper: SecretKeeper | None) -> WriteStep:
+    return WriteStep("encrypt secrets again", (Reencrypt,), partial(_run, state, keeper))
+
+
+async def _run(
+    state: ReplicatedState, keeper: SecretKeeper | None, write: Write, proceed: Proceed
+) -> Any:
+    assert isinstance(write.command, Reencrypt)
+    if keeper is None:
+        return Refused("secret values need access control: set acl.enabled", "conflict")
+    await asyncio.sleep(0)  # rows without secrets would never make the caller's loop wait
+    await state.admit(ReadOptions())
+    secrets, next_start = _next_secrets(state.machine.reader, write.command.start)
+    ciphertexts = [
+        NewCiphertext(row, hashlib.sha256(old).digest(), new)
+        for row, key, old in secrets
+        if (new := await keeper.encryptor.reencrypt(key, old)) != old
+    ]
+    if not ciphertexts:
+        return next_start
+    command = replace(write.command, ciphertexts=tuple(ciphertexts), next_start=next_start)
+    return await proceed(replace(write, command=command))
+
+
+def _next_secrets(reader: Reader, start: bytes) -> tuple[list[tuple[bytes, bytes, bytes]], bytes]:
+    """The row, key and ciphertext of the next secrets, and the first row that was not visited."""
+    found: list[tuple[bytes, bytes, bytes]] = []
+    rows = size = 0
+    for table in secret_tables():
+        first, stop = max(start, table.prefix), prefix_stop(table.prefix) or b""
+        for row, raw in reader.scan(first, stop, limit=ROWS_MAX + 1) if first < stop else ():
+            if rows == ROWS_MAX or size >= _BYTES_MAX:
+                return found, row
+            rows, size = rows + 1, size + len(raw)
+            if sealed := table.sealed(raw):
+                found.append((row, table.key(row, raw), sealed))
+    return found, b""

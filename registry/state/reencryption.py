@@ -1,0 +1,57 @@
+"""Replaces the ciphertexts of secrets, after their key was rotated.
+
+The values stay the same, so this is no write of a key: indexes, flags and locks stay, no version is
+added, and a client's check-and-set still succeeds.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+import msgspec
+
+from registry.state.acl.declarations import needs
+from registry.state.base import Command, Transaction
+from registry.state.kv import SECRETS_INDEX, SECRETS_TOPIC
+from registry.state.level import RELEASE_LEVEL
+from registry.state.schema import declared_in
+from registry.state.secret_rows import SecretRows
+
+
+class NewCiphertext(msgspec.Struct, frozen=True, array_like=True):
+    row: bytes
+    old_digest: bytes  # SHA-256 of the ciphertext that it replaces
+    sealed: bytes
+
+
+class Reencrypt(Command, tag="secrets-reencrypt", frozen=True, kw_only=True):
+    """Encrypt a few secrets from the row `start` on with the present key. Returns `next_start`.
+
+    The leader fills in the other fields. A secret that has changed since then is skipped.
+    """
+
+    start: bytes = b""
+    ciphertexts: tuple[NewCiphertext, ...] = ()
+    next_start: bytes = b""  # empty at the end
+
+    level = RELEASE_LEVEL
+    repeatable = True
+    has_size_limits = False
+    # Its result and its errors name keys. `acl` write can make a token that reads them.
+    authorize = needs("acl", "write")
+
+    def apply(self, tx: Transaction) -> bytes:
+        for table in secret_tables():
+            for new in self.ciphertexts:
+                raw = tx.get(new.row) if new.row.startswith(table.prefix) else None
+                if raw and hashlib.sha256(table.sealed(raw)).digest() == new.old_digest:
+                    table.reseal(tx, new.row, raw, new.sealed)
+                    tx.mark_changed(SECRETS_INDEX, SECRETS_TOPIC)
+        return self.next_start
+
+
+def secret_tables() -> list[SecretRows]:
+    """All tables with ciphertexts, in the order of the store."""
+    from registry.state.machine import SCHEMA  # late: this module is a part of it
+
+    return sorted(declared_in(SCHEMA.modules, SecretRows), key=lambda each: each.prefix)

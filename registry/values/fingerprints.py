@@ -1,0 +1,25 @@
+"""What an agent reports about its keys and certificates, without showing them."""
+
+from __future__ import annotations
+
+import hashlib
+
+import msgspec
+
+#: The gossip query that each agent answers with its `Fingerprints`.
+QUERY = "registry:fingerprints"
+
+
+def fingerprint(key: bytes) -> str:
+    """The first 16 hexadecimal digits of the SHA-256 of a key, or of a certificate in DER form."""
+    return hashlib.sha256(key).hexdigest()[:16]
+
+
+class Fingerprints(msgspec.Struct, frozen=True, kw_only=True):
+    """What an agent has read at its start or last reload. Certificates are the server port's."""
+
+    #: The key in `encrypt`, which the agent uses if it loses its keyring.
+    gossip_key: str = ""
+    authorities: tuple[str, ...] = ()
+    #: The end of the chain of `cert_file`; "" without that file.
+    issuer: str = ""

@@ -1,0 +1,277 @@
+"""`registry rotate` on a cluster of `init`, whose hosts have only the files that were deployed."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from registry.cli.init import directory
+from registry.cli.main import main
+from registry.cli.rotate.agents import Agents
+from registry.cli.rotate.rotation import Rotation
+from registry.client import AgentUnreachable, ApiError, Client, Settings
+from registry.errors import RegistryError
+from registry.testing.agent_thread import agent_thread
+from registry.testing.process import wait_until
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8 on loopback"),
+]
+
+KINDS = ("gossip", "secrets", "ca")
+HOSTS = ("a", "b", "web", "late")
+RUN_DEPLOY = Rotation._run_deploy
+Output = pytest.CaptureFixture[str]
+
+
+class Site:
+    """Agents in threads. Each reads a copy of its directory, as on a host of its own."""
+
+    def __init__(self, root: Path) -> None:
+        self.root, self.files = root, directory.ClusterDirectory(root / "cluster")
+        self.running: dict[str, ExitStack] = {}
+        self.unreachable = ""  # for `deploy`
+
+    def address(self, name: str) -> str:
+        return f"127.{1 + os.getpid() // 256 % 250}.{os.getpid() % 256}.{HOSTS.index(name) + 1}"
+
+    def run(self, *words: str) -> int:
+        return main([*words, f"-dir={self.files.path}"])
+
+    def rotate(self, *words: str) -> int:
+        return self.run("rotate", words[0], "-wait=1m", "-deploy=copy", *words[1:])
+
+    def add(self, role: str, name: str) -> None:
+        assert self.run("init", "-add", f"-{role}={name}={self.address(name)}") == 0
+        assert self.run("init", "-create-tokens") == 0
+        self.copy(name)
+        self.start(name)
+
+    def copy(self, name: str) -> None:
+        (self.root / name).mkdir(exist_ok=True)
+        for path in (self.files.hosts / name).iterdir():
+            text = path.read_text().replace(str(self.files.hosts), str(self.root))
+            directory_of_host = self.root / name
+            (beside := directory_of_host / "copying").touch(0o600)
+            beside.write_text(text)
+            beside.replace(directory_of_host / path.name)
+
+    def deploy(self, folder: Path) -> None:
+        if folder.name != self.unreachable:
+            self.copy(folder.name)
+            with suppress(AgentUnreachable):
+                self.client(folder.name).put("/v1/agent/reload")
+
+    def start(self, name: str) -> None:
+        https = 8501 if (self.root / name / "server.json").exists() else -1
+        ports = {"http": 8500, "https": https, "server": 8300, "serf_lan": 8301, "serf_wan": 8302}
+        config = {"node_name": name, "bind_addr": self.address(name), "ports": ports}
+        agent = agent_thread(config=config, arguments=[f"-config-dir={self.root / name}"])
+        self.running[name] = ExitStack()
+        self.running[name].enter_context(agent)
+
+    def stop(self, *names: str) -> None:
+        for name in names or list(reversed(self.running)):
+            self.running.pop(name).close()
+
+    def client(self, name: str) -> Client:
+        token = str(self.files.admin / "management.token")
+        return Client(Settings(f"{self.address(name)}:8500", token_file=token))
+
+    def admin(self) -> Client:
+        return Client(self.files.client_settings(self.files.cluster().servers[0]))
+
+    def works(self) -> None:
+        """Each agent reads the secret. A server decrypts it itself, with no key from its memory."""
+
+        def reads() -> bool:
+            with suppress(RegistryError):
+                for each in (self.admin(), *map(self.client, self.running)):
+                    each.put("/v1/agent/reload")
+                    assert each.get("/v1/kv/pw", {"raw": True, "stale": True}).text == "hunter2"
+                return True
+            return False
+
+        wait_until(reads, "the secret on all agents", seconds=60)
+
+    def lose_everything(self) -> None:
+        self.stop()
+        shutil.rmtree(self.files.data / "a")
+        self.start("a")
+        assert self.run("init", "-create-tokens") == 0
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    site = Site(tmp_path)
+    monkeypatch.setattr(Rotation, "_run_deploy", site.deploy)
+    assert site.run("init", f"-server=a={site.address('a')}") == 0
+    site.copy("a")
+    try:
+        site.start("a")
+        assert site.run("init", "-create-tokens") == 0
+        site.admin().put("/v1/kv/pw", {"secret": True}, body=b"hunter2")
+        yield site
+    finally:
+        site.stop()
+
+
+def key_of(site: Site, kind: str) -> str:
+    """A text of the present key, as the files of a server have it."""
+    if kind == "gossip":
+        return site.files.cluster().gossip_key
+    text = (site.root / "a" / ("ca.pem" if kind == "ca" else "secrets.keys")).read_text()
+    return text if kind == "ca" else text.split()[0]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_it_can_be_killed_after_each_file_and_request(
+    site: Site, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    site.add("client", "web")
+    site.works()
+    old, seen = key_of(site, kind), set[str]()
+
+    def dying(function: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*arguments: Any, **more: Any) -> Any:
+            result = function(*arguments, **more)
+            event = str([each for each in arguments if not isinstance(each, Agents)])
+            if event not in seen:
+                seen.add(event)
+                raise KeyboardInterrupt
+            return result
+
+        return call
+
+    with monkeypatch.context() as patch:
+        patch.setattr(directory, "replace_private_file", dying(directory.replace_private_file))
+        patch.setattr(Agents, "ask", dying(Agents.ask))
+        patch.setattr(Rotation, "_run_deploy", staticmethod(dying(site.deploy)))
+        while (status := site.rotate(kind)) == 130:
+            assert site.client("web").kv_get("pw") == b"hunter2"
+    assert (status, len(seen) > 10) == (0, True)
+    for folder in (site.root / "a", site.root / "web", *site.files.hosts.iterdir()):
+        assert not [path for path in folder.iterdir() if old in path.read_text()]
+    for pool in site.admin().get("/v1/operator/keyring").json():
+        assert list(pool["Keys"]) == [key_of(site, "gossip")]
+    site.works()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_server_that_is_added_half_way_works(
+    site: Site, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    advance = Rotation.advance
+
+    def adding(rotation: Rotation, step: int, *files: Any, **new: str) -> None:
+        advance(rotation, step, *files, **new)
+        if step == 2:
+            site.add("server", "b")
+
+    monkeypatch.setattr(Rotation, "advance", adding)
+    assert site.rotate(kind) == 0
+    site.works()
+
+
+def test_hosts_that_are_added_after_all_rotations_work(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    former = site.admin().settings
+    shutil.copytree(site.files.admin, saved := site.root / "saved")
+    assert [site.rotate(kind) for kind in KINDS] == [0, 0, 0]
+    site.add("server", "b")
+    site.add("client", "late")
+    site.works()
+    assert "restart is pending" not in caplog.text
+    assert (site.root / "b/secrets.keys").read_text() == (site.root / "a/secrets.keys").read_text()
+    former = former._replace(client_cert=f"{saved}/cli.pem", client_key=f"{saved}/cli-key.pem")
+    with pytest.raises(AgentUnreachable):
+        Client(former).get("/v1/status/peers")
+
+
+def test_admin_restores_the_snapshots_from_before_and_after(site: Site) -> None:
+    [old] = site.admin().get("/v1/operator/secrets-keys").json()["Needed"]
+    before = site.admin().get("/v1/snapshot").body
+    assert [site.rotate("secrets"), site.rotate("secrets")] == [0, 0]
+    after = site.admin().get("/v1/snapshot").body
+    shutil.rmtree(site.files.hosts / "a")
+    assert site.run("init", "-add", f"-server=a={site.address('a')}") == 0
+    site.copy("a")
+    site.lose_everything()
+    site.admin().put("/v1/snapshot", body=after)
+    site.works()
+    with pytest.raises(ApiError, match=old["Fingerprint"]):
+        site.admin().put("/v1/snapshot", body=before)
+    assert site.rotate("secrets", f"-restore-key={old['Fingerprint']}") == 0
+    site.admin().put("/v1/snapshot", body=before)
+    site.works()
+
+
+def test_a_host_without_its_files_stops_the_next_step(site: Site, capsys: Output) -> None:
+    site.add("server", "b")
+    site.works()
+    site.unreachable, certificate = "b", (site.root / "a/server.pem").read_text()
+    old = key_of(site, "secrets")
+    reasons = ("b has the old key", "b has not loaded", "b lacks the new authority")
+    for kind, reason in zip(KINDS, reasons, strict=True):
+
+        def names_it(kind: str = kind, reason: str = reason) -> bool:
+            assert site.rotate(kind, "-wait=0s") == 1
+            return reason in capsys.readouterr().err
+
+        wait_until(names_it, reason)
+    assert (key_of(site, "secrets"), (site.root / "a/server.pem").read_text()) == (old, certificate)
+    site.unreachable = ""
+    assert [site.rotate(kind) for kind in KINDS] == [0, 0, 0]
+    site.works()
+
+
+def test_nothing_begins_with_an_absent_host_or_an_unknown_key(site: Site, capsys: Output) -> None:
+    site.run("init", "-add", f"-server=b={site.address('b')}")
+    for kind in KINDS:
+        assert site.rotate(kind, "-wait=0s") == 1
+        assert "b is not running" in capsys.readouterr().err
+    with open(site.root / "a/secrets.keys", "a") as file:
+        file.write(key_of(site, "gossip"))
+    assert site.rotate("secrets") == 1
+    assert "secrets.keys lacks" in capsys.readouterr().err
+    assert not list(site.files.admin.glob("rotation*"))
+
+
+def test_the_deploy_command_gets_the_host(
+    site: Site, monkeypatch: pytest.MonkeyPatch, capfd: Output
+) -> None:
+    monkeypatch.setattr(Rotation, "_run_deploy", RUN_DEPLOY)
+    assert site.rotate("ca", '-deploy=echo "$NODE $FILES" >&2; exit 7') == 1
+    assert f"a {site.files.hosts}/a\n-deploy failed for a: exit status 7" in capfd.readouterr().err
+
+
+def test_gossip_without_the_directory_waits_for_a_failed_member(
+    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Output
+) -> None:
+    ask, old, path = Agents.ask, key_of(site, "gossip"), site.root / "new.key"
+    failed = [{"Name": "lost", "Status": 4}]
+
+    def with_failed(agents: Agents, method: str, url: str, **more: Any) -> Any:
+        answer = ask(agents, method, url, **more)
+        return answer + failed if url.endswith("/members") else answer
+
+    def keys(field: str) -> set[str]:
+        return {k for pool in site.admin().get("/v1/operator/keyring").json() for k in pool[field]}
+
+    monkeypatch.setattr(Agents, "ask", with_failed)
+    settings = site.client("a").settings
+    words = ["rotate", "gossip", f"-key-file={path}", f"-http-addr={settings.address}"]
+    words.append(f"-token-file={settings.token_file}")
+    assert (main([*words, "-wait=0s"]), keys("PrimaryKeys")) == (1, {old})
+    assert "lost is not running" in capsys.readouterr().err
+    failed.clear()
+    assert (main(words), keys("Keys")) == (0, {path.read_text().strip()})
