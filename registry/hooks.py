@@ -1292,7 +1292,7 @@ def registry_self_checks() -> Iterable[SelfCheck]:
     """Return checks of whether the plugin's work succeeds.
 
     Called once at start, on servers; install the plugin on each. `run` runs on the plugin's own
-    event loop, after `registry_start`. If the hook raises, this plugin's checks do not run.
+    event loop, after `registry_start`. If the hook raises, this plugin has an "unknown" finding.
     Since 2.0.
     """
     raise NotImplementedError

@@ -28,6 +28,7 @@ from registry.plugins.front_ends import IsolatedFrontEnd
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
 from registry.plugins.redacted_settings import redacted_settings
 from registry.plugins.removed_hooks import import_error_text, removal_text
+from registry.plugins.self_checks import missing_self_check
 from registry.plugins.server_protocols import IsolatedServerProtocol
 from registry.plugins.service_sources import IsolatedSource
 from registry.plugins.settings import SETTINGS_KEY, PluginSelection, read_settings
@@ -467,7 +468,13 @@ class Plugins:
         return self._collect(hooks.RolloutJudge)
 
     def self_checks(self) -> list[hooks.SelfCheck]:
-        return self._collect(hooks.SelfCheck)
+        """A plugin whose hook has failed gets a check that says so."""
+        hook, found = "registry_self_checks", self._collect(hooks.SelfCheck)
+        for record in filter(self.is_configured, self.records(hook)):
+            has_failed = any(each.startswith(hook) for each in record.errors)
+            if has_failed and not self.contributions_of(hook, record):
+                found.append(missing_self_check(record.name, hook))
+        return found
 
     def server_protocols(self) -> list[IsolatedServerProtocol]:
         return cast("list[IsolatedServerProtocol]", self._collect(hooks.ServerProtocol))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from registry.errors import PluginError
 from registry.hooks import PluginContext, SelfCheck
 from registry.plugins.fields import struct_error
 from registry.plugins.record import PluginRecord
@@ -26,3 +27,10 @@ def isolate_self_check(given: SelfCheck, record: PluginRecord, hook: str) -> Sel
         return found
 
     return replace(given, run=run)
+
+
+def missing_self_check(plugin: str, hook: str) -> SelfCheck:
+    async def run(agent: object) -> list[Finding]:
+        raise PluginError(plugin, hook, "it gave no checks")
+
+    return SelfCheck(name=plugin, run=run)

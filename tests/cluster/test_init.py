@@ -102,6 +102,14 @@ def config_of(cluster: ClusterDirectory, host: str) -> Any:
     return json.loads((cluster.hosts / host / "agent.json").read_text())
 
 
+def test_the_self_checks_find_nothing(cluster: ClusterDirectory) -> None:
+    def findings() -> list[Any]:
+        found = admin_of(cluster).get("/v1/operator/findings").json()
+        return [each for each in found if each["Check"] != "disk"]  # that of this machine
+
+    wait_until(lambda: not findings(), lambda: str(findings()))
+
+
 def test_a_request_needs_a_token(cluster: ClusterDirectory) -> None:
     assert admin_of(cluster).kv_get("app/password") == b"hunter2"
     for client in (admin_of(cluster, token_file=""), Client(Settings(f"{CLIENT}:8500"))):

@@ -46,6 +46,8 @@ def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Pa
         ):
             make_leader(cluster, leader)
             for agent in (first, client):
+                findings = agent.client.get("/v1/operator/findings").json()
+                assert {it["Severity"] for it in findings if "too old" in it["Text"]} == {"unknown"}
                 for name, request in requests:
                     with pytest.raises(ApiError, match=f"server server[23] is too old for {name}"):
                         send(agent, request)

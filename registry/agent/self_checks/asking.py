@@ -9,7 +9,7 @@ from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.core import log_engine
 from registry.calls.findings import Findings, FindingsCall
-from registry.errors import NoPath, PermissionDenied, Unavailable
+from registry.errors import NoPath, PermissionDenied, RegistryError, Unavailable
 from registry.values.certificate_expiry import expiry_findings
 from registry.values.findings import SERVERS, Finding
 
@@ -22,9 +22,9 @@ async def read_findings(agent: AgentFacade) -> list[Finding]:
             permissions = await agent.for_stale_read().permissions()
     try:
         found = await _ask_a_server(agent)
-    except NoPath:
+    except (NoPath, PermissionDenied):
         raise
-    except Unavailable as error:
+    except RegistryError as error:
         # An expired certificate may be the cause, and gossip needs none.
         expiries = Findings(expiry_findings(agent.membership.members(), time.time()))
         unknown = Finding(

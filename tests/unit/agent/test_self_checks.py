@@ -109,6 +109,12 @@ async def test_a_check_without_a_result_is_not_green(
     assert "mine unknown" in await found(agent)
 
 
+async def test_a_hook_that_fails_is_not_green() -> None:
+    broken = SimpleNamespace(registry_self_checks=hookimpl(lambda: ["no check"]))
+    async with guarded_agent({"broken": broken}) as agent:
+        assert await found(agent) == ["broken unknown"]
+
+
 async def test_weak_tokens_see_no_details_and_cause_no_run(
     agent: Guarded, plugin: Plugin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
