@@ -5,22 +5,26 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from registry.membership.agent_tags import read_server
+from registry.membership.agent_tags import cluster_of, read_server
 from registry.values.members import Member, MemberStatus
 
 
 class MissingServers:
     """An agent searches while a server has failed, or while none is alive.
 
+    A blank server searches until it has state: the servers that it has found may be blank too.
+
     Clients may be thousands, so one that `is_served()` by a live server leaves the search to the
     servers. Otherwise the first failure is enough: a lone client needs minutes to see all fail.
     """
 
-    def __init__(self, is_served: Callable[[], bool]) -> None:
+    def __init__(self, own_name: str, is_served: Callable[[], bool]) -> None:
+        self._own_name = own_name
+        self._is_blank = False
         self._is_served = is_served
         self._alive: set[str] = set()
         self._failed: set[str] = set()
-        #: Set while a server has failed or none is alive.
+        #: Set while a server has failed, none is alive, or this one is blank.
         self.noticed = asyncio.Event()
 
     def member_changed(self, member: Member) -> None:
@@ -31,7 +35,9 @@ class MissingServers:
             self._alive.add(member.name)
         elif status is MemberStatus.FAILED:
             self._failed.add(member.name)
-        if self._failed or not self._alive:
+        if member.name == self._own_name:
+            self._is_blank = status is not None and not cluster_of(member.tags)
+        if self._failed or not self._alive or self._is_blank:
             self.noticed.set()
         else:
             self.noticed.clear()

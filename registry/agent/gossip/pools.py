@@ -77,7 +77,7 @@ class Pools:
         self.has_started = self._is_leaving = False
         self.lan = lan
         self.wan = wan
-        self.missing_servers = MissingServers(is_served)
+        self.missing_servers = MissingServers(lan.settings.name, is_served)
 
     async def start(self) -> None:
         """Bind the ports. Raises `ConfigError` with one line if a port is in use."""

@@ -90,9 +90,8 @@ class CoreStartup:
 
     def bootstrap(self, configuration: Configuration) -> RaftCore:
         """Create the core of a server that starts a new cluster with `configuration`."""
-        # On an engine it may replace a cluster whose id it has adopted, and must ignore that one.
-        if (engine := configuration.segment.engine) or not self._cluster_id:
-            self._cluster_id = new_cluster_id(configuration.servers, engine)
+        # Never an adopted id: that cluster may still exist, and other founders may not have it.
+        self._cluster_id = new_cluster_id(configuration.servers, configuration.segment.engine)
         self._log.reidentify(ServerIdentity(self._parts.server_id, self._cluster_id))
         self._log.begin(configuration)
         return self._new_blank_core()

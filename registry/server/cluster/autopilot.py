@@ -102,27 +102,30 @@ class AutopilotInput(msgspec.Struct, frozen=True, kw_only=True):
 # Rules
 
 
-def is_healthy(inputs: AutopilotInput, server_id: str) -> bool:
-    """Return whether a server is alive, in contact with the leader and up to date (R-61).
+def health_error(inputs: AutopilotInput, server_id: str) -> str | None:
+    """Why a server is not alive, in contact with the leader and up to date (R-61), or None.
 
     On a log engine it must also be able to use that, or it could not replace the leader.
     """
     member, settings = inputs.member(server_id), inputs.settings
     if member is None or member.status is not MemberStatus.ALIVE:
-        return False
-    if inputs.condition(server_id).problem:
-        return False
+        return "gossip does not list it as alive"
+    if problem := inputs.condition(server_id).problem:
+        return f"it cannot use the log engine: {problem}"
     if server_id == inputs.leader_id:
-        return True
+        return None
     follower = inputs.followers.get(server_id)
     if follower is None or not follower.match:
-        return False
+        return (
+            "it has accepted no entry of this leader; see its log, and empty its data directory if "
+            "a recovery has left it out"
+        )
+    if follower.silence_ms * MILLISECOND > settings.last_contact_threshold_ns:
+        return "it answers later than autopilot.last_contact_threshold"
     trailing = inputs.last_index - follower.match
-    return (
-        follower.silence_ms * MILLISECOND <= settings.last_contact_threshold_ns
-        and follower.match_term == inputs.last_term
-        and trailing <= settings.max_trailing_logs
-    )
+    if follower.match_term != inputs.last_term or trailing > settings.max_trailing_logs:
+        return "its log is behind the leader's"
+    return None
 
 
 def expected_servers(configuration: Configuration, members: Iterable[ServerMember]) -> int:
@@ -269,6 +272,7 @@ class Autopilot:
     def __post_init__(self) -> None:
         self._since: dict[str, HealthChange] = {}
         self._absent_at_s: dict[str, float] = {}  # when each server was last found absent
+        self._explained: dict[str, str] = {}  # the logged reason why each learner has no vote
         self._wake = asyncio.Event()
         #: The monotonic time, the commit index and the lags at each health check.
         self._samples: deque[tuple[float, int, dict[str, int]]] = deque(maxlen=SAMPLES_MAX)
@@ -277,6 +281,7 @@ class Autopilot:
         """Start a new leadership: clear the history of an earlier one."""
         self._since.clear()
         self._absent_at_s.clear()
+        self._explained.clear()
         self._samples.clear()
 
     def replication_history(self) -> list[ReplicationSample]:
@@ -337,6 +342,7 @@ class Autopilot:
         """The current health of all servers. Each call also updates `stable_since_ms`."""
         inputs = self.inputs()
         self._update_health(inputs)
+        self._explain_learners(inputs)
         servers = tuple(self._server_health(inputs, s) for s in inputs.configuration.servers)
         is_healthy_all = bool(servers) and all(server.healthy for server in servers)
         tolerance = failure_tolerance(servers, inputs.configuration.segment.engine)
@@ -352,12 +358,28 @@ class Autopilot:
             for peer, view in inputs.followers.items()
         }
         for server in inputs.configuration.servers:
-            healthy = is_healthy(inputs, server.id)
+            error = health_error(inputs, server.id)
+            healthy = error is None
             known = self._since[server.id] = before.get(server.id) or HealthChange(healthy, *now)
             if known.healthy != healthy:
                 self._since[server.id] = HealthChange(healthy, *now)
-                word = "healthy again" if healthy else "unhealthy"
+                word = "healthy again" if healthy else f"unhealthy, because {error}"
                 logger.info("server is %s: server=%s", word, self.consensus.name_of(server.id))
+
+    def _explain_learners(self, inputs: AutopilotInput) -> None:
+        """Log why a learner is not promoted, once it has had the time to catch up."""
+        before, self._explained = self._explained, {}
+        for server in inputs.configuration.servers:
+            is_lasting = self.monotonic() - self._since[server.id].at_s >= ACT_INTERVAL_S
+            if server.role is not VotingRole.LEARNER or not is_lasting:
+                continue
+            member, reason = inputs.member(server.id), health_error(inputs, server.id)
+            if member is not None and member.non_voter:
+                reason = "it was started as a non-voter"
+            if reason and reason != before.get(server.id):
+                name = self.consensus.name_of(server.id)
+                logger.warning("a server gets no vote, because %s: server=%s", reason, name)
+            self._explained[server.id] = reason or ""
 
     def _server_health(self, inputs: AutopilotInput, server: Peer) -> ServerHealth:
         member, since = inputs.member(server.id), self._since[server.id]

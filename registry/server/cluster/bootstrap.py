@@ -15,11 +15,10 @@ Two clusters must never result (R-57, R-58). So every server must answer, and mu
 exactly the same list. Consul treats a server that does not answer as one without peers, and does
 not compare the lists: with more servers than expected, two groups could each create a cluster.
 
-With a log engine, a server that has found a cluster goes on asking until it has that cluster's
-state. If all servers with the state stop before, the blank ones create a cluster, and take over.
-
-A server with `expect=0` asks as well: a cluster that was recovered by hand has a new id, and a
-server must adopt that id before the leader can add it (R-60).
+A server that has found a cluster goes on asking until it has state, also with `expect=0`: a cluster
+that is recovered by hand gets a new id, and a server must adopt that id before the leader can add
+it (R-60). If the servers of that cluster stop, it waits for them. Only on a log engine do the blank
+servers create a cluster then, and take over.
 """
 
 from __future__ import annotations
@@ -255,9 +254,10 @@ class Bootstrap(Inquiry):
     run_id: str = field(default_factory=lambda: uuid.uuid4().hex)
     #: The `run_id`s of the servers that this server created a cluster with.
     founders: tuple[str, ...] = ()
+    _has_found_cluster: bool = field(default=False, init=False)
 
     async def run(self) -> None:
-        """Return when this server has created or joined a cluster, or a cluster has added it."""
+        """Return when this server has created a cluster, or a cluster has added it."""
         if self.expect > 1 and self.expect % 2 == 0:
             logger.warning(
                 "an even number of servers survives no more failures than one less: expect=%d",
@@ -278,6 +278,11 @@ class Bootstrap(Inquiry):
         decision = decide(
             self.consensus.server_id, self.expect, self.servers(), answers, self.engine
         )
+        if isinstance(decision, Create) and self._has_found_cluster and not self.engine:
+            decision = Conflict(
+                "the servers of the cluster that it has found are gone; start one of them, or "
+                "restart this server to create an empty cluster"
+            )
         if isinstance(decision, Wait | Conflict):
             self._log_reason(decision)
             return False
@@ -286,7 +291,7 @@ class Bootstrap(Inquiry):
                 if self.consensus.is_quarantined and not await self._is_forgotten(answers):
                     return False
                 await self._join(decision)
-                return not self.engine
+                return False
             self.founders = tuple(sorted(answer.run_id for answer in answers.values()))
             await self._create(decision.configuration)
         except Rejected:
@@ -309,7 +314,9 @@ class Bootstrap(Inquiry):
 
     async def _join(self, decision: Join) -> None:
         await self.consensus.adopt_cluster(decision.cluster_id)
-        text = f"found a cluster to join: cluster={decision.cluster_id or 'unnamed'}"
+        self._has_found_cluster = True
+        name = decision.cluster_id or "unnamed"
+        text = f"found a cluster to join, which needs a leader to add this server: cluster={name}"
         if text != self._logged_reason:
             self._logged_reason = text
             logger.info("%s", text)

@@ -26,6 +26,7 @@ from registry.raft.shell.reports import FollowerView
 from registry.rpc.connection import dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello
+from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.tasks import task_group
 from registry.server.consensus import ClusterConsensus
 from registry.values.bounded_dict import BoundedDict
@@ -74,6 +75,7 @@ class PeerVerifier:
         self._found = BoundedDict[tuple[str, str], None](ENTRIES_MAX)
         self._waiting = BoundedDict[tuple[str, str], None](ENTRIES_MAX)
         self._arrived = asyncio.Event()
+        self._log_limiter = LogLimiter(ASKED_MAX)
         #: The id of each server that has answered for the first time.
         self.confirmed = Publisher[str]()
 
@@ -94,7 +96,9 @@ class PeerVerifier:
             return None if is_there else "raft is not connected there"
         servers = self.consensus.configuration.servers
         if sum(server.role is VotingRole.LEARNER for server in servers) >= LEARNERS_MAX:
-            return f"there are {LEARNERS_MAX} learners already"
+            reason = f"there are {LEARNERS_MAX} learners already"
+            self._log_refusal(change.address, reason)
+            return reason
         self._waiting[wanted] = None
         self._arrived.set()
         return "it has not answered yet"
@@ -113,9 +117,15 @@ class PeerVerifier:
                 self._arrived.clear()
                 await self._arrived.wait()
             (server_id, address), _ = self._waiting.popitem()
-            if await self._id_at(address) == server_id and await self._may_join(address):
+            if reason := await self._identity_error(server_id, address):
+                self._log_refusal(address, reason)
+            elif await self._may_join(address):
                 self._found[server_id, address] = None
                 self.confirmed.publish(server_id)
+
+    def _log_refusal(self, address: str, reason: str) -> None:
+        if self._log_limiter.admits(address):
+            logger.warning("a server is kept out, because %s: address=%s", reason, address)
 
     async def _may_join(self, address: str) -> bool:
         """A server of another cluster would be listed as a follower, but ignore this leader."""
@@ -135,8 +145,8 @@ class PeerVerifier:
             )
         return not is_foreign
 
-    async def _id_at(self, address: str) -> str:
-        """The id of the server that answers at an address, or "" if none answers."""
+    async def _identity_error(self, server_id: str, address: str) -> str | None:
+        """Return None if the server with this id answers at the address."""
         for number in range(TRIES):
             await asyncio.sleep(number * RETRY_S)
             try:
@@ -144,8 +154,9 @@ class PeerVerifier:
                     address, self.hello, timeout_s=ANSWER_S, security=self.security
                 )
             except RegistryError as error:
-                logger.debug("a server of the pool does not answer: error=%s", error)
+                reason = f"its server port does not answer ({error})"
             else:
                 connection.close()
-                return connection.peer.server_id
-        return ""
+                is_there = connection.peer.server_id == server_id
+                return None if is_there else "another server answers at its address"
+        return reason

@@ -23,6 +23,7 @@ from registry.config.address_templates import Interface, interfaces
 from registry.config.values import AgentConfig
 from registry.errors import Unavailable
 from registry.hooks import DiscoveryFailed, DiscoveryProvider
+from registry.membership.agent_tags import with_cluster
 from registry.values.durations import SECOND
 from registry.values.members import Member, MemberStatus
 from support.timing.waiting import until
@@ -198,7 +199,7 @@ async def test_an_agent_joins_again_while_it_misses_servers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("registry.agent.gossip.joining.REJOIN_PAUSE_S", 0)
-    pool, missing = Pool("a"), MissingServers(is_served=lambda: False)
+    pool, missing = Pool("a"), MissingServers("s0", lambda: False)
     async with asyncio.TaskGroup() as group:
         joining = group.create_task(stay_joined(pool, plan("a", most=1), missing))
         await until(lambda: len(pool.asked) == 1)
@@ -227,11 +228,20 @@ async def test_an_agent_joins_again_while_it_misses_servers(
 def test_who_searches_for_servers(
     changes: str, without_connection: bool, with_connection: bool
 ) -> None:
-    alone, served = MissingServers(is_served=lambda: False), MissingServers(is_served=lambda: True)
+    alone, served = MissingServers("s0", lambda: False), MissingServers("s0", lambda: True)
     for change in map(member, changes.split()):
         alone.member_changed(change)
         served.member_changed(change)
     assert (alone.must_search(), served.must_search()) == (without_connection, with_connection)
+
+
+def test_a_blank_server_searches_until_it_has_state() -> None:
+    missing, own = MissingServers("s0", lambda: False), member("s0:alive")
+    missing.member_changed(own)
+    missing.member_changed(member("s1:alive"))
+    assert missing.must_search()
+    missing.member_changed(Member("s0", "::1", 8301, with_cluster(own.tags, "1" * 36, "")))
+    assert not missing.must_search()
 
 
 async def test_templates_are_expanded_for_each_attempt(

@@ -20,7 +20,7 @@ from registry.server.cluster.autopilot import (
     Autopilot,
     AutopilotInput,
     failure_tolerance,
-    is_healthy,
+    health_error,
     min_quorum,
     next_removal,
 )
@@ -156,7 +156,7 @@ class TestHealth:
             followers={} if follower is None else {server_id("b"): follower},
             members=servers_of([member], "dc1"),
         )
-        assert is_healthy(inputs, server_id("b")) is expected
+        assert (health_error(inputs, server_id("b")) is None) is expected
 
     def test_the_leader_is_healthy_while_gossip_shows_it_alive(self) -> None:
         three = cluster("abc")
@@ -560,6 +560,16 @@ class TestRunning:
         some.error = None
         await some.autopilot.act()
         assert len(some.changes) == 1
+
+    def test_the_log_says_once_why_a_learner_has_no_vote(
+        self, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        some = cluster("abc", "x")
+        some.member("x", FAILED)
+        for count in (0, 1, 1):
+            some.autopilot.report()
+            assert caplog.text.count("gets no vote, because gossip does not list it") == count
+            some.now_s += autopilot.ACT_INTERVAL_S
 
     async def test_a_deposed_leader_stops(self) -> None:
         some = cluster("abcd")

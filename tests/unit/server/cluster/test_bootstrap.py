@@ -397,9 +397,8 @@ class TestRaces:
         late = race.add("d", 0, *expecting("ad"))
         there = race.add("a", 0, *expecting("ad"))
         async with race.running():
-            await there.driver.adopt_cluster("recovered")
             await there.driver.bootstrap(Configuration((Peer(server_id("a"), "10.0.0.97:8300"),)))
-            await until(lambda: late.driver.cluster_id == "recovered")
+            await until(lambda: late.driver.cluster_id == there.driver.cluster_id != "")
             there.driver.campaign()
             await until(lambda: there.driver.is_leader)
             await there.driver.barrier()
@@ -420,9 +419,8 @@ class TestRaces:
         for machine in new:
             vars(machine.driver)["campaign"] = lambda: None  # a leader would open the engine
         async with race.running():
-            await former.adopt_cluster("former")
             await former.bootstrap(Configuration((Peer(server_id("d"), "10.0.0.100:8300"),)))
-            await until(lambda: all(each.driver.cluster_id == "former" for each in new))
+            await until(lambda: all(each.driver.cluster_id == former.cluster_id for each in new))
             for machine in new:
                 machine.pool.put(replace(expecting("d")[0], status=FAILED))
             asked = race.questions
@@ -431,7 +429,34 @@ class TestRaces:
             race.cut_off.add("d")
             await until(lambda: any(each.driver.configuration.servers for each in new))
             await until(lambda: len({each.driver.cluster_id for each in new}) == 1)
-            assert new[0].driver.cluster_id != "former"
+            assert new[0].driver.cluster_id != former.cluster_id
+
+    async def test_blank_servers_wait_for_their_cluster_and_follow_its_new_id(self) -> None:
+        race = Race(raft=RaftSettings(election_timeout_ms=60_000))
+        former, recovered = (race.add(name, 0, *expecting(name)).driver for name in "de")
+        new = [race.add(name, 3, *expecting("abcd")) for name in "abc"]
+        async with race.running():
+            for driver in (former, recovered):
+                await driver.bootstrap(Configuration((Peer(driver.server_id, "10.0.0.1:8300"),)))
+            await until(lambda: {each.driver.cluster_id for each in new} == {former.cluster_id})
+            for machine in new:
+                machine.pool.put(replace(expecting("d")[0], status=FAILED))
+            asked = race.questions
+            await until(lambda: race.questions > asked + 30)
+            assert all(each.driver.is_blank for each in new)
+            for machine in new:
+                machine.pool.put(*expecting("e"))
+            await until(lambda: {each.driver.cluster_id for each in new} == {recovered.cluster_id})
+
+    async def test_a_founder_drops_the_id_that_it_adopted_in_an_earlier_run(self) -> None:
+        race = Race(cut_off={"a"})
+        first, *_ = (race.add(name, 3, *ABC).driver for name in "abc")
+        async with race.running():
+            await first.adopt_cluster("lost")
+            race.mute.update("bc")
+            race.heal()
+            await until(lambda: not first.is_blank)
+            assert first.cluster_id != "lost"
 
     async def test_a_cancelled_bootstrap_leaves_the_server_blank(self) -> None:
         race = Race()

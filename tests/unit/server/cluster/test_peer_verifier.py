@@ -17,6 +17,7 @@ from registry.rpc.server import RpcServer
 from registry.rpc.stream import Hello
 from registry.server.cluster.peer_verifier import LEARNERS_MAX, PeerVerifier
 from registry.values.recorder import NullRecorder
+from support.timing.waiting import until
 
 LEADER = Hello("dc1", "a", "id-a", "127.0.0.1:1")
 SILENT = "127.0.0.1:1"
@@ -116,3 +117,9 @@ def test_a_server_is_removed_only_when_it_stops_answering(
     seen = {"id-b": view} if view else {}
     verifier = make(Consensus(seen=seen))
     assert verifier.change_error(Remove(id="id-b", based_on=1)) == expected
+
+
+async def test_the_log_says_why_a_server_is_kept_out(caplog: pytest.LogCaptureFixture) -> None:
+    async with server("id-b") as address, asking() as verifier:
+        verifier.change_error(AddLearner(id="id-c", address=address, based_on=1))
+        await until(lambda: "kept out, because another server answers" in caplog.text)
