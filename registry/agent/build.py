@@ -62,6 +62,7 @@ from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.own_node import OwnNode
 from registry.agent.watches.runner import Render, Watches
+from registry.agent.zeroed_files import discard_zeroed_files
 from registry.calls.syncs import AgentProof, OwnRecordsCall
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
@@ -113,6 +114,8 @@ class Resources:
         if config.data_dir and not config.dev_mode:
             configured = Path(config.data_dir)
             self.data_dir = prepare_data_directory(configured)
+            if not config.server:
+                discard_zeroed_files(self.data_dir, has_gossip_key=bool(config.encrypt))
             if self.data_dir != configured:
                 consul_import(self.plugins).import_directory(
                     configured, self.data_dir, startup.loaded, self.plugins.check_types()

@@ -44,6 +44,7 @@ DISPENSABLE = (
     "raft/peers.info",
     "raft/skip.info",
     "serf/*.snapshot",
+    "serf/*.untried",
     "auto_encrypt/agent.pem",
     "auto_encrypt/ca.pem",
     "views",

@@ -86,6 +86,10 @@ class Victim:
     async def outcome(self, name: str) -> str:
         """Start the agent, whose file `name` is damaged."""
         before = image_of(self.data_dir)
+        if "server" not in self.keys and kind_of(name) in NEEDED and before.get(name) == b"":
+            async with self.running():
+                await to_thread(self.operator.wait)
+            return "starts without it"
         try:
             async with self.running():
                 found = await to_thread(self.operator.everything)
@@ -145,6 +149,17 @@ def cases(victim: Victim, rng: random.Random) -> Iterator[tuple[str, str, str]]:
             yield from ((*rng.choice(with_data or files), how) for how in chosen)
 
 
+async def survives_a_power_failure(client: Victim) -> None:
+    for keeps_size, keeps_checksums in ((True, True), (True, False), (False, True)):
+        client.put_back("killed")
+        notes = dict.fromkeys(("former-services", "last-servers", "handled-events"), b"[]")
+        for name, raw in (notes | client.images["stopped"] | client.images["killed"]).items():
+            if not (keeps_checksums and name.endswith(".crc")):
+                (client.data_dir / name).write_bytes(bytes(len(raw) * keeps_size))
+        async with client.running():
+            await to_thread(client.operator.fill_agent)
+
+
 @pytest.mark.slow
 async def test_every_kind_of_file(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     seed = seed_from("REGISTRY_DAMAGE_SEED")
@@ -182,6 +197,7 @@ async def test_every_kind_of_file(tmp_path: Path, caplog: pytest.LogCaptureFixtu
     async with server.running():
         await client.take_images()
         await try_all(client)
+        await survives_a_power_failure(client)
 
     for kind, outcomes in sorted(table.items()):
         print(f"{kind:30}", ", ".join(f"{count} {name}" for name, count in outcomes.items()))

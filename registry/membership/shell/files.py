@@ -2,6 +2,9 @@
 
 The keyring is a JSON list of base64 keys, primary first, and only its owner can read it (gossip.md,
 section 10). `registry.membership.serf.snapshot` describes the snapshot.
+
+The keyring overrides the configured key, unless it is only a copy of an earlier configured key with
+which the agent never met another member. A file `*.untried` has the checksum of such a key.
 """
 
 from __future__ import annotations
@@ -21,8 +24,10 @@ from registry.membership.serf.values import PersistKeyring
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.live_core import LiveCore
 from registry.membership.swim.crypto import KEY_SIZES, Keyring
-from registry.runtime.checksummed_files import read_checksummed, write_checksummed
-from registry.runtime.private_files import make_private_directory
+from registry.runtime.checksummed_files import checksum, read_checksummed, write_checksummed
+from registry.runtime.private_files import make_private_directory, replace_private_file
+
+_UNTRIED = ".untried"
 
 _REMEDY = "set `encrypt` to the gossip key that the cluster uses now, then start the agent"
 _RESET = (
@@ -37,6 +42,7 @@ class PoolFiles:
     def __init__(self, live: LiveCore) -> None:
         self._live = live
         self._disk = ThreadPoolExecutor(1, thread_name_prefix="gossip-disk")
+        self._has_met_member = False
 
     async def read(self) -> tuple[Keyring | None, SnapshotLog | None]:
         """Raises `ConfigError` or `Corrupt` if a file is unusable."""
@@ -66,6 +72,19 @@ class PoolFiles:
             self._live.log.error("%s file=%s", error, path)
         self._live.now().serf.queries.keyring_persisted(output.token, error)
 
+    def member_met(self) -> None:
+        """The configured key works. That also counts for the agent's other pool."""
+        if not self._has_met_member and (path := self._live.settings.keyring_file):
+            self._has_met_member = True
+            self._disk.submit(self._keep_keyrings, path.parent)
+
+    def _keep_keyrings(self, directory: Path) -> None:
+        try:
+            for mark in directory.glob(f"*{_UNTRIED}"):
+                mark.unlink(missing_ok=True)
+        except OSError as error:
+            self._live.log.error("could not note that the gossip key works: reason=%s", error)
+
     def save_snapshot(self, write: SnapshotWrite) -> None:
         """The thread completes it also after `close`."""
         self._disk.submit(self._write_snapshot, write)
@@ -90,6 +109,9 @@ def open_keyring(settings: PoolSettings, log: logging.Logger) -> Keyring | None:
     path = settings.keyring_file
     # Without a configured key, a deleted keyring would turn encryption off.
     stored = load_keyring(path, _RESET if settings.keys else "") if path else ()
+    if path and stored and settings.keys not in ((), stored) and _is_untried(path, stored):
+        log.warning("the configured key replaces one that never worked: file=%s", path)
+        stored = ()
     keys = stored or settings.keys
     if not keys:
         return None
@@ -102,10 +124,19 @@ def open_keyring(settings: PoolSettings, log: logging.Logger) -> Keyring | None:
             make_private_directory(path.parent)  # a copied keyring may be readable by all users
             if ring.keys != stored:
                 write_keyring(path, ring.keys)
+            if not stored:
+                replace_private_file(path.with_suffix(_UNTRIED), checksum(b"".join(ring.keys)))
     except (Rejected, OSError) as error:
         where = str(path) if path else None
         raise ConfigError(f"the gossip keyring: {error}", file=where) from error
     return ring
+
+
+def _is_untried(path: Path, keys: Sequence[bytes]) -> bool:
+    try:
+        return path.with_suffix(_UNTRIED).read_bytes() == checksum(b"".join(keys))
+    except OSError:
+        return False
 
 
 def load_keyring(path: Path, reset: str = "") -> tuple[bytes, ...]:

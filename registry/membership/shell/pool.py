@@ -206,6 +206,8 @@ class GossipPool:
             text = "serf: EventMember%s: %s %s"
             self._log.log(level, text, kind.title(), member.name, member.address)
             self._foreign.member_changed(event)
+            if member.name != self.settings.name:
+                self._files.member_met()
         self._listeners.put(event)
 
     # Joining and leaving.

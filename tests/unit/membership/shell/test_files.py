@@ -70,6 +70,14 @@ def test_a_deleted_keyring_does_not_turn_encryption_off(tmp_path: Path) -> None:
     assert opened_keys(path, B) == opened_keys(path) == (B,)
 
 
+def test_only_an_untried_copy_of_the_configured_key_is_replaced(tmp_path: Path) -> None:
+    path = tmp_path / "local.keyring"
+    assert opened_keys(path, A) == opened_keys(path, A) == opened_keys(path) == (A,)
+    assert opened_keys(path, B) == (B,)
+    write_keyring(path, [A])  # a rotation
+    assert opened_keys(path, B) == (A,)
+
+
 def test_an_interrupted_write_does_not_block_the_next(tmp_path: Path) -> None:
     (tmp_path / "ring.tmp").write_text("half")
     (tmp_path / "ring.tmp").chmod(0o644)

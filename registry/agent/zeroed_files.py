@@ -1,0 +1,46 @@
+"""Lets a client agent start after a power failure has left its files empty or full of zeros.
+
+A disk that ignores syncs leaves such files. They have nothing that an operator could save, and no
+other agent relies on a client's files. A server has made promises, so it refuses to start.
+"""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+from registry.config.data_dir import IMPORTED_FILE
+from registry.errors import StorageError
+from registry.runtime.checksummed_files import crc_path
+
+logger = logging.getLogger("registry.agent")
+
+_KEYRING, _REGISTRATIONS = "serf/local.keyring", "registrations"
+
+#: The files whose damage stops the start, and the effect of their loss.
+_EFFECTS = {
+    "node-id": "this agent gets a new id, unless one is configured",
+    "cluster-id": "this agent enters the first cluster that it joins",
+    "acl-tokens.json": "this agent uses only the tokens of its configuration",
+    _REGISTRATIONS: "services and checks that came over HTTP must be registered again",
+    _KEYRING: "this agent uses the key in `encrypt`",
+    IMPORTED_FILE: "Consul's files are imported again",
+}
+
+
+def discard_zeroed_files(data_dir: Path, *, has_gossip_key: bool) -> None:
+    """Delete each such file with its checksum. Raises `StorageError`."""
+    for name, effect in _EFFECTS.items():
+        if name == _KEYRING and not has_gossip_key:
+            continue  # its loss would turn encryption off
+        path = data_dir / name
+        try:
+            if not path.is_file() or any(content := path.read_bytes()):
+                continue
+            if name == _REGISTRATIONS and content:
+                continue  # valid: without records, it has only its reserved zeros
+            crc_path(path).unlink(missing_ok=True)
+            path.unlink()
+        except OSError as error:
+            raise StorageError(f"cannot use {path}: {error.strerror}") from error
+        logger.warning("%s has lost its content, as in a power failure, so %s", path, effect)
