@@ -7,20 +7,26 @@ work unchanged:
     consul …, members …  the command line
     sh, …                any other program, as root
 
-    CONSUL_LOCAL_CONFIG      configuration as JSON, written to /consul/config/local.json
+    CONSUL_DATA_DIR          instead of /consul/data
+    CONSUL_CONFIG_DIR        instead of /consul/config
+    CONSUL_LOCAL_CONFIG      configuration as JSON, written to local.json in that directory
     CONSUL_BIND_INTERFACE    the interface whose address is `-bind`
     CONSUL_CLIENT_INTERFACE  the interface whose address is `-client`
+    CONSUL_BIND, CONSUL_CLIENT
+                             whole flags, such as -bind=10.0.0.1; they override the interfaces
+    CONSUL_ALLOW_PRIVILEGED_PORTS
+                             if set, the agent and its scripts may listen on ports below 1024
     CONSUL_UID, CONSUL_GID   the user and the group to run as, instead of `consul`
     CONSUL_DISABLE_PERM_MGMT if set, the agent runs as the container's user, and the owners of the
                              directories are not changed
 
 The agent and the command line run as the user `consul`. This process keeps running: it forwards
-signals, and reaps the orphaned processes of checks and watches. Ports below 1024 need no privilege
-in containers since Docker 20.10.
+signals, and reaps the orphaned processes of checks and watches.
 """
 
 from __future__ import annotations
 
+import ctypes
 import os
 import pwd
 import shutil
@@ -28,10 +34,12 @@ import signal
 import stat
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from registry.cli.command import PROGRAM
+from registry.cli.container_variables import validate_variables
 from registry.cli.table import COMMANDS
 from registry.runtime.private_files import open_private
 
@@ -46,6 +54,12 @@ _FIRST_WORDS = {name.split()[0] for name in COMMANDS}
 
 #: Signals that the kernel sends for an error of the process itself: blocking them has no effect.
 _OWN_FAULTS = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL}
+
+_PRIVILEGED_PORTS = "CONSUL_ALLOW_PRIVILEGED_PORTS"
+
+# From linux/prctl.h and linux/capability.h.
+_SET_KEEPCAPS, _CAP_AMBIENT, _AMBIENT_RAISE = 8, 47, 2
+_CAPABILITY_VERSION, _NET_BIND_SERVICE = 0x20080522, 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,18 +91,35 @@ def account_of(environment: Mapping[str, str]) -> Account | None:
     )
 
 
+def data_dir_of(environment: Mapping[str, str]) -> Path:
+    return Path(environment.get("CONSUL_DATA_DIR") or DATA_DIR)
+
+
+def config_dir_of(environment: Mapping[str, str]) -> Path:
+    return Path(environment.get("CONSUL_CONFIG_DIR") or CONFIG_DIR)
+
+
+def _address_flags(flag: str, environment: Mapping[str, str]) -> list[str]:
+    variable = f"CONSUL_{flag.upper()}"
+    if words := environment.get(variable, "").split():
+        if not words[0].startswith("-"):
+            raise ValueError(f"{variable} must be a whole flag, such as -{flag}={words[0]}")
+        return words
+    name = environment.get(f"{variable}_INTERFACE")
+    return [f'-{flag}={{{{ GetInterfaceIP "{name}" }}}}'] if name else []
+
+
 def command_line(words: Sequence[str], environment: Mapping[str, str]) -> list[str]:
-    """The command to run, given the arguments of the container."""
+    """The command to run, given the arguments of the container. Raises `ValueError`."""
     if not words or words[0].startswith("-"):
         return [PROGRAM, *words]
     if words[0] == "agent":
-        addresses = [
-            f'-{flag}={{{{ GetInterfaceIP "{name}" }}}}'
-            for flag in ("bind", "client")
-            if (name := environment.get(f"CONSUL_{flag.upper()}_INTERFACE"))
-        ]
+        addresses = _address_flags("bind", environment) + _address_flags("client", environment)
         # If a flag occurs twice, the last one counts, so the user's flags go last.
-        directories = (f"-data-dir={DATA_DIR}", f"-config-dir={CONFIG_DIR}")
+        directories = (
+            f"-data-dir={data_dir_of(environment)}",
+            f"-config-dir={config_dir_of(environment)}",
+        )
         return [PROGRAM, "agent", *directories, *addresses, *words[1:]]
     if words[0] in _FIRST_WORDS or shutil.which(words[0]) is None:
         return [PROGRAM, *words]  # it reports commands that do not exist
@@ -151,11 +182,16 @@ def _exec_command(
         os.setpgid(0, 0)
         if os.isatty(0):
             os.tcsetpgrp(0, os.getpgrp())
+        allows_ports = _PRIVILEGED_PORTS in os.environ and command[0] in PROGRAMS
         if account is not None:
+            if allows_ports:
+                _prctl(_SET_KEEPCAPS, 1)
             os.setgroups([account.gid])
             os.setgid(account.gid)
             os.setuid(account.uid)
             os.environ["HOME"] = account.home
+        if allows_ports and os.getuid() != 0:
+            _allow_privileged_ports()
         # Python ignores these signals, and the next program would inherit that.
         for number in (signal.SIGPIPE, signal.SIGXFSZ):
             signal.signal(number, signal.SIG_DFL)
@@ -164,6 +200,23 @@ def _exec_command(
     except BaseException as error:
         print(f"==> cannot run {command[0]}: {error}", file=sys.stderr, flush=True)
         os._exit(127)
+
+
+def _prctl(option: int, first: int, second: int = 0) -> int:
+    return int(ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (first, second, 0, 0))))
+
+
+def _allow_privileged_ports() -> None:
+    """Pass this one capability to the next program. Source: capabilities(7), "ambient".
+
+    A failure is only reported: in a network of their own, most containers need no capability.
+    """
+    header, bit = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION, 0), 1 << _NET_BIND_SERVICE
+    sets = (ctypes.c_uint32 * 6)(bit, bit, bit)  # effective, permitted, inheritable
+    has_failed = ctypes.CDLL(None).capset(header, sets)
+    if has_failed or _prctl(_CAP_AMBIENT, _AMBIENT_RAISE, _NET_BIND_SERVICE):
+        remedy = "start the container as root, with the capability NET_BIND_SERVICE"
+        print(f"==> {_PRIVILEGED_PORTS} has no effect: {remedy}", file=sys.stderr, flush=True)
 
 
 def _pass_on(child: int, number: int) -> None:
@@ -188,9 +241,9 @@ def _reap(child: int) -> int | None:
             status = code if code >= 0 else 128 - code
 
 
-def write_local_config(text: str, account: Account | None) -> None:
+def write_local_config(directory: Path, text: str, account: Account | None) -> None:
     """Write CONSUL_LOCAL_CONFIG to a file that only the agent can read: it may contain secrets."""
-    path = CONFIG_DIR / "local.json"
+    path = directory / "local.json"
     if (
         path.exists()
         and path.read_text("utf-8") == f"{text}\n"
@@ -205,20 +258,25 @@ def write_local_config(text: str, account: Account | None) -> None:
 
 def main(words: Sequence[str] | None = None) -> int:
     environment = os.environ
-    command = command_line(sys.argv[1:] if words is None else words, environment)
+    data_dir, config_dir = data_dir_of(environment), config_dir_of(environment)
     try:
+        command = command_line(sys.argv[1:] if words is None else words, environment)
+        if command[0] in PROGRAMS and command[1:2] == ["agent"]:
+            validate_variables(command, environment)
         account = account_of(environment) if command[0] in PROGRAMS else None
     except ValueError as error:
         print(f"==> {error}", file=sys.stderr)
         return 1
     try:
         if text := environment.get("CONSUL_LOCAL_CONFIG"):
-            write_local_config(text, account)
+            write_local_config(config_dir, text, account)
     except OSError as error:
         print(f"==> CONSUL_LOCAL_CONFIG cannot be used: {error}", file=sys.stderr)
         return 1
     if account is not None:
-        for directory in {DATA_DIR, CONFIG_DIR, *data_dirs(command)}:
+        with suppress(OSError):  # the agent reports it
+            data_dir.mkdir(parents=True)
+        for directory in {data_dir, config_dir, *data_dirs(command)}:
             change_owner(directory, account)
     return run(command, account)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -19,7 +20,9 @@ import yaml
 
 from registry.cli import container
 from registry.cli.container import Account, account_of, change_owner, command_line, data_dirs
+from registry.cli.container_variables import REPLACEMENTS, validate_variables
 from registry.client import AgentUnreachable, ApiError, Client, Settings
+from registry.config.flags import agent_help
 from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
 
@@ -54,6 +57,15 @@ needs_root = pytest.mark.skipif(os.getuid() != 0, reason="only root can change o
                 '-client={{ GetInterfaceIP "eth1" }}',
                 "-server",
             ],
+        ),
+        (
+            "agent",
+            {
+                "CONSUL_BIND": "-bind ::1",
+                "CONSUL_BIND_INTERFACE": "a",
+                "CONSUL_CLIENT": "-client=b",
+            },
+            [*AGENT, "-bind", "::1", "-client=b"],
         ),
         ("-version", {}, ["registry", "-version"]),
         ("", {}, ["registry"]),
@@ -135,6 +147,40 @@ def test_commands_run_as_the_account() -> None:
     assert (done.stdout, done.stderr) == ("12345\n23456\n/home\n", "")
 
 
+@needs_root
+@pytest.mark.parametrize(("variable", "mask"), [("CONSUL_ALLOW_PRIVILEGED_PORTS", 0x400), ("A", 0)])
+def test_only_the_capability_for_low_ports_is_passed_on(variable: str, mask: int) -> None:
+    script = (
+        "from registry.cli import container as c; c.PROGRAMS = ('grep',)\n"
+        "c.run(['grep', 'CapEff', '/proc/self/status'], c.Account(12345, 23456, '/'))"
+    )
+    output = subprocess.check_output(
+        [sys.executable, "-c", script], env=os.environ | {variable: ""}
+    )
+    assert int(output.split()[1], 16) == mask
+
+
+@pytest.mark.parametrize(
+    "name", ["CONSUL_RETRY_JOIN_ADDRESS", "CONSUL_GOSSIP_ENCRYPTION_KEY_FILE", "CONSUL_BIND"]
+)
+def test_a_variable_that_would_not_work_is_refused_by_name(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], name: str
+) -> None:
+    monkeypatch.setenv(name, "x")
+    assert container.main(["agent", "-dev"]) == 1
+    assert name in capsys.readouterr().err
+
+
+def test_service_links_and_variables_beside_their_flags_are_accepted() -> None:
+    names = ("PORT", "UI_PORT", "SERVICE_HOST", "DNS_PORT_53_UDP_ADDR", "HTTP_ADDR", "NODE_NAME")
+    validate_variables([*AGENT, "--node=x"], {f"CONSUL_{name}": "x" for name in names})
+
+
+def test_the_replacements_of_variables_exist() -> None:
+    flags = {each for each in REPLACEMENTS.values() if each.startswith("-")}
+    assert flags <= set(re.findall(r"-[a-z-]+", agent_help()))
+
+
 @contextmanager
 def started(
     root: Path, *words: str, prefix: Sequence[str] = (), **environment: str
@@ -213,10 +259,13 @@ def test_an_agent_started_like_in_compose_files(tmp_path: Path) -> None:
     ports = dict(zip(names, free_ports(len(names)), strict=True))
     config = {"ports": ports, "node_name": "n1", "datacenter": "here"}
     client = Client(Settings(address=f"127.0.0.1:{ports['http']}"))
+    (tmp_path / "etc").mkdir()
     with started(
         tmp_path,
         *("agent", "-server", "-bootstrap-expect=1"),
         CONSUL_LOCAL_CONFIG=json.dumps(config),
+        CONSUL_CONFIG_DIR=str(tmp_path / "etc"),
+        CONSUL_DATA_DIR=str(tmp_path / "volume"),
         CONSUL_BIND_INTERFACE="lo",
         CONSUL_CLIENT_INTERFACE="lo",
     ) as process:
@@ -230,8 +279,8 @@ def test_an_agent_started_like_in_compose_files(tmp_path: Path) -> None:
         wait_until(has_leader, "a leader")
         config_view = client.get("/v1/agent/self").json()["Config"]
         assert (config_view["Datacenter"], config_view["NodeName"]) == ("here", "n1")
-        assert stat.S_IMODE((tmp_path / "config" / "local.json").stat().st_mode) == 0o600
-        assert any((tmp_path / "data").iterdir())
+        assert stat.S_IMODE((tmp_path / "etc" / "local.json").stat().st_mode) == 0o600
+        assert any((tmp_path / "volume").iterdir())
         process.send_signal(signal.SIGTERM)
         status, output = ended(process)
     assert status == 0, output
