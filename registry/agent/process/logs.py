@@ -29,6 +29,7 @@ from registry.config.log_levels import level_of
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
 from registry.redaction import redact_urls
+from registry.runtime.journal import with_priority
 from registry.values.limits import MESSAGE, escaped_json, printable, shortened
 
 ROOT = "registry"
@@ -141,6 +142,9 @@ def write_line(stream: TextIO, text: str) -> None:
 class OutputHandler(logging.StreamHandler[TextIO]):
     """Writes to standard output. Drops the lines that cannot be written, like `write_line`."""
 
+    def format(self, record: logging.LogRecord) -> str:
+        return with_priority(super().format(record), record.levelno, self.stream)
+
     def handleError(self, record: logging.LogRecord) -> None:
         if not isinstance(sys.exception(), OSError):
             super().handleError(record)
@@ -173,7 +177,7 @@ class RotatingFile(logging.Handler):
         return self.format(logging.LogRecord(ROOT, logging.ERROR, "", 0, text, None, None))
 
     def _warn(self, text: str) -> None:
-        write_line(sys.stderr, self._line(text))
+        write_line(sys.stderr, with_priority(self._line(text), logging.ERROR, sys.stderr))
 
     def close(self) -> None:
         self._file.close()

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import logging
+import sys
+
 import registry.app.agent
 from registry.cli.command import PROGRAM, CommandError, Invocation, command, usage_line
 from registry.config.flags import agent_help
 from registry.errors import ConfigError, RegistryError
+from registry.runtime.journal import with_priority
 from registry.values.goflags import FlagError, HelpWanted
 
 
@@ -18,8 +22,12 @@ def agent(call: Invocation) -> int:
         print(agent_help())
         return 0
     except FlagError as error:
-        raise CommandError(f"==> {usage_line(str(error), f'{PROGRAM} agent')}") from error
+        raise _failure(usage_line(str(error), f"{PROGRAM} agent")) from error
     except ConfigError as error:
-        raise CommandError(f"==> {error.text()}") from error
+        raise _failure(error.text()) from error
     except RegistryError as error:
-        raise CommandError(f"==> {error}") from error
+        raise _failure(str(error)) from error
+
+
+def _failure(reason: str) -> CommandError:
+    return CommandError(with_priority(f"==> {reason}", logging.ERROR, sys.stderr))

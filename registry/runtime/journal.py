@@ -1,0 +1,30 @@
+"""Gives lines their level in the journal of systemd. Source: systemd.exec(5), sd-daemon(3)."""
+
+from __future__ import annotations
+
+import logging
+import os
+from typing import TextIO
+
+#: The priorities of syslog, by the lowest level that has them.
+_PRIORITIES = {logging.ERROR: 3, logging.WARNING: 4, logging.INFO: 6}
+_DEBUG = 7
+
+
+def with_priority(text: str, level: int, stream: TextIO) -> str:
+    """Prefix each line with its priority if `stream` is the journal, which removes the prefix."""
+    if not _is_journal(stream):
+        return text
+    priority = next((each for lowest, each in _PRIORITIES.items() if level >= lowest), _DEBUG)
+    return "\n".join(f"<{priority}>{line}" for line in text.split("\n"))
+
+
+def _is_journal(stream: TextIO) -> bool:
+    """A process also inherits the variable if its output was redirected."""
+    if not (journal := os.environ.get("JOURNAL_STREAM")):
+        return False
+    try:
+        found = os.fstat(stream.fileno())
+    except (OSError, ValueError):
+        return False
+    return journal == f"{found.st_dev}:{found.st_ino}"
