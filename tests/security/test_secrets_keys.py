@@ -8,10 +8,12 @@ from base64 import b64decode
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from registry.cli.main import main
+from registry.server.secrets import census
 from registry.testing.process import wait_until
 from support.access.guarded import ROOT, GuardedThread, guarded_thread
 from support.leaks.cluster import new_key, write_keys
@@ -83,6 +85,20 @@ def test_a_restore_with_the_retired_key_is_refused(
         assert findings(agent) == []
         assert run(agent, "snapshot restore", file) == 0
         assert agent.send("GET kv/v/k?raw").text == "second"
+
+
+def test_checks_do_not_scan_a_large_state_after_each_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(census, "ROWS_PER_REST_S", 0.001)
+    with server(tmp_path, "a", NEW) as agent:
+        agent.ok("PUT kv/a?secret", body="text")
+        assert findings(agent) == []
+        monkeypatch.setattr(census, "KeyCensus", scans := Mock(wraps=census.KeyCensus))
+        agent.ok("PUT kv/b?secret", body="text")
+        assert (findings(agent), scans.call_count) == ([], 0)
+        write_keys(tmp_path / "a.keys", OLD)
+        assert findings(agent) == [("a", "critical")]
 
 
 def test_the_finding_follows_the_last_secret_of_a_lost_key(tmp_path: Path) -> None:

@@ -7,6 +7,7 @@ read from the rows. Rejected: counters in the state, because a large tree is del
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from functools import partial
@@ -29,6 +30,9 @@ from registry.storage.store import Reader, prefix_stop
 #: The data keys with which a plugin's key service is tried. A key of the file needs only one.
 SAMPLES_MAX: Final = 8
 
+#: Self-checks reuse a scan for a second for each so many rows, so scrapes cannot keep it running.
+ROWS_PER_REST_S: Final = 2000
+
 
 class KeyCensus:
     """Counts the secrets in rows by their keys."""
@@ -37,6 +41,7 @@ class KeyCensus:
         self._tables = declared_in(SCHEMA.modules, SecretRows)
         self._prefixes = tuple(table.prefix for table in self._tables)
         self._keys: dict[str, NeededKey] = {}
+        self.rows_read = 0
         #: One row for each key and table, with its ciphertext.
         self._examples: list[tuple[SecretRows, bytes, bytes]] = []
 
@@ -64,6 +69,7 @@ class KeyCensus:
 
     def _count(self, table: SecretRows, rows: Iterable[tuple[bytes, bytes]]) -> None:
         for row, value in rows:
+            self.rows_read += 1
             try:
                 if sealed := table.sealed(value):
                     self._count_secret(table, row, sealed)
@@ -90,8 +96,15 @@ class StateCensus:
         self._machine = machine
         self._last = KeyCensus()
         self._last_version = (0, 0)
+        self._rests_until_s = 0.0
         self._scans = SingleFlight()
         self._is_wanted = asyncio.Event()
+
+    async def recently_needed(self) -> list[NeededKey]:
+        """Like `needed`. In a large state it may lag behind writes, but not behind a restore."""
+        is_same_state = self._machine.generation == self._last_version[0]
+        is_resting = is_same_state and time.monotonic() < self._rests_until_s
+        return self._last.needed if is_resting else await self.needed()
 
     async def needed(self, *, recount: bool = False) -> list[NeededKey]:
         """The keys. Without `recount`, their numbers may include secrets that were deleted."""
@@ -121,4 +134,5 @@ class StateCensus:
 
             await in_background(scan, is_urgent=True)  # a vote may wait for it
             self._last, self._last_version = census, version
+            self._rests_until_s = time.monotonic() + census.rows_read // ROWS_PER_REST_S
         return self._last.needed

@@ -13,7 +13,9 @@ _ANSWER_S: Final = 1.5
 
 async def undecryptable(trials: KeyTrials, node: str) -> list[Finding]:
     """The keys that this server's state needs and that it lacks."""
-    needed = await trials.census.needed()
+    if not (await trials.own_keys(await trials.census.recently_needed())).missing:
+        return []
+    needed = await trials.census.needed()  # a rotation may have ended the need
     missing = (await trials.own_keys(needed)).missing
     return [
         Finding(
