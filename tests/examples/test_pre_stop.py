@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import runpy
+import socket
+from unittest.mock import Mock
 
 import pytest
 
@@ -32,3 +34,22 @@ HOOK = runpy.run_path(str(CHART / "files" / "pre_stop.py"))
 def test_the_next_step(own: int, wanted: int, healthy: str, down: str, step: str) -> None:
     voters = [HOOK["Voter"](f"r-1-server-{each}", each in healthy) for each in healthy + down]
     assert HOOK["next_step"](f"r-1-server-{own}", wanted, voters) == step
+
+
+@pytest.mark.parametrize(
+    ("status", "dns_error", "wanted"),
+    [
+        (404, None, 0),
+        (401, socket.EAI_NONAME, 0),
+        (403, socket.EAI_NONAME, 0),
+        (401, None, None),
+        (401, socket.EAI_AGAIN, None),
+        (503, socket.EAI_NONAME, None),
+    ],
+)
+def test_a_refusal_alone_is_not_the_end_of_the_release(
+    monkeypatch: pytest.MonkeyPatch, status: int, dns_error: int | None, wanted: int | None
+) -> None:
+    error = dns_error and socket.gaierror(dns_error, "")
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=error))
+    assert HOOK["replicas_in"](status, b"", "service") == wanted

@@ -1,6 +1,6 @@
 """The preStop hook of a server: returns when the pod may stop. The caller limits its time.
 
-    pre_stop.py statefulsets|deployments NAME PAUSE_SECONDS
+    pre_stop.py statefulsets|deployments NAME.NAMESPACE.svc.DOMAIN. PAUSE_SECONDS
 
 A pod is not told why it ends, so the hook reads the wanted number of servers from its workload.
 A server that will not return gives up its vote. Any other waits for a yes of `ok-to-stop`, unless
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import ssl
 import sys
 import time
@@ -55,11 +56,12 @@ def _ordinal(name: str) -> int:
     return int(number) if number.isdecimal() else -1
 
 
-def wanted_servers(plural: str, name: str) -> int | None:
+def wanted_servers(plural: str, service: str) -> int | None:
     """Return the replicas of the workload: 0 if it is deleted, None if Kubernetes does not say."""
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
+    name, namespace, _ = service.split(".", 2)
     with suppress(OSError, HTTPException):
-        path = f"/apis/apps/v1/namespaces/{(ACCOUNT / 'namespace').read_text()}/{plural}/{name}"
+        path = f"/apis/apps/v1/namespaces/{namespace}/{plural}/{name}"
         headers = {"Authorization": f"Bearer {(ACCOUNT / 'token').read_text()}"}
         trust = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
         # The authorities of older clusters lack extensions that Python 3.13 demands.
@@ -67,13 +69,24 @@ def wanted_servers(plural: str, name: str) -> int | None:
         with closing(HTTPSConnection(host, port, timeout=TIMEOUT_S, context=trust)) as connection:
             connection.request("GET", path, headers=headers)
             response = connection.getresponse()
-            if response.status in (401, 404):  # the service account goes with the release
-                return 0
-            if response.status == 200:
-                found = json.load(response)
-                is_deleted = "deletionTimestamp" in found["metadata"]
-                return 0 if is_deleted else int(found["spec"]["replicas"])
+            return replicas_in(response.status, response.read(), service)
     return None
+
+
+def replicas_in(status: int, body: bytes, service: str) -> int | None:
+    if status == 200:
+        found = json.loads(body)
+        return 0 if "deletionTimestamp" in found["metadata"] else int(found["spec"]["replicas"])
+    # The permission goes with the release. But a refusal has other causes too, so DNS must agree.
+    return 0 if status == 404 or (status in (401, 403) and _is_unknown(service)) else None
+
+
+def _is_unknown(host: str) -> bool:
+    try:
+        socket.getaddrinfo(host, None)
+    except socket.gaierror as error:
+        return error.errno == socket.EAI_NONAME
+    return False
 
 
 def try_to_finish(own: str, wanted: int | None) -> bool:
@@ -94,10 +107,10 @@ def try_to_finish(own: str, wanted: int | None) -> bool:
     return step != "wait"
 
 
-def main(plural: str, name: str, pause_s: str) -> None:
+def main(plural: str, service: str, pause_s: str) -> None:
     time.sleep(int(pause_s))  # the Services drop this pod
     answered_s = time.monotonic()
-    while (wanted := wanted_servers(plural, name)) != 0:
+    while (wanted := wanted_servers(plural, service)) != 0:
         try:
             # The pods of a Deployment have no order, and each leaves on SIGTERM.
             if try_to_finish(os.environ["POD_NAME"], wanted if plural == "statefulsets" else None):

@@ -101,7 +101,7 @@ spec:
                   - python3
                   - /etc/registry/hook/pre_stop.py
                   - {{ include "registry.serverKind" . | lower }}s
-                  - {{ $name }}
+                  - {{ $name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}.
                   - {{ $pauseSeconds | quote }}
       volumes:
         {{- include "registry.volumes" $role | nindent 8 }}

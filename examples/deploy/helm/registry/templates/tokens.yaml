@@ -18,6 +18,7 @@ dns: |
   query_prefix "" { policy = "read" }
 {{- if .Values.monitoring.enabled }}
 metrics: |
+  service_prefix "" { policy = "read" }
   agent_prefix "" { policy = "read" }
 {{- end }}
 {{- end }}
