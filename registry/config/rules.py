@@ -35,7 +35,7 @@ from registry.config.tls import LISTENERS, tls_warnings, validate_files, version
 from registry.config.values import AgentConfig, SecretsConfig
 from registry.config.web_ui import ui_path
 from registry.errors import SecretUnavailable
-from registry.server.secrets.key_file import read_keys
+from registry.runtime.key_files import read_keys
 from registry.values.catalog import PORT_MAX, metadata_error
 from registry.values.durations import HOUR
 

@@ -88,7 +88,6 @@ from registry.server.rpc_handlers import (
 )
 from registry.server.secrets.census import StateCensus
 from registry.server.secrets.keeper import SecretKeeper
-from registry.server.secrets.reencryption import reencryption
 from registry.server.secrets.trials import KeyTrials
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
@@ -98,6 +97,7 @@ from registry.server.writing.levels import FeatureLevels
 from registry.server.writing.missing import MissingSteps
 from registry.server.writing.missing_validators import MissingValidators
 from registry.server.writing.proposals import Proposer
+from registry.server.writing.reencryption import reencryption
 from registry.server.writing.retries import retry_step
 from registry.server.writing.steps import WriteStep, WriteSteps, preparation
 from registry.server.writing.validation import Validation

@@ -14,8 +14,7 @@ from registry.state.acl.declarations import needs
 from registry.state.base import Command, Transaction
 from registry.state.kv import SECRETS_INDEX, SECRETS_TOPIC
 from registry.state.level import RELEASE_LEVEL
-from registry.state.schema import declared_in
-from registry.state.secret_rows import SecretRows
+from registry.state.secret_rows import SECRET_TABLES
 
 
 class NewCiphertext(msgspec.Struct, frozen=True, array_like=True):
@@ -41,17 +40,10 @@ class Reencrypt(Command, tag="secrets-reencrypt", frozen=True, kw_only=True):
     authorize = needs("acl", "write")
 
     def apply(self, tx: Transaction) -> bytes:
-        for table in secret_tables():
+        for table in SECRET_TABLES:
             for new in self.ciphertexts:
                 raw = tx.get(new.row) if new.row.startswith(table.prefix) else None
                 if raw and hashlib.sha256(table.sealed(raw)).digest() == new.old_digest:
                     table.reseal(tx, new.row, raw, new.sealed)
                     tx.mark_changed(SECRETS_INDEX, SECRETS_TOPIC)
         return self.next_start
-
-
-def secret_tables() -> list[SecretRows]:
-    """All tables with ciphertexts, in the order of the store."""
-    from registry.state.machine import SCHEMA  # late: this module is a part of it
-
-    return sorted(declared_in(SCHEMA.modules, SecretRows), key=lambda each: each.prefix)

@@ -20,6 +20,7 @@ import msgspec
 
 from registry.state.acl.rechecked import Rechecked
 from registry.state.base import Command, Listener, NeededStep, Query, Transaction
+from registry.state.secret_rows import SECRET_TABLES, SecretRows
 
 T = TypeVar("T")
 
@@ -52,6 +53,8 @@ class Schema:
         )
         self.listeners = tuple(each.run for each in declared_in(self.modules, Listener))
         self.needed_steps = tuple(declared_in(self.modules, NeededStep))
+        tables = {*SECRET_TABLES, *declared_in(new, SecretRows)}
+        SECRET_TABLES[:] = sorted(tables, key=lambda each: each.prefix)
         for decoder in ("command_decoder", "query_decoder"):
             vars(self).pop(decoder, None)
 

@@ -21,3 +21,7 @@ class SecretRows(NamedTuple):
     reseal: Callable[[Transaction, bytes, bytes, bytes], None]
     #: Whether only reads of the past need these rows.
     is_history: bool = False
+
+
+#: Those of all modules of the state, in the order of the store. `Schema.add` fills it.
+SECRET_TABLES: list[SecretRows] = []

@@ -32,8 +32,8 @@ from registry.hooks import (
     hookimpl,
 )
 from registry.server import long_reads
-from registry.server.secrets import reencryption
 from registry.server.secrets.encryption import Encryptor
+from registry.server.writing import reencryption
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 from support.access.guarded import ACL, ROOT, GuardedThread, guarded_thread

@@ -14,7 +14,7 @@ from registry.cli.init.cluster import RETIRED, keys_in_use
 from registry.cli.init.directory import SECRET_FILES
 from registry.cli.rotate.agents import ABSENT, ANSWER_S, Agents, Behind
 from registry.cli.rotate.rotation import FLAGS, Rotation, addressed_agents, open_rotation
-from registry.server.secrets.key_file import read_keys
+from registry.runtime.key_files import read_keys
 from registry.values.fingerprints import fingerprint
 from registry.values.goflags import Flag, switch
 

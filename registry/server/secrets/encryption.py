@@ -20,9 +20,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from registry.errors import RegistryError, SecretUnavailable
 from registry.hooks import KeyService
+from registry.runtime.key_files import read_keys
 from registry.server.secrets.calls import NeededKey, ServerKeys
 from registry.server.secrets.envelope import Envelope, decode_envelope, wrapping_key
-from registry.server.secrets.key_file import read_keys
 from registry.values.bounded_dict import BoundedDict
 from registry.values.quote import quote
 

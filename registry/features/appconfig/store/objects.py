@@ -45,7 +45,9 @@ SECRET_ROWS: Final = SecretRows(
     sealed=lambda raw: OBJECTS.decode(raw).packed,
     key=lambda row, raw: OBJECTS.decode(raw).key,
     reseal=lambda tx, row, raw, sealed: OBJECTS.put(
-        tx, Stored(sealed, OBJECTS.decode(raw).key), decode_part(row[len(OBJECTS.prefix) :])
+        tx,
+        Stored(sealed, OBJECTS.decode(raw).key),
+        decode_part(row[len(OBJECTS.prefix) :]).decode(),
     ),
 )
 

@@ -13,7 +13,8 @@ from registry.server.host import ReplicatedState
 from registry.server.secrets.keeper import SecretKeeper
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state.base import ReadOptions, Refused
-from registry.state.reencryption import NewCiphertext, Reencrypt, secret_tables
+from registry.state.reencryption import NewCiphertext, Reencrypt
+from registry.state.secret_rows import SECRET_TABLES
 from registry.storage.store import Reader, prefix_stop
 
 #: One command visits so many rows, or bytes and one more row. They limit a step of the event loop.
@@ -49,7 +50,7 @@ def _next_secrets(reader: Reader, start: bytes) -> tuple[list[tuple[bytes, bytes
     """The row, key and ciphertext of the next secrets, and the first row that was not visited."""
     found: list[tuple[bytes, bytes, bytes]] = []
     rows = size = 0
-    for table in secret_tables():
+    for table in SECRET_TABLES:
         first, stop = max(start, table.prefix), prefix_stop(table.prefix) or b""
         for row, raw in reader.scan(first, stop, limit=ROWS_MAX + 1) if first < stop else ():
             if rows == ROWS_MAX or size >= _BYTES_MAX:
