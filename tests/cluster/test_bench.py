@@ -21,11 +21,12 @@ pytestmark = [
 
 def test_two_rows_with_the_registry_as_its_own_peer(tmp_path: Path) -> None:
     peer = shlex.join([sys.executable, "-m", "registry"])
-    short = ["--only=put_traced,put_cas", "--seconds=0.1", "--network=127.15.99"]
+    short = ["--only=put_traced,put_cas,etcd_put", "--seconds=0.1", "--network=127.15.99"]
     assert main([*short, f"--vs={peer}", f"--out={tmp_path}"]) == 0
     results = json.loads((tmp_path / "results.json").read_text())
     assert list(results["rows"]) == ["put_traced", "put_cas"]
     for row in results["rows"].values():
         assert [figures["cpu_us"] > 0 for figures in row["ours"] + row["peer"]] == [True, True]
+    assert list(results["etcd" if shutil.which("etcd") else "skipped"]) == ["etcd_put"]
     assert results["setting"]["peer"].startswith("registry ")
     assert "webhook" in results["setting"]["plugins_hidden"]

@@ -24,6 +24,7 @@ SECONDS = size(30, 1800)
 SHARE = min(1.0, SECONDS / 1800)
 QUOTA_BYTES = round(SHARE * (2 << 30))
 
+#: 1.25 MiB a second. The servers and the engine share one disk, and write over 20 times as much.
 WRITERS, WRITES_PER_S, VALUE_BYTES = 8, 40, 32 << 10
 KEYS = round(SHARE * 1000)
 SAMPLES = 60

@@ -83,6 +83,9 @@ class LocalEtcd:
         metrics = self._get(member, "/metrics")
         return int(float(metrics.split("\netcd_mvcc_db_total_size_in_bytes ")[1].split()[0]))
 
+    def pid(self, member: int = 0) -> int:
+        return self._processes[member].pid
+
     def kill(self, member: int) -> None:
         process = self._processes.pop(member)
         self._paused.discard(member)

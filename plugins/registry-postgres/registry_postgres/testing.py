@@ -93,6 +93,11 @@ class LocalPostgres:
             self._process.wait(_LIMIT_S)
             self._process = None
 
+    def pid(self) -> int:
+        """The parent of all processes of the running server."""
+        assert self._process is not None
+        return self._process.pid
+
     def restart(self, crash: bool = False) -> None:
         self.stop(crash)
         self.start()

@@ -6,11 +6,12 @@ import argparse
 import os
 import platform
 import resource
+import shlex
 import signal
 import sys
 import time
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from datetime import date
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -18,18 +19,19 @@ from tempfile import TemporaryDirectory
 
 import msgspec
 
-from support.bench import picture, programs, scale, tables, timeline
+from support.bench import engines, etcd, picture, programs, scale, tables, timeline
 from support.bench.agents import Bench, Fleet
 from support.bench.generator import generate
 from support.bench.goals import REQUIRED
-from support.bench.programs import MissingProgram, Program
-from support.bench.results import Results, Setting, merge
-from support.bench.rows import NAMES, SCENES
+from support.bench.programs import Etcd, MissingProgram, Program
+from support.bench.results import Results, RowResult, Setting, merge
+from support.bench.rows import NAMES, SCENES, Scene
 from support.bench.runs import run_scene
 
 BUILD = Path(__file__).resolve().parents[3] / "build"
 
-_ALL = [*NAMES, *timeline.SCENE.rows, scale.NAME]
+_OTHER_SCENES = [etcd.SCENE, *engines.SCENES.values(), timeline.SCENE]
+_ALL = [*NAMES, *(name for scene in _OTHER_SCENES for name in scene.rows), scale.NAME]
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -40,10 +42,12 @@ def main(arguments: Sequence[str]) -> int:
         return 0
     try:
         results = merge([*map(_read, options.merge)]) if options.merge else _measure(options)
+        _write(results, options.out)
+        if options.publish:
+            _publish(results, options.publish)
     except (MissingProgram, OSError, ValueError) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 2
-    _write(results, options.out)
     print("", tables.setting_text(results), *tables.summary(results), sep="\n")
     print(f"The report is in {options.out}.")
     return int(results.has_failed)
@@ -53,6 +57,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser("make bench BENCH_ARGS=", description=__doc__)
     add = parser.add_argument
     add("--vs", metavar="COMMAND", help="the peer; else consul on the PATH, or conda-forge's")
+    add("--vs-etcd", default="etcd", metavar="COMMAND", help="the peer of the rows etcd_*")
     add("--only", type=_rows, default=_ALL, metavar="ROWS", help="such as required,put_*")
     add("--skip", type=_rows, default=[], metavar="ROWS")
     add("--list", action="store_true", help="print the names of the rows")
@@ -65,6 +70,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--plugins", type=_plugins, default=[], metavar="NAMES", help="installed ones to load")
     add("--out", type=Path, default=BUILD / "bench", metavar="DIR")
     add("--merge", type=Path, nargs="+", metavar="DIR", help="only combine these earlier runs")
+    add("--publish", type=Path, metavar="PAGE", help="put the report into this benchmarks.md")
     add("--profile", action="store_true", help="write py-spy's stacks of the registry to --out")
     add("--network", type=_loopback, default="127.15.0", help="of the agents (127.15.0)")
     return parser
@@ -110,10 +116,9 @@ def _measure(options: argparse.Namespace) -> Results:
     ours = programs.the_registry(options.plugins)
     peer = programs.the_peer(options.vs, BUILD / "consul")
     results = Results(_setting(options, ours, peer), [str(date.today())], [options.seconds])
-    rounds = {
-        name: max(options.rounds, options.required_rounds) if name in REQUIRED else options.rounds
-        for name in _selected(options)
-    }
+    least = dict.fromkeys(REQUIRED, options.required_rounds)
+    least |= dict.fromkeys(timeline.SCENE.rows, timeline.ROUNDS_MIN)
+    rounds = {name: max(options.rounds, least.get(name, 1)) for name in _selected(options)}
     options.out.mkdir(parents=True, exist_ok=True)
     profiles = options.out if options.profile else None
     start = time.monotonic()
@@ -122,24 +127,32 @@ def _measure(options: argparse.Namespace) -> Results:
         generator = programs.build_generator(directory)
         generate(generator, {"mode": "certs", "dir": temporary})
         bench = Bench(directory, generator, options.seconds, options.network, options.members)
-        print(tables.terminal_head(), flush=True)
-        for scene in SCENES:
-            with (
-                closing(Fleet(ours, bench)) as our_fleet,
-                closing(Fleet(peer, bench)) as peer_fleet,
-            ):
-                for name, row in run_scene(scene, rounds, our_fleet, peer_fleet, profiles):
-                    results.rows[name] = row
+
+        def compare(scene: Scene, one: Program, other: Program, rows: dict[str, RowResult]) -> None:
+            with closing(Fleet(one, bench)) as first, closing(Fleet(other, bench)) as second:
+                for name, row in run_scene(scene, rounds, first, second, profiles):
+                    rows[name] = row
                     print(tables.terminal_line(name, row), flush=True)
                     _write(results, options.out)
-        more = {name: max(count, timeline.ROUNDS_MIN) for name, count in rounds.items()}
-        with (
-            closing(Fleet(ours, bench)) as our_fleet,
-            closing(Fleet(timeline.without_timeline(ours), bench)) as other_fleet,
-        ):
-            for name, row in run_scene(timeline.SCENE, more, our_fleet, other_fleet, profiles):
-                results.timeline[name] = row
-                _write(results, options.out)
+
+        @contextmanager
+        def optional(scene: Scene) -> Iterator[None]:
+            try:
+                yield
+            except MissingProgram as error:
+                results.skipped |= {name: str(error) for name in scene.rows if name in rounds}
+
+        print(tables.terminal_head(), flush=True)
+        for scene in SCENES:
+            compare(scene, ours, peer, results.rows)
+        with optional(etcd.SCENE):
+            real_etcd = Etcd(shlex.split(options.vs_etcd), os.environ)
+            results.etcd_version = real_etcd.version()
+            compare(etcd.SCENE, ours, real_etcd, results.etcd)
+        for name, scene in engines.SCENES.items():
+            with optional(scene):
+                compare(scene, engines.on_engine(ours, name), ours, results.engines)
+        compare(timeline.SCENE, ours, timeline.without_timeline(ours), results.timeline)
         if results.timeline:
             print("", tables.timeline_text(results.timeline), sep="\n")
         if scale.NAME in rounds:
@@ -172,6 +185,16 @@ def _write(results: Results, directory: Path) -> None:
     (directory / "results.json").write_bytes(msgspec.json.format(msgspec.json.encode(results)))
     (directory / "results.md").write_text(tables.markdown(results), encoding="utf-8")
     (directory / tables.PICTURE).write_text(picture.svg(results), encoding="utf-8")
+
+
+def _publish(results: Results, page: Path) -> None:
+    """Replace the page's section "Results", and the picture beside it."""
+    before, heading, rest = page.read_text(encoding="utf-8").partition("\n## Results\n\n")
+    if not heading:
+        raise ValueError(f'{page} has no section "Results"')
+    after = "".join(rest.partition("\n## ")[1:])
+    page.write_text(before + heading + tables.markdown(results) + after, encoding="utf-8")
+    page.with_name(tables.PICTURE).write_text(picture.svg(results), encoding="utf-8")
 
 
 def _terminate(*_: object) -> None:

@@ -105,10 +105,13 @@ class Agent:
         (self.directory / "config.json").write_text(json.dumps(settings))
         self._process = self._start()
 
+    def arguments(self) -> list[str]:
+        return ["agent", f"-config-file={self.directory / 'config.json'}", *self._program.arguments]
+
     def _start(self) -> subprocess.Popen[bytes]:
         with (self.directory / "log").open("ab") as log:
             return subprocess.Popen(
-                [*self._program.command, "agent", "-config-file", self.directory / "config.json"],
+                [*self._program.command, *self.arguments()],
                 env=self._program.environment,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -163,13 +166,13 @@ class Agent:
                 total_kib += sum(map(int, re.findall(r"VmRSS:\s+(\d+)", status)))
         return total_kib / 1024
 
-    def kill(self) -> None:
+    def kill(self, how: signal.Signals = signal.SIGKILL) -> None:
         if self._process.poll() is None:
-            os.killpg(self.pid, signal.SIGKILL)
+            os.killpg(self.pid, how)
             self._process.wait()
 
-    def restart(self) -> None:
-        self.kill()
+    def restart(self, how: signal.Signals = signal.SIGKILL) -> None:
+        self.kill(how)
         self._process = self._start()
 
 
@@ -179,6 +182,8 @@ class Fleet:
     def __init__(self, program: Program, bench: Bench) -> None:
         self.program, self.bench = program, bench
         self.agents: list[Agent] = []
+        #: The process of each log engine. Its CPU time counts like an agent's.
+        self.databases: dict[str, int] = {}
         #: Ends what else the rows have started.
         self.others = ExitStack()
         self._clients = itertools.count(1)
@@ -188,7 +193,7 @@ class Fleet:
         return [agent for agent in self.agents if agent.is_server]
 
     def pids(self) -> list[int]:
-        return [agent.pid for agent in self.agents]
+        return [*(agent.pid for agent in self.agents), *self.databases.values()]
 
     def start(self, config: Config) -> Agent:
         name = f"s{len(self.servers) + 1}" if config.get("server") else f"c{next(self._clients)}"

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from html import escape
 
 from support.bench.goals import GOALS
-from support.bench.results import Results, RowResult
+from support.bench.results import Results, RowResult, ratios_of
 from support.bench.tables import by_scene, goal_text, ratio_text, setting_text
 
 _WIDTH, _MARGIN, _TOP, _LINE, _BAR = 960, 20, 112, 17, 11
@@ -35,7 +35,7 @@ class _Scale:
 
 
 def svg(results: Results) -> str:
-    powers = [math.log2(ratio) for ratio in (0.25, 4, *results.ratios.values())]
+    powers = [math.log2(ratio) for ratio in (0.25, 4, *ratios_of(results.rows).values())]
     scale = _Scale(math.floor(min(powers)), math.ceil(max(powers)))
     body: list[str] = []
     y = _TOP

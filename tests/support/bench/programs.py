@@ -32,12 +32,21 @@ class Program:
     command: list[str]
     environment: Mapping[str, str]
     config: dict[str, object] = field(default_factory=dict)  # further settings of its agents
+    arguments: tuple[str, ...] = ()  # further flags of its agents
 
     def version(self) -> str:
         """Return a text such as "Consul v1.7.3" or "registry 1.0.0". Raises MissingProgram."""
         words = _output([*self.command, "version"], "VS must be Consul's command").split()
         ours = [word for word in words if word.startswith("registry-")]
         return ours[0].replace("-", " ", 1) if ours else " ".join(words[:2])
+
+
+class Etcd(Program):
+    """The other peer of the rows of keys. It has its own command line."""
+
+    def version(self) -> str:
+        text = _output([*self.command, "--version"], "install etcd, or name it with --vs-etcd")
+        return text.partition("\n")[0].replace(" Version:", "")
 
 
 def installed_plugins() -> list[str]:
@@ -91,7 +100,7 @@ def build_generator(directory: Path) -> Path:
     """Compile the load generator into `directory` and return its file. Raises MissingProgram."""
     file = directory / "load"
     command = ["go", "build", "-C", str(_LOAD_SOURCES), "-buildvcs=false", "-o", str(file)]
-    _output(command, "the load generator needs Go 1.22 or newer")
+    _output(command, "the load generator needs Go 1.24 or newer")
     return file
 
 

@@ -116,15 +116,26 @@ class Results(Struct):
     scale: ScaleResult | None = None
     #: The rows whose `peer` is the registry without its timeline.
     timeline: dict[str, RowResult] = {}
+    #: The rows on a log engine, whose `peer` is the registry on Raft.
+    engines: dict[str, RowResult] = {}
+    #: The rows whose `peer` is etcd.
+    etcd: dict[str, RowResult] = {}
+    etcd_version: str = ""
+    #: Why rows could not run on this machine, by their names.
+    skipped: dict[str, str] = {}
 
     @property
-    def ratios(self) -> dict[str, float]:
-        return {name: row.ratio for name, row in self.rows.items() if row.ratio is not None}
+    def all_rows(self) -> dict[str, RowResult]:
+        return self.rows | self.etcd | self.engines | self.timeline
 
     @property
     def has_failed(self) -> bool:
-        rows = (self.rows | self.timeline).values()
+        rows = self.all_rows.values()
         return any(row.errors for row in rows) or bool(self.scale and self.scale.error)
+
+
+def ratios_of(rows: dict[str, RowResult]) -> dict[str, float]:
+    return {name: row.ratio for name, row in rows.items() if row.ratio is not None}
 
 
 def merge(parts: Sequence[Results]) -> Results:
@@ -135,10 +146,19 @@ def merge(parts: Sequence[Results]) -> Results:
     dates = sorted({date for part in parts for date in part.dates})
     seconds = sorted({each for part in parts for each in part.seconds})
     merged = Results(parts[0].setting, dates, seconds)
+    versions = sorted({part.etcd_version for part in parts if part.etcd})
+    if len(versions) > 1:
+        raise ValueError(f"the runs are not comparable: {' and '.join(versions)}")
+    merged.etcd_version = "".join(versions)
     for part in parts:
         if part.setting != merged.setting:
             raise ValueError(f"the runs are not comparable: {merged.setting} and {part.setting}")
         merged.rows |= part.rows
         merged.timeline |= part.timeline
+        merged.engines |= part.engines
+        merged.etcd |= part.etcd
+        merged.skipped |= part.skipped
         merged.scale = part.scale or merged.scale
+    for name in merged.all_rows:
+        merged.skipped.pop(name, None)
     return merged

@@ -83,6 +83,7 @@ class Side:
         if not operations:
             return Figures(error=error or "no operation")
         names = [agent.name + " (leader)" * (agent is self.back) for agent in agents]
+        names += self.fleet.databases
         shares = zip(names, used, strict=True) if len(names) == len(used) > 1 else ()
         return Figures(
             cpu_us=sum(used) / operations * 1e6,

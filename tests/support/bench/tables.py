@@ -5,16 +5,17 @@ from __future__ import annotations
 import statistics
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
 
-from support.bench import timeline
+from support.bench import engines, etcd, timeline
 from support.bench.goals import GOALS, MEAN_RATIO, REQUIRED, SPREAD_AIM_MS, TIMELINE_COST_AIM
-from support.bench.results import Figures, Results, RowResult, ScaleResult
+from support.bench.results import Figures, Results, RowResult, ScaleResult, ratios_of
 from support.bench.rows import NAMES, SCENES
 
 PICTURE = "benchmarks.svg"
 
 _COLUMNS = ("row", "ratio", "goal", "CPU, µs", "a second", "p99, ms", "MiB", "rounds")
-_WIDTHS = (20, 7, 22, 23, 17, 15, 13, 6)
+_WIDTHS = (21, 7, 22, 23, 17, 15, 13, 6)
 _TIMELINE_COLUMNS = (
     "row",
     "CPU, µs: with / without",
@@ -22,6 +23,7 @@ _TIMELINE_COLUMNS = (
     "by round",
     f"aim: under {TIMELINE_COST_AIM:.0%}",
 )
+_ENGINE_COLUMNS = ("row", "ratio", "CPU, µs", "a second", "p99, ms", "the engine's part of the CPU")
 _SCALE_COLUMNS = (
     "a change of",
     "watchers",
@@ -73,30 +75,39 @@ def setting_text(results: Results) -> str:
 
 
 def summary(results: Results) -> list[str]:
-    """Return sentences on the wins, the losses, the goals and the failures."""
-    rows, ratios = results.rows, results.ratios
-    lines = []
-    if len(rows) < len(NAMES):
-        lines.append(f"This report has only {len(rows)} of the {len(NAMES)} rows.")
-    if ratios:
+    """Return sentences on the medians, the losses, the goals and the failures."""
+    rows = results.rows
+    lines = [*_standing(results.setting.peer, rows), *_standing(results.etcd_version, results.etcd)]
+    if ratios := ratios_of(rows):
         lines.append(
-            f"The registry needs less CPU time in {sum(each > 1 for each in ratios.values())} of "
-            f"{len(ratios)} rows with a ratio. The geometric mean of the ratios is "
+            f"The geometric mean beside {results.setting.peer} is "
             f"{statistics.geometric_mean(ratios.values()):.2f} (required: {MEAN_RATIO})."
         )
-    if behind := sorted((name for name in ratios if ratios[name] < 1), key=ratios.__getitem__):
-        lines.append(f"It needs more in: {_with_ratios(results, behind)}.")
     if required := [name for name in REQUIRED if name in rows]:
         absent = len(REQUIRED) - len(required)
         missed = [name for name in required if not GOALS[name].is_met(rows[name])]
         lines.append(
-            f"It meets {len(required) - len(missed)} of {len(required)} required figures."
+            f"The registry meets {len(required) - len(missed)} of {len(required)} required figures."
             + (f" {absent} more were not measured." if absent else "")
-            + (f" It misses: {_with_ratios(results, missed)}." if missed else "")
+            + (f" It misses: {_with_ratios(rows, missed)}." if missed else "")
         )
-    for name, row in rows.items():
+    if len(rows) < len(NAMES):
+        lines.append(f"This report has only {len(rows)} of the {len(NAMES)} rows beside Consul.")
+    for reason, names in groupby(results.skipped, results.skipped.get):
+        lines.append(f"Skipped {', '.join(names)}: {reason}.")
+    for name, row in results.all_rows.items():
         lines += (f"{name} failed on the {side}: {error}" for side, error in row.errors.items())
     return lines
+
+
+def _standing(peer: str, rows: dict[str, RowResult]) -> Iterator[str]:
+    if ratios := ratios_of(rows):
+        behind = sorted((name for name in ratios if ratios[name] < 1), key=ratios.__getitem__)
+        yield (
+            f"Beside {peer}, the median ratio is {statistics.median(ratios.values()):.2f}. "
+            f"The registry needs more CPU time in {len(behind)} of {len(ratios)} rows"
+            + (f": {_with_ratios(rows, behind)}." if behind else ".")
+        )
 
 
 def terminal_head() -> str:
@@ -125,9 +136,9 @@ def _overloads(row: RowResult) -> Iterator[str]:
 
 def markdown(results: Results) -> str:
     """Return the section "Results" of `benchmarks.md`, without its heading."""
-    parts = [_wrap(setting_text(results))]
+    parts = ["\n".join(_wrap(f"* {line}", indent="  ") for line in summary(results))]
+    parts.append(_wrap(setting_text(results)))
     if results.rows:
-        parts.append("\n".join(_wrap(f"* {line}", indent="  ") for line in summary(results)))
         parts.append(f"![The ratio of each row, on a logarithmic scale]({PICTURE})")
         parts.append("Pairs are *registry / peer*. A bold ratio is a loss.")
     for title, rows in by_scene(results):
@@ -135,6 +146,13 @@ def markdown(results: Results) -> str:
         parts += [f"### {title}", _table(_COLUMNS, cells)]
         if loads := [f"* `{name}`, {text}" for name in rows for text in _overloads(rows[name])]:
             parts.append("\n".join(_wrap(line, indent="  ") for line in loads))
+    if results.etcd:
+        cells = (_marked(_cells(name, row), row) for name, row in results.etcd.items())
+        parts += [f"### {etcd.SCENE.title}", _table(_COLUMNS, cells)]
+    if results.engines:
+        cells = (_engine_cells(name, row) for name, row in results.engines.items())
+        note = "Pairs are *on the engine / on Raft*."
+        parts += [f"### {engines.TITLE}", note, _table(_ENGINE_COLUMNS, cells)]
     if results.timeline:
         parts += [f"### {timeline.SCENE.title}", timeline_text(results.timeline)]
     if results.scale:
@@ -198,6 +216,18 @@ def _cells(name: str, row: RowResult) -> list[str]:
     return [name, ratio_text(row), goal_text(name, row), *pairs, str(len(row.ours))]
 
 
+def _engine_cells(name: str, row: RowResult) -> list[str]:
+    cells = dict(zip(_COLUMNS, _marked(_cells(name, row), row), strict=True))
+    shares = [
+        used_us / each.cpu_us
+        for each in row.ours
+        for process, used_us in each.cpu_us_by_agent.items()
+        if each.cpu_us and process in engines.SCENES
+    ]
+    share = f"{statistics.median(shares):.0%}" if shares else ""
+    return [*(cells[column] for column in _ENGINE_COLUMNS[:-1]), share]
+
+
 def _marked(cells: list[str], row: RowResult) -> list[str]:
     name, ratio, *rest = cells
     is_loss = bool(row.our_median.error) or (row.ratio or 1) < 1
@@ -205,8 +235,8 @@ def _marked(cells: list[str], row: RowResult) -> list[str]:
     return [f"`{name}`", (f"**{ratio}**" if is_loss else ratio) + note, *rest]
 
 
-def _with_ratios(results: Results, names: Iterable[str]) -> str:
-    return ", ".join(f"{name} ({ratio_text(results.rows[name])})" for name in names)
+def _with_ratios(rows: dict[str, RowResult], names: Iterable[str]) -> str:
+    return ", ".join(f"{name} ({ratio_text(rows[name])})" for name in names)
 
 
 def _line(cells: Sequence[str]) -> str:

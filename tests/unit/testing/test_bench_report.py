@@ -78,8 +78,8 @@ def test_partial_runs_become_one_report(tmp_path: Path) -> None:
     for text in (
         "registry 9 beside Consul v8",
         "plugins loaded: yaml. Hidden by REGISTRY_IGNORE_PLUGINS: history.",
-        "less CPU time in 1 of 2 rows with a ratio. The geometric mean of the ratios is 2.00",
-        "It needs more in: put_cas (0.50).",
+        "The geometric mean beside Consul v8 is 2.00",
+        "needs more CPU time in 1 of 2 rows: put_cas (0.50).",
         "| 1.0 / 8.0 | | | | 3 |",
         "| 2.0 / 1.0 | | | | 1 |",
         "| web | 2,000 | 7 | 3 | 20.0 | 1,500 | MISSED |",
@@ -87,6 +87,31 @@ def test_partial_runs_become_one_report(tmp_path: Path) -> None:
     ):
         assert text in report
     assert main(["--merge", parts[0], f"--out={tmp_path}"]) == 1  # its failed row
+
+
+def test_the_published_page_leads_with_medians_and_losses(tmp_path: Path) -> None:
+    first = results_of(put_cas=row([2], [1]), acl_put=row([1], [3]), dns_a_3=row([1], [900]))
+    first.skipped = {"etcd_put": "no etcd", "on_etcd_put": "no grpc"}
+    second = results_of()
+    second.etcd, second.etcd_version = {"etcd_put": row([4], [1])}, "etcd 7"
+    on_engine = Figures(10, cpu_us_by_agent={"s1": 7, "postgres": 3})
+    second.engines = {"on_postgres_put": RowResult([on_engine], [Figures(5)])}
+    page = tmp_path / "benchmarks.md"
+    page.write_text("# Title\n\n## Results\n\nstale\n\n### stale\n\n## Next\n")
+    parts = saved(first, tmp_path / "a"), saved(second, tmp_path / "b")
+    assert main(["--merge", *parts, f"--out={tmp_path / 'c'}", f"--publish={page}"]) == 0
+    text = " ".join(page.read_text().split())
+    assert text.startswith(
+        "# Title ## Results * Beside Consul v8, the median ratio is 3.00. "
+        "The registry needs more CPU time in 1 of 3 rows: put_cas (0.50). "
+        "* Beside etcd 7, the median ratio is 0.25. "
+    )
+    assert text.endswith("| `on_postgres_put` | **0.50** | 10.0 / 5.0 | | | 30% | ## Next")
+    assert "| `etcd_put` | **0.25** |" in text
+    assert "Skipped on_etcd_put: no grpc." in text
+    assert "no etcd" not in text
+    assert "stale" not in text
+    assert "put_cas" in page.with_suffix(".svg").read_text()
 
 
 def test_runs_with_different_peers_are_not_merged(tmp_path: Path) -> None:

@@ -103,6 +103,7 @@ func main() {
 		"cas":    cas,
 		"lock":   lock,
 		"dns":    dns,
+		"etcd":   etcd,
 		"churn":  churn,
 		"follow": follow,
 		"certs":  certs,

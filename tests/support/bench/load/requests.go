@@ -23,9 +23,7 @@ func requests() {
 				return false
 			}
 			if done++; job.Expect != "" && (!c.zipped || done%8 == 1) {
-				want, text := expect.fill(nil, i, r), c.plain()
-				if n := bytes.Count(text, want); n == 0 || job.Times > 0 && n != job.Times || len(text) < job.Size {
-					fail("%s: %d times %q (want %d) in %d bytes: %q", p, n, want, job.Times, len(text), head(text))
+				if !isExpected(p, c.plain(), expect.fill(nil, i, r)) {
 					return false
 				}
 			}
@@ -38,6 +36,16 @@ func requests() {
 		}
 	})
 	out["found"] = found
+}
+
+// isExpected checks a response against Expect, Times and Size.
+func isExpected(path string, text, want []byte) bool {
+	n := bytes.Count(text, want)
+	if n == 0 || job.Times > 0 && n != job.Times || len(text) < job.Size {
+		fail("%s: %d times %q (want %d) in %d bytes: %q", path, n, want, job.Times, len(text), head(text))
+		return false
+	}
+	return true
 }
 
 // fillBody writes the body of request i into the empty buffer b.

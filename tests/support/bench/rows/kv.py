@@ -42,12 +42,12 @@ def get_large(size: int, count: int, **job: Any) -> Row:
     return Row(measure, lambda side: data.values(side, size, count))
 
 
-def get_tree(stored: int) -> Row:
+def get_tree(stored: int, **job: Any) -> Row:
     """Read all keys of one of the 200 applications."""
 
     def measure(side: Side) -> Figures:
         path, expect = "/v1/kv/app<<r>>/k/?recurse", '"Key":"app<<r>>/k/'
-        return side.load(path=path, n=200, expect=expect, times=stored // 200, conns=8)
+        return side.load(path=path, n=200, expect=expect, times=stored // 200, conns=8, **job)
 
     return Row(measure, lambda side: data.keys(side, stored))
 
