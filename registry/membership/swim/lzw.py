@@ -6,13 +6,17 @@ The encoder produces the same bytes as the real agents, so tests can encode reco
 It clears the table one code before the table would be full (at 4095), and so does not depend on how
 a decoder treats a full table. The decoder does support full tables, as other encoders may use them.
 
-Both loops are written for speed (one dict look-up per byte, one append per code), because every
-packet passes through them.
+Both loops are written for speed: every packet passes through them, and a push/pull of 5,000 members
+has 300,000 codes. So the decoder unpacks hundreds of codes with a few operations on one integer.
 
 Source: gossip.md, section 2.4.
 """
 
 from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from functools import cache
 
 from registry.errors import RemoteProtocolError
 
@@ -23,8 +27,12 @@ _WIDTH_MIN = 9
 _WIDTH_MAX = 12
 _TABLE_FULL = (1 << _WIDTH_MAX) - 1
 
-#: The decoder reads this many codes into one integer.
-_CODES_AT_ONCE = 32
+#: The decoder reads this many codes into one integer. It must be a power of two.
+_CODES_AT_ONCE = 512
+
+#: A new table costs as much as hundreds of codes, so beyond the first few each needs this much
+#: input. Real encoders clear only a full table, after 5 KB.
+_TABLES_MIN, _TABLE_BYTES_MIN = 2, 256
 
 _LITERALS = [bytes([value]) for value in range(256)] + [b"", b""]
 
@@ -81,41 +89,83 @@ def encode(data: bytes, *, leading_clear: bool = True) -> bytes:
 def decode(data: bytes, bytes_max: int) -> bytes:
     """Decompress `data`. Raises `RemoteProtocolError` if invalid, or longer than `bytes_max`."""
     out = bytearray()
-    table = list(_LITERALS)  # grows by one entry per code; index is the code
-    previous, position = b"", 0  # in bits
-    while True:
-        width = min(len(table).bit_length(), _WIDTH_MAX)
-        mask = (1 << width) - 1
-        until_wider = _CODES_AT_ONCE if width == _WIDTH_MAX else mask + 1 - len(table)
-        count = min(_CODES_AT_ONCE, until_wider, (8 * len(data) - position) // width)
-        if not count:
-            raise RemoteProtocolError("compressed data is cut off")
-        start, skipped = divmod(position, 8)
-        bits = int.from_bytes(data[start : start + count * width // 8 + 2], "little") >> skipped
-        for shift in range(0, count * width, width):
-            code = bits >> shift & mask
-            try:
-                entry = table[code]
-            except IndexError:
-                entry = _next_entry(code, len(table), previous)
-            if not entry:  # clear, or end
-                del table[_FIRST_FREE:]
-                previous = b""
-                break
-            if previous:
-                table.append(previous + _LITERALS[entry[0]])
-            out += entry
-            previous = entry
-        position += shift + width
-        del table[_TABLE_FULL + 1 :]  # a full table stays as it is until a clear code
-        if len(out) > bytes_max:
-            raise RemoteProtocolError(f"compressed data is longer than {bytes_max} bytes")
-        if code == _END:
+    position = _WIDTH_MIN if int.from_bytes(data[:2], "little") % (1 << _WIDTH_MIN) == _CLEAR else 0
+    for _ in range(_TABLES_MIN + len(data) // _TABLE_BYTES_MIN):
+        table, stop = _Table(), None
+        while stop is None:
+            width, count = table.next_run()
+            codes, stop = _read_codes(data, position, width, count)
+            position += width * (len(codes) + (stop is not None))
+            out += table.expand(codes)
+            if len(out) > bytes_max:
+                raise RemoteProtocolError(f"compressed data is longer than {bytes_max} bytes")
+        if stop == _END:
             return bytes(out)
+    raise RemoteProtocolError("compressed data has too many clear codes")
 
 
-def _next_entry(code: int, next_code: int, previous: bytes) -> bytes:
-    """Return the entry of a code that is not in the table yet, which only the next one may be."""
-    if code != next_code or not previous:
-        raise RemoteProtocolError(f"compressed data is damaged: unknown code {code}")
-    return previous + previous[:1]
+class _Table:
+    """Each code adds an entry: its own bytes, and the first byte of the next code."""
+
+    def __init__(self) -> None:
+        self._entries = list(_LITERALS)
+        #: The first byte of each entry, and of the one that waits for the next code.
+        self._firsts = list(_LITERALS)
+        self._previous = b""
+
+    def next_run(self) -> tuple[int, int]:
+        """Return the width of the next codes, and how many of them to read."""
+        top = len(self._firsts) - 1
+        if (width := top.bit_length()) >= _WIDTH_MAX:
+            return _WIDTH_MAX, _CODES_AT_ONCE
+        return width, min(_CODES_AT_ONCE, (1 << width) - top)
+
+    def expand(self, codes: Sequence[int]) -> bytes:
+        entries, firsts, previous, parts = self._entries, self._firsts, self._previous, []
+        try:
+            for code in codes:
+                first = firsts[code]
+                firsts.append(first)
+                if previous:
+                    entries.append(previous + first)
+                previous = entries[code]
+                parts.append(previous)
+        except IndexError:
+            raise RemoteProtocolError(f"compressed data is damaged: unknown code {code}") from None
+        self._previous = previous
+        del entries[_TABLE_FULL + 1 :], firsts[_TABLE_FULL + 1 :]  # a full table stays as it is
+        return b"".join(parts)
+
+
+def _read_codes(
+    data: bytes, position: int, width: int, count: int
+) -> tuple[Sequence[int], int | None]:
+    """Read up to `count` codes from the bit `position`, and the clear or end code after them."""
+    if not (count := min(count, (8 * len(data) - position) // width)):
+        raise RemoteProtocolError("compressed data is cut off")
+    start, skipped = divmod(position, 8)
+    bits = int.from_bytes(data[start : start + count * width // 8 + 2], "little") >> skipped
+    bits &= (1 << count * width) - 1
+    for mask, shift in _spreading_steps(width):
+        moved = bits & mask
+        bits = bits ^ moved | moved << shift
+    words = bits.to_bytes(2 * count, "little")
+    text, stop = words.decode("utf-16-le"), None  # a text is searched much faster than a tuple
+    for code in (_CLEAR, _END):
+        if (index := text.find(chr(code), 0, count)) >= 0:
+            count, stop = index, code
+    return struct.unpack_from(f"<{count}H", words), stop
+
+
+@cache
+def _spreading_steps(width: int) -> list[tuple[int, int]]:
+    """Return the masks and shifts that give each code of an integer 16 bits.
+
+    The first step moves the upper half of the codes, the next that of each half, and so on.
+    """
+    steps, half = [], _CODES_AT_ONCE
+    while half := half // 2:
+        upper = (1 << half * width) - 1 << half * width
+        mask = sum(upper << 16 * first for first in range(0, _CODES_AT_ONCE, 2 * half))
+        steps.append((mask, half * (16 - width)))
+    return steps

@@ -84,6 +84,8 @@ def test_a_full_table_does_not_change() -> None:
         pytest.param(codes(CLEAR, 97), id="no-end"),
         pytest.param(codes(CLEAR, 97, 300, END), id="unknown-code"),
         pytest.param(codes(CLEAR, 258, END), id="first-code-unknown"),
+        pytest.param(codes(CLEAR, 97, 259, END), id="one-beyond-the-next-code"),
+        pytest.param(codes(*[CLEAR, 97] * 500, END), id="a-table-for-each-byte"),
     ],
 )
 def test_a_damaged_stream_is_rejected(stream: bytes) -> None:
