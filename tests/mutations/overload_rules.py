@@ -6,6 +6,7 @@ from registry.agent.views.outage import OutageViews
 from registry.agent.views.subscription import Subscription
 from registry.http.plugin_routes import PluginAgent
 from registry.http.protocol import ApiProtocol
+from registry.membership.shell.streams import Streams
 from registry.runtime.fair_queue import FairQueue
 from registry.runtime.pacing.admission import Lane
 from registry.runtime.shares import Slots, error_for_caller
@@ -14,6 +15,10 @@ _FLOOD = Seed(0, "--seconds 1 --servers 3 --engine raft --faults transfer guarde
 _QUEUE, _HTTP = "runtime/test_fair_queue.py::", "http/test_overload.py::"
 _BUSY_CLIENT = (
     "agent/test_client_backend.py::test_a_client_changes_to_the_leader_if_most_requests_need_it"
+)
+_STREAMS = (
+    "membership/shell/test_long_streams.py::"
+    "test_push_pulls_beyond_the_capacity_do_not_stop_the_replies"
 )
 
 OVERLOAD_RULES = {
@@ -51,6 +56,16 @@ OVERLOAD_RULES = {
         "a client that half-closes while it waits gets no answer",
         [(ApiProtocol._end_input, "self._shed()", "pass")],
         f"{_HTTP}test_the_write_of_a_client_that_gives_up_is_dropped",
+    ),
+    "overload-gossip-slot": Rule(
+        "each push/pull is decoded just before its timeout",
+        [(Streams._decode_in_turn, "return Irrevocable(", "return (")],
+        _STREAMS,
+    ),
+    "overload-gossip-memory": Rule(
+        "each new push/pull displaces the one that is being decoded",
+        [(Streams._decode_in_turn, "memory.release()", "pass")],
+        _STREAMS,
     ),
     "overload-subscription": Rule(
         "one refusal ends the updates of all views",

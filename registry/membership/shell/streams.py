@@ -27,13 +27,13 @@ from registry.membership.swim.exchange import validate_reply
 from registry.membership.swim.stream_reading import NoReply, StreamBuffer, StreamResult
 from registry.membership.swim.wire import Ping, PushPull, SwimNode, encode_push_pull
 from registry.runtime.listener import Accepted, Listener, StreamProtocol
-from registry.runtime.shares import Budget, CallerPath, Claim, Slots, expire, outgoing_slots
+from registry.runtime.shares import Budget, Claim, Irrevocable, Slots, expire, outgoing_slots
 from registry.values.source_address import source_address
 
 #: Longer messages are decoded in the thread. Decompressed they may be a hundred times as long.
 SHORT_BYTES: Final = 4096
 
-#: Limit for the received bytes of all long messages that are not yet handled.
+#: Limit for the received bytes of all long messages that are not yet handled, nor in the thread.
 LONG_BYTES_MAX: Final = 48 << 20
 
 #: Most incoming connections, including those whose message has not arrived yet.
@@ -91,22 +91,40 @@ class Streams:
                     request = await read_message(reader, received, swim.envelope.refuses_stream)
                     if request:
                         accepted.establish()
-                        await self._answer(accepted.caller, request, writer)
+                        await self._answer(memory, request, writer)
                 writer.close()
                 await writer.wait_closed()
         except (OSError, TimeoutError, RemoteProtocolError, Overloaded) as error:
             self._live.metrics.count("memberlist.tcp.failed")
             log.debug("a stream failed: peer=%s reason=%s", format_address(accepted.peer), error)
 
-    async def _answer(self, caller: CallerPath, data: bytes, writer: asyncio.StreamWriter) -> None:
+    async def _answer(self, memory: Claim, data: bytes, writer: asyncio.StreamWriter) -> None:
         if len(data) <= SHORT_BYTES:
             request = await self._decode(data)
         else:
-            request = await self._decoding.run(caller, "", 1, partial(self._decode, data))
+            request = await self._decode_in_turn(memory, data)
         if isinstance(request, Ping):
             await self._send_reply(request, writer)  # a late one would fail a probe
         else:
-            await self._serving.run(caller, "", 1, partial(self._send_reply, request, writer))
+            await self._serving.run(
+                memory.caller, "", 1, partial(self._send_reply, request, writer)
+            )
+
+    async def _decode_in_turn(self, memory: Claim, data: bytes) -> StreamResult:
+        """Under overload the oldest request is at work, and both limits would end it first.
+
+        So its slot bounds its memory meanwhile, and a timeout does not free that slot.
+        """
+
+        def start() -> Irrevocable:
+            if memory.is_displaced:  # its task is about to be cancelled
+                raise Overloaded("too many long gossip messages")
+            memory.release()
+            return Irrevocable(self._decode_in_thread(data))
+
+        request: StreamResult = await self._decoding.run(memory.caller, "", 1, start)
+        memory.resize(len(data))
+        return request
 
     async def _send_reply(self, request: StreamResult, writer: asyncio.StreamWriter) -> None:
         reply = await self._reply_to(request)
@@ -171,10 +189,12 @@ class Streams:
     # Both directions.
 
     async def _decode(self, data: bytes) -> StreamResult:
-        swim = self._live.running.swim
         if len(data) <= SHORT_BYTES:
-            return swim.read_stream(data)
-        return await asyncio.wrap_future(_thread.submit(swim.read_stream, data))
+            return self._live.running.swim.read_stream(data)
+        return await self._decode_in_thread(data)
+
+    def _decode_in_thread(self, data: bytes) -> asyncio.Future[StreamResult]:
+        return asyncio.wrap_future(_thread.submit(self._live.running.swim.read_stream, data))
 
     async def _run_steps(self, steps: Iterator[None]) -> Any:
         """Run all steps, and let other tasks run after each. Returns the iterator's result."""
