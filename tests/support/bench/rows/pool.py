@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from http.client import HTTPException
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -19,7 +20,7 @@ from msgspec.structs import replace
 from registry.membership.swim.wire import Dead, PushPull
 from registry.runtime.tasks import task_group
 from support.bench import data, scenes
-from support.bench.agents import cpu_seconds, poll
+from support.bench.agents import Agent, Refused, cpu_seconds, poll
 from support.bench.crowd import PORT, Crowd, CrowdMember, as_stream
 from support.bench.generator import Outcome
 from support.bench.programs import MissingProgram
@@ -226,7 +227,7 @@ def measured(work: Callable[[Side], list[float]], side: Side) -> Figures:
     is_judged, term, done = is_registry(side), _term(side), threading.Event()
     with side.profiled(), ThreadPoolExecutor(1) as thread:
         before, start = {pid: cpu_seconds(pid) for pid in side.fleet.pids()}, time.perf_counter()
-        bystander = thread.submit(_longest_write_ms, side, done)
+        bystander = thread.submit(write_as_bystander, side.back, done)
         try:
             ms = sorted(work(side))
         finally:
@@ -234,7 +235,7 @@ def measured(work: Callable[[Side], list[float]], side: Side) -> Figures:
         used = [cpu_seconds(pid) - before.get(pid, 0) for pid in side.fleet.pids()]
         wall_s = time.perf_counter() - start
     outcome = Outcome(len(ms), wall_s, used, ms[len(ms) // 2], ms[len(ms) * 99 // 100])
-    waited_ms, error = bystander.result(), ""
+    waited_ms, error = bystander.result()
     if _term(side) != term:
         error = "the leader was lost"
     elif waited_ms >= _BYSTANDER_MS_MAX:
@@ -242,13 +243,17 @@ def measured(work: Callable[[Side], list[float]], side: Side) -> Figures:
     return replace(side.figures(outcome), bystander_ms=waited_ms, error=error if is_judged else "")
 
 
-def _longest_write_ms(side: Side, done: threading.Event) -> float:
-    longest_ms = 0.0
+def write_as_bystander(agent: Agent, done: threading.Event) -> tuple[float, str]:
+    """Return the ms of the longest write, and the first failure. No write is tried again."""
+    longest_ms, failure = 0.0, ""
     while not done.wait(0.1):
         start = time.perf_counter()
-        side.back.ready()
+        try:
+            agent.send("PUT", "/v1/kv/bystander", b"1", timeout=10)
+        except (OSError, Refused, HTTPException) as error:
+            failure = failure or f"a bystander's write failed: {error}"
         longest_ms = max(longest_ms, ms_since(start))
-    return longest_ms
+    return longest_ms, failure
 
 
 def _term(side: Side) -> str:
