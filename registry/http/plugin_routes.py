@@ -19,7 +19,7 @@ from starlette.responses import Response, StreamingResponse
 from starlette.routing import Mount
 
 from registry.acl.permissions import ALL_PERMISSIONS
-from registry.agent.api.actor import Actor, Subject
+from registry.agent.api.actor import Actor, Subject, note_write
 from registry.agent.api.api import AgentApi
 from registry.agent.facade import AgentFacade
 from registry.errors import Unavailable
@@ -97,6 +97,7 @@ async def _handle(
         raise HttpError(503, f"the application of plugin {given.record.name} is not started")
     copy = _request_for_plugin(request, asyncio.get_running_loop())
     agent = cast("PluginAgent", copy.agent)
+    before = note_write.set(agent.note_write)
     try:
         response = await call.response(
             given.serve,
@@ -106,6 +107,7 @@ async def _handle(
             state={**state, "api": caller_api(copy), "api_request": copy, "context": context},
         )
     finally:
+        note_write.reset(before)
         has_written.set(agent.has_written)
     response.headers = [
         (name, _public_location(request, text) if name == "Location" else text)
@@ -171,7 +173,6 @@ async def on_agent_loop(request: ApiRequest, work: Awaitable[T]) -> T:
 def _api_of_client(
     request: ApiRequest,
     note_age: Callable[[int], None] | None = None,
-    note_write: Callable[[], None] | None = None,
 ) -> Api:
     """Call it on the agent's event loop."""
 
@@ -195,7 +196,6 @@ def _api_of_client(
         options=replace(request.options, datacenter=request.agent.datacenter),
         is_cached=request.is_cached,
         note_age=note_age,
-        note_write=note_write,
     )
     return AgentApi(actor)
 
@@ -206,7 +206,7 @@ class PluginAgent:
     def __init__(self, request: ApiRequest) -> None:
         agent = request.agent
         self.loop, self.has_written = asyncio.get_running_loop(), False
-        self.api = _api_of_client(request, self._note_age, self._note_write)
+        self.api = _api_of_client(request, self._note_age)
         #: The greatest age of the request's cached reads; None without any.
         self.age_ms: int | None = None
         self.config, self.token = agent.config, agent.token
@@ -214,7 +214,7 @@ class PluginAgent:
         self.datacenter = agent.datacenter
         self.permissions = self.api.permissions
 
-    def _note_write(self) -> None:
+    def note_write(self) -> None:
         self.has_written = True
 
     def _note_age(self, age_ms: int) -> None:

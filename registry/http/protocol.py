@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator
@@ -37,10 +38,10 @@ from registry.http.host_header import host_of
 from registry.http.memory import FREE_BYTES, ClientMemory, ConnectionMemory
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.http.routing import Match
-from registry.http.urgency import urgency_of
-from registry.runtime.fair_queue import Ticket
+from registry.http.urgency import flow_of, urgency_of
+from registry.runtime.fair_queue import Flow, Ticket
 from registry.runtime.listener import Accepted
-from registry.runtime.pacing.admission import Lanes
+from registry.runtime.pacing.admission import Lane, Lanes
 from registry.runtime.pacing.bursts import WAITING_MAX, BurstQueue
 from registry.runtime.pacing.step_queue import call_in_turn, take_turn
 from registry.runtime.shares import Urgency, current_caller
@@ -76,7 +77,7 @@ _EXCHANGE_BYTES = 512
 #: A longer body is not kept in memory: only a snapshot may have one, and that goes to a file.
 _BUFFERED_BODY_BYTES_MAX = 8 << 20
 
-_RETRY_AFTER = "Retry-After: 1\r\n"
+RETRY_AFTER = "Retry-After: 1\r\n"
 
 #: TCP does not tell a half-close from a disconnect. A client that ends its input this soon after
 #: its request has not given up, so it gets the response if that takes less than the second time.
@@ -104,9 +105,24 @@ class ConnectionLimit:
         if not self.counts[address]:
             del self.counts[address]
 
+    def refusal(self, count: int) -> str:
+        return (
+            f"Too many connections from this address: {count} are open, "
+            f"the limit is {self.maximum} (limits.http_max_conns_per_client)"
+        )
+
     def opening_max(self) -> int:
         """Return how many connections without an accepted request an address may have; 0: any."""
         return self.maximum + REFUSED_AT_ONCE_MAX if self.maximum > 0 else 0
+
+
+def last_response(status: int, text: str, headers: str) -> bytes:
+    """Return an error response that ends its connection."""
+    response = (
+        f"\r\nContent-Type: text/plain; charset=utf-8\r\n{headers}"
+        f"Content-Length: {len(text)}\r\nConnection: close\r\n\r\n{text}"
+    )
+    return STATUS_LINES[status] + response.encode()
 
 
 class _Exchange(msgspec.Struct):
@@ -171,6 +187,7 @@ class ApiProtocol(asyncio.Protocol):
         self._queue: deque[_Exchange] = deque()
         self._task: asyncio.Task[None] | None = None
         self._ticket: Ticket | None = None  # while the first waits for its task
+        self._admitted: tuple[Lane, Flow] | None = None  # of the first
         #: What to write after the last response, before closing. Once set, input is discarded.
         self._farewell: bytes | None = None
         self._reading_paused = self._writing_paused = False
@@ -216,6 +233,7 @@ class ApiProtocol(asyncio.Protocol):
             self._release_held()
         elif len(self._bursts.waiting) > WAITING_MAX and not self._is_parsing:
             self._held = data
+            self._lanes[Urgency.USUAL].yield_to_input()
             self._bursts.run(self._release_held)
             self._count_requests(len(data))
             return
@@ -283,7 +301,7 @@ class ApiProtocol(asyncio.Protocol):
         """Drop the requests. Only one that is still arriving has certainly had no effect."""
         if self._is_parsing and list(self._queue) in ([], [self._receiving]):
             text = "Too many large requests from this address at the same time; retry later"
-            self._reject(429, text, _RETRY_AFTER)
+            self._reject(429, text, RETRY_AFTER)
             self._url, self._headers = b"", []
             self._parser = httptools.HttpRequestParser(self)  # the old one may hold a header
         else:
@@ -301,6 +319,7 @@ class ApiProtocol(asyncio.Protocol):
             return
         if self._ticket is not None:
             self._queue[0].keep_alive = False  # or the request behind it would start
+            self._leave_lane(was_refused=self._ticket.queue.is_overloaded)
             self._shed()
         self.transport.close()
 
@@ -377,11 +396,7 @@ class ApiProtocol(asyncio.Protocol):
         if not self._is_counted:
             self._count_connection()
         if self._over_limit:
-            text = (
-                f"Too many connections from this address: {self._over_limit} are open, "
-                f"the limit is {self._limit.maximum} (limits.http_max_conns_per_client)"
-            )
-            self._reject(429, text, _RETRY_AFTER)
+            self._reject(429, self._limit.refusal(self._over_limit), RETRY_AFTER)
         parser = self._parser
         method, version = parser.get_method().decode(), parser.get_http_version()
         if self._farewell is not None or (parser.should_upgrade() and method != "CONNECT"):
@@ -450,9 +465,7 @@ class ApiProtocol(asyncio.Protocol):
         exchange = self._queue[0]
         path, query = split_target(exchange.target)
         cached = None
-        # With more requests in the queue, `_finish` would call this again, to any depth.
-        is_alone = len(self._queue) == 1 and exchange is not self._receiving
-        if is_alone and len(exchange.target) <= _SHORT_URL_BYTES:
+        if self._is_alone(exchange) and len(exchange.target) <= _SHORT_URL_BYTES:
             cached = self._pipeline.cached_response(exchange.method, path, query, exchange.headers)
         if cached is not None and self._send_at_once(cached):
             exchange.is_answered = True
@@ -460,28 +473,38 @@ class ApiProtocol(asyncio.Protocol):
         else:
             self._admit(exchange, path, query, cached)
 
+    def _is_alone(self, exchange: _Exchange) -> bool:
+        """Whether `_start` may answer. With more requests, `_finish` would call it to any depth."""
+        return len(self._queue) == 1 and exchange is not self._receiving
+
     def _admit(
         self, exchange: _Exchange, path: bytes, query: bytes, cached: ApiResponse | None
     ) -> None:
-        """Create the task of a request, now or when it is its turn."""
+        """Create the task of a request, now or when it is its turn, or refuse it."""
         method, match, pattern, urgency = exchange.method, None, "", Urgency.USUAL
         if len(exchange.target) <= _SHORT_URL_BYTES:
             match = self._pipeline.router.route(method, path)
             pattern = match.endpoint.pattern if match else ""
-            urgency = urgency_of(method, pattern, query, exchange.headers)
-        lane = self._lanes[urgency]
-        has_room = lane.has_room() or self._bursts.has_ended
+            urgency = urgency_of(method, pattern, query, self._body_size(exchange))
+        lane, caller = self._lanes[urgency], self._accepted.caller
+        flow = flow_of(caller, method, pattern, query[:_SHORT_URL_BYTES], exchange.headers)
+        # The routes of all plugins are one flow. One of them must not shut out the others.
+        if match and self._is_alone(exchange) and lane.refuses(flow):
+            self._shed()
+            return
+        self._admitted = lane, flow
+        start = partial(self._create_task, exchange, path, query, match, cached)
+        self._ticket = lane.enter(flow, start, self._shed)
         # A read that starts at once is answered before the end of input is seen, unless it waits.
-        if method != "GET" or not (has_room or urgency is Urgency.BLOCKING):
+        if method != "GET" or (self._ticket and urgency is not Urgency.BLOCKING):
             exchange.half_closes_until_s = self._loop.time() + HALF_CLOSE_S
-        if has_room:
-            self._create_task(exchange, path, query, match, cached)
-            lane.count_start()
-        else:
-            token = exchange.headers.get("x-consul-token") or exchange.headers.get("authorization")
-            start = partial(self._create_task, exchange, path, query, match, None)
-            flow = self._accepted.caller, (method, pattern), token
-            self._ticket = lane.queue().add(flow, start, self._shed)
+        if self._bursts.has_ended:
+            self.start_waiting()
+
+    def _body_size(self, exchange: _Exchange) -> float:
+        if exchange is not self._receiving:
+            return exchange.body_bytes
+        return float(exchange.headers.get("content-length", math.inf))
 
     def _create_task(
         self,
@@ -491,7 +514,9 @@ class ApiProtocol(asyncio.Protocol):
         match: Match | None,
         cached: ApiResponse | None,
     ) -> None:
-        self._end_wait()
+        if self._ticket is not None:
+            cached = None  # it may be outdated by now
+            self._end_wait()
         self._task = self._loop.create_task(self._serve(exchange, path, query, match, cached))
         self._server.tasks.add(self._task)
 
@@ -500,9 +525,15 @@ class ApiProtocol(asyncio.Protocol):
             self._ticket.withdraw()
             self._ticket = None
 
+    def _leave_lane(self, *, was_refused: bool = False) -> None:
+        if self._admitted is not None:
+            self._end_wait()
+            (lane, flow), self._admitted = self._admitted, None
+            lane.leave(flow, was_refused=was_refused)
+
     def _shed(self) -> None:
-        """Refuse the waiting request. The connection stays, because a new one would cost more."""
-        self._end_wait()
+        """Refuse the first request. The connection stays, because a new one would cost more."""
+        self._leave_lane(was_refused=True)
         exchange = self._queue[0]
         if exchange is self._receiving:
             exchange.keep_alive = False
@@ -572,7 +603,9 @@ class ApiProtocol(asyncio.Protocol):
                 await self._respond(exchange, cached)
             elif match is not None:
                 incoming = self._incoming(exchange, path, query, match)
-                await self._respond(exchange, await self._pipeline.respond(incoming))
+                response = await self._pipeline.respond(incoming)
+                self._leave_lane(was_refused=response is self._pipeline.waited_too_long)
+                await self._respond(exchange, response)
             else:
                 await self._app(
                     self._scope(exchange, path, query),
@@ -611,6 +644,7 @@ class ApiProtocol(asyncio.Protocol):
         exchange.is_answered = True
 
     def _finish(self, exchange: _Exchange) -> None:
+        self._leave_lane()
         self._server.tasks.discard(self._task)
         self._task = None
         self._queued_bytes -= exchange.held_bytes
@@ -755,11 +789,7 @@ class ApiProtocol(asyncio.Protocol):
         """Answer the request being parsed with an error, after all earlier ones. Then close."""
         if self._farewell is not None:
             return
-        response = (
-            f"\r\nContent-Type: text/plain; charset=utf-8\r\n{headers}"
-            f"Content-Length: {len(text)}\r\nConnection: close\r\n\r\n{text}"
-        )
-        self._farewell = STATUS_LINES[status] + response.encode()
+        self._farewell = last_response(status, text, headers)
         broken, self._receiving = self._receiving, None
         if broken is not None and self._queue:
             self._queue.pop()
@@ -786,7 +816,7 @@ class ApiProtocol(asyncio.Protocol):
             self.transport.close()
 
     def _abandon_requests(self) -> None:
-        self._end_wait()
+        self._leave_lane()
         self._queue.clear()
         self._farewell, self._unread_bytes, self._queued_bytes = b"", 0, 0
         self._memory.release_requests()

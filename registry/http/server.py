@@ -36,6 +36,7 @@ from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import ApiProtocol, ConnectionLimit
 from registry.http.relay import PipelineRelay
+from registry.http.screening import Screen
 from registry.http.tls import HttpsContext
 from registry.membership.addresses import format_address
 from registry.runtime.listener import Accepted, Listener
@@ -194,6 +195,7 @@ class HttpServer:
         def make(accepted: Accepted) -> ApiProtocol:
             return self._protocol(accepted, self._uvicorn.config, self.state)
 
+        screen = Screen(self.request_pipeline, self.limit, running_lanes(), self._bursts)
         return Listener(
             "HTTP",
             sock,
@@ -201,6 +203,7 @@ class HttpServer:
             opening_per_address_max=self.limit.opening_max,
             tls=context,
             handshake_s=self.agent.config.limits.https_handshake_timeout_ns / 1e9,
+            refuses=None if context else screen.refuses,
         )
 
     async def run(self) -> None:

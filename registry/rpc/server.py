@@ -43,11 +43,11 @@ from registry.rpc.security import RpcSecurity
 from registry.rpc.settings import CALLS_SCALE
 from registry.rpc.settings import RpcServerSettings as RpcServerSettings
 from registry.rpc.stream import Hello, Side, Stream, StreamPhase
-from registry.runtime.fair_queue import Ticket
+from registry.runtime.fair_queue import Flow, Ticket
 from registry.runtime.listener import Accepted, Listener
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.open_files import BACKLOG
-from registry.runtime.pacing.admission import running_lanes
+from registry.runtime.pacing.admission import Lane, running_lanes
 from registry.runtime.shares import (
     QUEUED_BYTES_MAX,
     Budget,
@@ -363,6 +363,7 @@ class _Session(asyncio.Protocol):
         #: The tasks of the requests that are not answered yet.
         self.answering: dict[int, asyncio.Task[None]] = {}
         self._lanes = running_lanes()
+        self._admitted: dict[int, tuple[Lane, Flow]] = {}
         #: The requests that have no task yet, with their memory.
         self._waiting: dict[int, tuple[Ticket, Claim]] = {}
         self._identifying: asyncio.Task[None] | None = None
@@ -499,8 +500,8 @@ class _Session(asyncio.Protocol):
         self._unsent.release()
         if self._identifying is not None:
             self._identifying.cancel()
-        for number in list(self._waiting):
-            self._end_wait(number)
+        for number in list(self._admitted):
+            self._leave_lane(number)
         for task in list(self.answering.values()):
             task.cancel()
         if self._caller is not None:
@@ -519,7 +520,7 @@ class _Session(asyncio.Protocol):
         elif isinstance(frame, stream.Cancel):
             if frame.id in self.answering:
                 self.answering.pop(frame.id).cancel()
-            self._end_wait(frame.id)
+            self._leave_lane(frame.id)
         elif isinstance(frame, Hello):
             self._handle_hello(frame)
         elif isinstance(frame, stream.Goodbye) and not (self.answering or self._waiting):
@@ -592,15 +593,16 @@ class _Session(asyncio.Protocol):
             self._start(request, Urgency.VITAL, "")
             return
         urgency, kind = self._server.classify(request.method, request.body)
-        lane = self._lanes[urgency]
-        if lane.has_room():
-            self._start(request, urgency, kind)
-            lane.count_start()
+        lane, flow = self._lanes[urgency], (self._path, kind)
+        if lane.refuses(flow):
+            self._shed(request.id)
             return
+        self._admitted[request.id] = lane, flow
         start, shed = partial(self._start, request, urgency, kind), partial(self._shed, request.id)
-        memory = Claim(self._server.waiting, self._path, shed)
-        self._waiting[request.id] = lane.queue().add((self._path, kind), start, shed), memory
-        memory.resize(len(request.body) + _TICKET_BYTES)
+        if ticket := lane.enter(flow, start, shed):
+            memory = Claim(self._server.waiting, self._path, shed)
+            self._waiting[request.id] = ticket, memory
+            memory.resize(len(request.body) + _TICKET_BYTES)
 
     def _start(self, request: stream.RpcRequest, urgency: Urgency, kind: str) -> None:
         self._end_wait(request.id)
@@ -612,10 +614,16 @@ class _Session(asyncio.Protocol):
             ticket.start()
 
     def _shed(self, number: int) -> None:
-        self._end_wait(number)
+        self._leave_lane(number, was_refused=True)
         self._server.count("rpc.request_error")
         self._stream.fail(number, _WAITED_TOO_LONG)
         self._flush_soon()
+
+    def _leave_lane(self, number: int, *, was_refused: bool = False) -> None:
+        if number in self._admitted:
+            self._end_wait(number)
+            lane, flow = self._admitted.pop(number)
+            lane.leave(flow, was_refused=was_refused)
 
     def _end_wait(self, number: int) -> None:
         if number in self._waiting:
@@ -647,6 +655,7 @@ class _Session(asyncio.Protocol):
             work = partial(handler, self._caller, request.body)
             body = await self.calls.run(len(request.body), work, urgency, kind)
         except RegistryError as error:
+            self._leave_lane(request.id, was_refused=isinstance(error, WaitedTooLong))
             self._server.count("rpc.request_error")
             self._stream.fail(request.id, fault_of(error_for_caller(error)))
         except Exception as error:
@@ -659,6 +668,7 @@ class _Session(asyncio.Protocol):
         else:
             self._stream.respond(request.id, body)
         finally:
+            self._leave_lane(request.id)
             self.answering.pop(request.id, None)  # missing if it was cancelled
         if len(body) > GATHERED_BYTES_MAX or not self.answering:  # no answer could share the write
             self._flush()

@@ -127,13 +127,18 @@ class FairQueue:
         now_s = time.monotonic()
         if now_s >= self._round_ends_s and self._wait_s_max < math.inf:
             self._end_round(now_s)
-        if not self._next_refusals_s <= now_s < self._overload_ends_s:
-            return
+        is_due = self._next_refusals_s <= now_s < self._overload_ends_s
+        if is_due and self.refuse_older(self._wait_s_max):
+            self._next_refusals_s = now_s + _REFUSAL_PAUSE_S
+
+    def refuse_older(self, wait_s: float) -> bool:
+        """Refuse a group of the requests that have waited longer. Returns whether none is left."""
+        now_s = time.monotonic()
         for _ in range(_REFUSED_AT_ONCE):
-            if not self.tickets or now_s - self.oldest.arrived_s <= self._wait_s_max:
-                self._next_refusals_s = now_s + _REFUSAL_PAUSE_S
-                return
+            if not self.tickets or now_s - self.oldest.arrived_s <= wait_s:
+                return True
             self._refuse(self.oldest)
+        return False
 
     def _end_round(self, now_s: float) -> None:
         self._round_ends_s = now_s + ROUND_S

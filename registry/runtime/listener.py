@@ -24,7 +24,9 @@ from weakref import WeakValueDictionary
 
 from registry.runtime import open_files
 from registry.runtime.log_limiter import LogLimiter
-from registry.runtime.shares import Budget, Claim, caller_at
+from registry.runtime.pacing.admission import running_lanes
+from registry.runtime.pacing.bursts import WAITING_MAX
+from registry.runtime.shares import Budget, CallerPath, Claim, Urgency, caller_at
 
 logger = logging.getLogger("registry.runtime.listener")
 
@@ -182,18 +184,23 @@ class Listener(Port):
         opening_per_address_max: Callable[[], int] = lambda: 0,
         tls: ssl.SSLContext | None = None,
         handshake_s: float | None = None,
+        refuses: Callable[[socket.socket, CallerPath, int], bool] | None = None,
     ) -> None:
-        """`make` returns the protocol of a connection."""
+        """`make` returns the protocol of a connection, unless `refuses` has answered it.
+
+        That gets the socket, the caller and the number of the caller's opening connections.
+        """
         super().__init__(
             name, connections_max=connections_max, opening_per_address_max=opening_per_address_max
         )
-        self._socket, self._make = sock, make
+        self._socket, self._make, self._refuses = sock, make, refuses
         self._tls = {"ssl": tls, "ssl_handshake_timeout": handshake_s} if tls else {}
         self._closing_max = min(max(2, self.shared.total // 32), ACCEPTED_AT_ONCE)
         self._attaching: dict[asyncio.Task[None], Accepted] = {}
         self._retry: asyncio.TimerHandle | None = None
         self._log_limiter = LogLimiter()
         self._is_closed = False
+        self._accepted_in_a_row = 0  # since the backlog was last empty
         sock.setblocking(False)
         sock.listen(open_files.BACKLOG)
         self._resume()
@@ -220,6 +227,7 @@ class Listener(Port):
             try:
                 sock, peer = self._socket.accept()
             except (BlockingIOError, ConnectionError):
+                self._accepted_in_a_row = 0
                 return
             except OSError as error:
                 if self._log_limiter.admits():
@@ -229,10 +237,22 @@ class Listener(Port):
                 self._retry = self.shared.loop.call_later(RETRY_S, self._resume)
                 return
             sock.setblocking(False)
+            if self._is_refused(sock, peer):
+                sock.close()
+                continue
             accepted = self.admit(peer, partial(_shut_down, sock))
             task = self.shared.loop.create_task(accepted.attach(sock, self._make, **self._tls))
             self._attaching[task] = accepted
             task.add_done_callback(self._attaching.pop)
+        self._accepted_in_a_row += ACCEPTED_AT_ONCE
+        if self._accepted_in_a_row > WAITING_MAX:
+            running_lanes()[Urgency.USUAL].yield_to_input()
+
+    def _is_refused(self, sock: socket.socket, peer: object) -> bool:
+        if self._refuses is None:
+            return False
+        caller = caller_at(peer[0] if isinstance(peer, tuple) else "")
+        return self._refuses(sock, caller, self.shared.opening.held_by((self.name, *caller)))
 
 
 class StreamProtocol(asyncio.StreamReaderProtocol):

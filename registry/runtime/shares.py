@@ -14,7 +14,6 @@ import asyncio
 import enum
 import logging
 import sys
-import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Generator, Hashable, Iterator
 from contextlib import contextmanager
@@ -24,9 +23,9 @@ from functools import lru_cache, partial
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakValueDictionary
 
-from registry.errors import OutcomeUnknown, Overloaded, WaitedTooLong
+from registry.errors import NoLeader, OutcomeUnknown, Overloaded
 from registry.runtime import open_files
-from registry.runtime.fair_queue import WAIT_S_MAX, FairQueue, Turn, totals
+from registry.runtime.fair_queue import WAIT_S_MAX, FairQueue, Turn
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.tasks import shielded
 
@@ -64,9 +63,6 @@ VITAL_BYTES_MAX: Final = 8 << 10
 
 #: The longest wait of a vital request while such requests alone are an overload.
 VITAL_WAIT_S_MAX: Final = 2.0
-
-#: How long a sender backs off after a refusal.
-BACK_OFF_S: Final = 1.0
 
 
 class Urgency(enum.IntEnum):
@@ -310,28 +306,13 @@ class Irrevocable:
         return shielded(self.result).__await__()
 
 
-@dataclass(slots=True)
-class _Window:
-    """The slots that a caller may fill with a kind of call that was just refused."""
-
-    kind: Hashable
-    size: int
-    until_s: float
-
-
 class Slots:
-    """Limits the calls at work. One caller can have a quarter; further calls wait their turn.
-
-    If a later queue refuses a call, as that of the leader does, this side backs off: it sends three
-    such calls for each two that succeed. It refuses the others itself, which costs less.
-    Calls without a kind are all sent, since any of them may be vital.
-    """
+    """Limits the calls at work. One caller can have a quarter; further calls wait their turn."""
 
     def __init__(self, total: int, wait_s_max: float = WAIT_S_MAX) -> None:
         self._free, self.share = total, total // 4
         self.working: dict[CallerPath, int] = {}
         self.queue = FairQueue(wait_s_max)
-        self._windows: dict[CallerPath, _Window] = {}
 
     async def run(
         self,
@@ -342,9 +323,6 @@ class Slots:
         wait: Callable[[Turn], Awaitable[None]] | None = Turn.wait,
     ) -> T:
         """Take `size` slots during `work`; at once without `wait`. Raises `WaitedTooLong`."""
-        if self._windows and kind and self._backs_off(caller, kind):
-            totals["refused"] += 1
-            raise WaitedTooLong
         fits = size <= self._free and self._is_within_share(caller, size)
         if wait is None or (fits and caller not in self.queue.callers):
             self._begin(caller, size)
@@ -353,13 +331,11 @@ class Slots:
         pending = None
         try:
             result = await (pending := work())
-        except WaitedTooLong:
-            until_s = time.monotonic() + BACK_OFF_S
-            self._windows[caller] = _Window(kind, self.working[caller] - size, until_s)
+        except NoLeader:
+            # Otherwise they would all wait for a leader, one after the other.
+            self.queue.refuse_older(QUEUED_S_MAX)
             raise
         else:
-            if self._windows and (window := self._windows.get(caller)) and window.kind == kind:
-                window.size += size // 2
             if self.queue.tickets:
                 self.queue.shed()  # not after a failure: an outage is no overload
             return result
@@ -387,11 +363,6 @@ class Slots:
             self.queue.shed()
         self._end(caller, size)
 
-    def _backs_off(self, caller: CallerPath, kind: Hashable) -> bool:
-        if (window := self._windows.get(caller)) is None or window.kind != kind:
-            return False
-        return self.working[caller] >= window.size and time.monotonic() < window.until_s
-
     def _is_within_share(self, caller: CallerPath, size: int = 1) -> bool:
         working = self.working.get(caller)
         return working is None or working + size <= self.share
@@ -404,8 +375,6 @@ class Slots:
         self._free += size
         if left := self.working.pop(caller) - size:
             self.working[caller] = left
-        elif self._windows:
-            self._windows.pop(caller, None)
         if self.queue.tickets:
             self._give_turns()
 

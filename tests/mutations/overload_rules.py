@@ -44,8 +44,8 @@ OVERLOAD_RULES = {
     ),
     "overload-back-off": Rule(
         "an agent sends all that the leader will refuse",
-        [(Slots.run, "self._backs_off(caller, kind)", "False")],
-        "runtime/test_shares.py::test_a_sender_backs_off_after_a_refusal",
+        [(Lane.leave, "was_refused and self._may_refuse", "False")],
+        f"{_HTTP}test_a_flow_backs_off_after_a_refusal",
     ),
     "overload-slot": Rule(
         "the log fills with the writes of clients that have left",
@@ -90,7 +90,7 @@ OVERLOAD_RULES = {
     ),
     "overload-plugin-write": Rule(
         "a client repeats a request to a plugin that has written",
-        [(PluginAgent._note_write, "True", "False")],
+        [(PluginAgent.note_write, "True", "False")],
         "agent/api/test_plugin_api.py::test_a_route_that_has_written_gets_no_429",
     ),
     "overload-no-effect": Rule(

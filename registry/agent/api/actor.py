@@ -6,6 +6,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar, cast
 
@@ -44,6 +45,9 @@ C = TypeVar("C", bound=Command)
 #: What a call reaches: a key, all keys with a prefix, a service, a node, or an endpoint's path.
 Subject = Literal["key", "prefix", "service", "node", "path"]
 
+#: Is told when a call has executed a command. `has_written` stays in the task of that call.
+note_write: ContextVar[Callable[[], None]] = ContextVar("note_write", default=lambda: None)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Actor:
@@ -68,8 +72,6 @@ class Actor:
     is_shared: bool = False
     #: Is told the age of each cached result, in milliseconds.
     note_age: Callable[[int], None] | None = None
-    #: Is told when a call has executed a command. `has_written` stays in the task of that call.
-    note_write: Callable[[], None] | None = None
 
     # Permissions
 
@@ -154,8 +156,8 @@ class Actor:
             raise
         finally:
             current_caller.reset(before)
-            if self.note_write is not None and has_written.get():
-                self.note_write()
+            if has_written.get():
+                note_write.get()()
 
     def target(self) -> AgentFacade:
         """Return the facade for the token and the datacenter. Call it on the agent's event loop."""

@@ -5,6 +5,10 @@ has arrived, and nothing could be refused. The other requests wait in a `FairQue
 
 Each lane has the same time in an iteration. So a flood in one lane, also in that of the vital
 requests, takes only its share.
+
+A refusal after a wait is costly, most of all in a later queue, such as that of the leader. So a
+flow that had one backs off: it gets little more requests in than succeed, and the others are
+refused when they arrive.
 """
 
 from __future__ import annotations
@@ -12,11 +16,14 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections import OrderedDict
+from collections.abc import Callable
 from contextvars import Context
+from dataclasses import dataclass
 from typing import Final
 from weakref import WeakValueDictionary
 
-from registry.runtime.fair_queue import FairQueue
+from registry.runtime.fair_queue import ROUND_S, WAIT_S_MAX, FairQueue, Flow, Ticket, Turn, totals
 from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
 from registry.runtime.shares import VITAL_WAIT_S_MAX, Urgency
 
@@ -26,6 +33,21 @@ SLICE_S: Final = 0.004
 #: The window doubles once in this time at most. Requests seem cheap while they wait for something.
 _GROWTH_S: Final = 0.02
 
+#: The window while input is backed up. A port reads many times as much in an iteration.
+_YIELDING_WINDOW: Final = 4
+
+#: How long a flow backs off after a refusal, and how much each success raises its limit meanwhile.
+BACK_OFF_S: Final = 1.0
+_RAISE: Final = 1 / 8
+
+
+@dataclass(slots=True)
+class _Limit:
+    """How many requests a flow may have open."""
+
+    requests: float
+    until_s: float
+
 
 class Lane:
     """Starts `_window` requests in an iteration, and adapts that number to their cost.
@@ -34,23 +56,69 @@ class Lane:
     `_measure` are scheduled around these steps, so they see their time.
     """
 
-    def __init__(self, queue: FairQueue) -> None:
-        self._queue, self._loop = queue, asyncio.get_running_loop()
+    def __init__(self, wait_s_max: float) -> None:
+        self._queue, self._loop = FairQueue(wait_s_max), asyncio.get_running_loop()
+        self._may_refuse = wait_s_max < math.inf
+        #: The requests between `enter` and `leave`.
+        self._open: dict[Flow, int] = {}
+        #: The first ends first. None ends while input is backed up.
+        self._limits: OrderedDict[Flow, _Limit] = OrderedDict()
+        self._backed_up_until_s = 0.0
         self._context = Context()  # a request must inherit nothing from another
         self._window, self._started = STEPS_PER_ITERATION, 0
         self._began_s = self._grows_at_s = self._cost_s = 0.0
         self._is_active = False
 
-    def has_room(self) -> bool:
-        """If so, create the request's task and call `count_start`. Otherwise add it to `queue`."""
-        self._activate()
-        return self._started < self._window and not self._queue.tickets
+    def has_limits(self) -> bool:
+        """Whether any flow still backs off."""
+        limits = self._limits
+        if limits and (now_s := time.monotonic()) >= self._backed_up_until_s:
+            while limits and next(iter(limits.values())).until_s <= now_s:
+                limits.popitem(last=False)
+        return bool(limits)
 
-    def queue(self) -> FairQueue:
-        self._activate()
-        return self._queue
+    def refuses(self, flow: Flow, ahead: int = 0) -> bool:
+        """Whether a new request must be refused at once. `ahead` others will enter before it."""
+        if not self.has_limits() or (limit := self._limits.get(flow)) is None:
+            return False
+        if self._open.get(flow, 0) + ahead < limit.requests:
+            return False
+        totals["refused"] += 1
+        return True
 
-    def count_start(self) -> None:
+    def enter(
+        self, flow: Flow, start: Callable[[], object], refuse: Callable[[], object]
+    ) -> Ticket | None:
+        """Start a request now, or return its place in the queue. Call `leave` at its end."""
+        self._open[flow] = self._open.get(flow, 0) + 1
+        self._activate()
+        if self._started >= self._window or self._queue.tickets:
+            return self._queue.add(flow, start, refuse)
+        start()
+        self._count_start()
+        return None
+
+    def leave(self, flow: Flow, *, was_refused: bool = False) -> None:
+        """`was_refused`: the request has waited too long, in any queue of any agent."""
+        if left := self._open.pop(flow) - 1:
+            self._open[flow] = left
+        if left and was_refused and self._may_refuse:
+            self._limits[flow] = _Limit(left, time.monotonic() + BACK_OFF_S)
+            self._limits.move_to_end(flow)
+        elif self._limits and (limit := self._limits.get(flow)):
+            limit.requests += _RAISE
+
+    async def take_turn(self, flow: Flow) -> None:
+        """Let a task go on as if it started now. Raises `WaitedTooLong`."""
+        self._activate()
+        await Turn(self._queue, flow).wait()
+
+    def yield_to_input(self) -> None:
+        """Start few requests, so that the backlog of a port moves into the fair queue."""
+        self._window = min(self._window, _YIELDING_WINDOW)
+        self._backed_up_until_s = time.monotonic() + ROUND_S
+
+    def _count_start(self) -> None:
         self._started = count = self._started + 1
         if count == self._window or count in (2, 8):
             self._loop.call_soon(self._measure, count)
@@ -69,7 +137,7 @@ class Lane:
             self._queue.shed()
         while self._queue.tickets and self._started < self._window:
             self._queue.start_next()
-            self.count_start()
+            self._count_start()
         self._began_s = time.thread_time()
 
     def _resize(self, fitting: int) -> None:
@@ -94,7 +162,7 @@ def running_lanes() -> Lanes:
     key = id(asyncio.get_running_loop())
     if (lanes := _lanes.get(key)) is None:
         lanes = _lanes[key] = Lanes()
-        lanes[Urgency.VITAL] = Lane(FairQueue(VITAL_WAIT_S_MAX))
-        lanes[Urgency.USUAL] = Lane(FairQueue())
-        lanes[Urgency.BLOCKING] = Lane(FairQueue(math.inf))
+        lanes[Urgency.VITAL] = Lane(VITAL_WAIT_S_MAX)
+        lanes[Urgency.USUAL] = Lane(WAIT_S_MAX)
+        lanes[Urgency.BLOCKING] = Lane(math.inf)
     return lanes

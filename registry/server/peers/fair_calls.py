@@ -18,10 +18,9 @@ from registry.calls.state import NEXT, READ, WRITE, ReadCall, WriteCall
 from registry.calls.syncs import SyncReportCall
 from registry.errors import RemoteProtocolError
 from registry.rpc.connection import Connection
-from registry.runtime.fair_queue import Turn
 from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.shares import VITAL_BYTES_MAX, CallBudget, Urgency, current_caller
-from registry.state.base import Command
+from registry.state.base import Command, Query
 
 #: Methods of calls, and tags of commands and queries. A renewal may need the lookup of its token.
 VITAL: Final = frozenset(
@@ -58,12 +57,12 @@ class FairTarget:
         return await self.budget.run(len(body), send, *classify(method, body))
 
 
-async def continue_in_turn(command: Command) -> None:
-    """Keep writes that have waited together from all going on at once. Raises `WaitedTooLong`."""
+async def continue_in_turn(request: Command | Query) -> None:
+    """Keep requests that waited together from all going on at once. Raises `WaitedTooLong`."""
     if caller := current_caller.get():
-        tag = command.__struct_config__.tag
+        tag = request.__struct_config__.tag
         lane = running_lanes()[Urgency.VITAL if tag in VITAL else Urgency.USUAL]
-        await Turn(lane.queue(), (caller, type(command))).wait()
+        await lane.take_turn((caller, type(request)))
 
 
 def classify(method: str, body: bytes) -> tuple[Urgency, str]:

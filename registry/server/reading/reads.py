@@ -26,6 +26,7 @@ from registry.server.acl.mixed import AclModeCheck
 from registry.server.catalog_trust import CatalogTrust
 from registry.server.consensus import Consensus
 from registry.server.long_reads import FirstSlice, TakesLong, answer_on_snapshot
+from registry.server.peers.fair_calls import continue_in_turn
 from registry.server.reading.catalog_lists import CheckLists, NodeList, ServiceList
 from registry.server.reading.folder_listings import FolderListings
 from registry.server.reading.list_cache import ListCache
@@ -232,6 +233,8 @@ class Reads:
             await is_set_within(own_checks, OWN_CHECKS_WAIT_S)
         while True:
             mode = await self.admit(options)
+            if mode == "consistent" and not options.min_index:
+                await continue_in_turn(query)
             if access is not None and access.needs_preparation(token):
                 await access.prepare_read(query, token)
             if (

@@ -19,6 +19,7 @@ from simulation.checks.recovery import Recovery
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.http import HttpClient, Reply
+from simulation.cluster.lookups import look_up
 from simulation.world.process import running
 
 _CAPACITY = 20  # transactions a second; four times as many stay within an address's connections
@@ -84,6 +85,10 @@ class _Flood:
     async def run(self) -> None:
         body = '{"TTL": "10s", "NodeChecks": []}'
         session = (await self._ask("PUT", "/v1/session/create", body)).json()["ID"]
+        leased = {"Service": {"Service": "leased", "Address": "192.0.2.1"}, "TTL": "10s"}
+        await self._ask("PUT", "/v1/lease/register", json.dumps(leased))
+        check = {"Name": "reported", "TTL": "5s", "Status": "passing"}
+        await self._ask("PUT", "/v1/agent/check/register", json.dumps(check))
         async with asyncio.TaskGroup() as group:
             for second in range(_SECONDS):
                 group.create_task(self._stand_by(session, f"{self._front.name}-{second}"))
@@ -92,6 +97,7 @@ class _Flood:
                     await asyncio.sleep(1 / (4 * _CAPACITY))
             await asyncio.sleep(_RECOVERY_S)
         await self._ask("PUT", "/v1/txn", _setting("after"), limit_s=1)
+        await self._ask("PUT", "/v1/agent/check/deregister/reported")
         await self._verify()
 
     async def _offer(self, key: str) -> None:
@@ -103,11 +109,17 @@ class _Flood:
         """The bystander has the same address as the flood."""
         await self._ask("GET", "/v1/status/leader", limit_s=1)
         await self._ask("PUT", f"/v1/session/renew/{session}")
+        await self._ask("PUT", "/v1/lease/renew?service=leased&id=leased")
+        await self._ask("PUT", "/v1/agent/check/pass/reported")
         await self._ask("PUT", "/v1/kv/bystander")
         await self._ask("PUT", "/v1/agent/service/register", json.dumps({"Name": service}))
         await asyncio.sleep(1)
         listed = await self._ask("GET", f"/v1/health/service/{service}")
         self._demand(listed.json(), f"{service} has not reached the catalog")
+        for name in (service, "leased"):  # an expired check or lease would hide them
+            self._demand(await look_up(self._cluster, name, "A", self._front), f"DNS lacks {name}")
+        members = (await self._ask("GET", "/v1/agent/members")).json()
+        self._demand(all(each["Status"] == 1 for each in members), "a member is not alive")
 
     async def _ask(
         self, method: str, path: str, body: str = "", limit_s: float = _PATIENCE_S

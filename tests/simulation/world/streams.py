@@ -55,6 +55,10 @@ class Stream(asyncio.Transport):
         if (level, option) == (socket.SOL_SOCKET, socket.SO_LINGER):
             self._unsent.clear()
 
+    def recv(self, size: int, flags: int) -> bytes:
+        """Input becomes visible only after `attach`."""
+        raise BlockingIOError
+
     def shutdown(self, how: int) -> None:
         self._arrive(_Flag.RESET)
 

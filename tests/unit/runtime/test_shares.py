@@ -11,7 +11,7 @@ import pytest
 
 from registry.calls.base import WITH_TOKEN, TokenEnvelope, encode
 from registry.calls.state import WRITE, WriteCall
-from registry.errors import Overloaded, WaitedTooLong
+from registry.errors import NoLeader, Overloaded, WaitedTooLong
 from registry.runtime import shares
 from registry.runtime.shares import Budget, CallBudget, Claim, caller_at, current_caller
 from registry.server.peers.fair_calls import classify
@@ -143,19 +143,17 @@ async def test_a_vital_call_passes_the_other_calls_of_its_caller(calls: Calls) -
     assert await calls.budget.run(0, lambda: asyncio.sleep(0, "renewed"), urgency) == "renewed"
 
 
-async def test_a_sender_backs_off_after_a_refusal(
-    calls: Calls, monkeypatch: pytest.MonkeyPatch
+async def test_calls_do_not_wait_for_a_leader_one_after_the_other(
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def refused() -> None:
-        raise WaitedTooLong
+    async def hold() -> None:
+        await asyncio.sleep(0)
+        raise NoLeader
 
-    monkeypatch.setattr(shares, "BACK_OFF_S", 3600)
-    await calls.send("loud", 2, size=0)
-    await outcome_of(calls.budget.run(0, refused, kind="write"))
-    await calls.send("loud", size=0)
-    await calls.send("quiet", size=0)
-    assert calls.started == ["loud", "loud", "quiet"]
-    assert isinstance(await calls.tasks[2], WaitedTooLong)
+    monkeypatch.setattr(shares, "QUEUED_S_MAX", -1)
+    slots = shares.Slots(4)
+    errors = await asyncio.gather(*(outcome_of(slots.run(("a",), "", 1, hold)) for _ in range(3)))
+    assert [type(each) for each in errors] == [NoLeader, WaitedTooLong, WaitedTooLong]
 
 
 async def test_a_write_in_the_log_keeps_its_slot_when_its_caller_leaves(calls: Calls) -> None:

@@ -136,10 +136,10 @@ _POOL = {
     "pool_real_joins": pool.real_joins(),
 }
 _OVERLOAD = {
-    **{f"open_{times}x": overload.transactions(times) for times in (1, 2, 4)},
-    **{f"open_{times}x_fifth": overload.transactions(times, 0.2) for times in (1, 2, 4)},
+    **{f"open_{times}x": overload.open_loop(times) for times in (1, 2, 4)},
+    **{f"open_{times}x_fifth": overload.open_loop(times, 0.2) for times in (1, 2, 4)},
 }
-_CLUSTER_OVERLOAD = {"client_open_4x_fifth": overload.transactions(4, 0.2)}
+_CLUSTER_OVERLOAD = {"client_open_4x_fifth": overload.open_loop(4, 0.2)}
 
 _LARGE_CATALOG = {
     "big_register": large_catalog.register(),

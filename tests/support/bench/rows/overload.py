@@ -1,4 +1,4 @@
-"""Open loops: transactions arrive at a multiple of the capacity, and clients give up after 2 s.
+"""Open loops: requests arrive at a multiple of the capacity, and clients give up after 2 s.
 
 The capacity is the rate of a closed loop just before. The row's rate is the goodput.
 """
@@ -18,11 +18,24 @@ from functools import partial
 from msgspec.structs import replace
 
 from support.bench.agents import MASTER, Agent, Refused
+from support.bench.generator import Job
 from support.bench.results import Figures, Overload
 from support.bench.rows.row import Row
 from support.bench.sides import Side
 
 _SET = json.dumps({"KV": {"Verb": "set", "Key": "open/<<i%6400>>", "Value": "<<u|b>>"}})
+
+_INSTANCE = {"ID": "open<<i%500>>", "Service": "open<<i%50>>", "Tags": ["<<u>>"]}
+_NODE = json.dumps({"Node": "open<<i%100>>", "Address": "192.0.2.1", "Service": _INSTANCE})
+_PUT = {"method": "PUT", "path": "/v1/kv/open/<<i%6400>>", "body": "<<u>>"}
+
+LOADS: dict[str, Job] = {
+    "txn": {"method": "PUT", "path": "/v1/txn", "body": _SET, "batch": 64},
+    "put": _PUT,
+    "new_conn": {**_PUT, "newconn": True},
+    "get": {"path": "/v1/kv/ready?consistent&uncached=<<u>>"},
+    "register": {"method": "PUT", "path": "/v1/catalog/register", "body": _NODE},
+}
 
 #: The period of a container's CPU limit.
 _PERIOD_S = 0.1
@@ -30,21 +43,21 @@ _PERIOD_S = 0.1
 _RECOVERY_S = 2
 
 
-def transactions(times: int, cores: float = 1) -> Row:
+def open_loop(times: int, cores: float = 1, load: str = "txn") -> Row:
     """With less than one of `cores`, the leader is stopped for the rest of each period."""
 
     def measure(side: Side) -> Figures:
         throttle = partial(_run_one_period, side.back.pid, cores)
         with _repeating(throttle, 0) if cores < 1 else nullcontext():
-            return _measure(side, times)
+            return _measure(side, times, LOADS[load])
 
     return Row(measure)
 
 
-def _measure(side: Side, times: int) -> Figures:
+def _measure(side: Side, times: int, load: Job) -> Figures:
     front, seconds = side.front.ready(), 5 * side.bench.seconds
     tokens = [MASTER] if side.tokens else []
-    send = partial(side.generate, method="PUT", path="/v1/txn", body=_SET, batch=64, tokens=tokens)
+    send = partial(side.generate, tokens=tokens, **load)
     closed = send(conns=16)
     capacity, term = closed.ops / closed.wall, _term(side.back)
     session = json.loads(front.put("/v1/session/create", {"TTL": "10s"}))["ID"]

@@ -398,13 +398,18 @@ async def test_a_route_has_the_permissions_of_its_client_and_not_those_of_the_pl
         assert await agent.status("PUT /v1/mine/blocked") == 403
 
 
-async def test_a_route_that_has_written_gets_no_429() -> None:
+@pytest.mark.parametrize("as_plugin", [False, True])
+async def test_a_route_that_has_written_gets_no_429(as_plugin: bool) -> None:
     async def refused(request: Request) -> Response:
         for key in request.query_params:
-            await request.state.api.kv.put(key, b"")
+            await (request.state.context if as_plugin else request.state).api.kv.put(key, b"")
         raise WaitedTooLong
 
     class Plugin:
+        @hookimpl
+        def registry_permissions(self) -> list[Rule]:
+            return [Rule("key", "write", prefix="a")]
+
         @hookimpl
         def registry_http_routes(self) -> list[HttpRoute]:
             route = Route("/mine", refused, methods=["PUT"])

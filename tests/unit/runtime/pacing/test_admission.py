@@ -19,7 +19,7 @@ async def test_a_flood_of_vital_requests_takes_only_its_share(
     for urgency in Urgency:
         for _ in range(200):
             start = partial(loop.call_soon, ran.append, urgency)
-            lanes[urgency].queue().add(((),), start, pytest.fail)
+            lanes[urgency].enter(((),), start, pytest.fail)
     while len(ran) < 600:  # noqa: ASYNC110 - one iteration at a time
         await asyncio.sleep(0)
     assert ran[-30:] == [*Urgency] * 10
