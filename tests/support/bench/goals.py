@@ -68,6 +68,10 @@ GOALS = {
     "external_checks_2000": Goal(None),
     **dict.fromkeys(["open_4x", "open_4x_fifth", "client_open_4x_fifth"], OverloadGoal(None)),
     **dict.fromkeys(
+        ["open_register", "open_new_conn", "open_put", "open_get"],
+        OverloadGoal(None, is_required=False),
+    ),
+    **dict.fromkeys(
         ["open_1x", "open_2x", "open_1x_fifth", "open_2x_fifth"],
         OverloadGoal(None, is_required=False),
     ),

@@ -138,6 +138,10 @@ _POOL = {
 _OVERLOAD = {
     **{f"open_{times}x": overload.open_loop(times) for times in (1, 2, 4)},
     **{f"open_{times}x_fifth": overload.open_loop(times, 0.2) for times in (1, 2, 4)},
+    **{
+        f"open_{load}": overload.open_loop(4, 0.2, load)
+        for load in ("register", "new_conn", "put", "get")
+    },
 }
 _CLUSTER_OVERLOAD = {"client_open_4x_fifth": overload.open_loop(4, 0.2)}
 
