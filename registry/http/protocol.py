@@ -38,6 +38,7 @@ from registry.http.host_header import host_of
 from registry.http.memory import FREE_BYTES, ClientMemory, ConnectionMemory
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.http.routing import Match
+from registry.http.screening import VITAL_REQUEST, classify
 from registry.http.urgency import flow_of, urgency_of
 from registry.runtime.fair_queue import Flow, Ticket
 from registry.runtime.listener import Accepted
@@ -163,12 +164,14 @@ class ApiProtocol(asyncio.Protocol):
         server_state: Any,
     ) -> None:
         self._limit, self._deadlines, self._bursts = limit, deadlines, bursts
-        self._head_limit, self._lanes = head_limit, lanes
+        self._head_limit, self._lanes, self._usual = head_limit, lanes, lanes[Urgency.USUAL]
         self._pipeline = pipeline
         self._app: ASGIApp = config.loaded_app
         self._server, self._shared_memory, self._accepted = server_state, memory, accepted
         self._is_counted = False  # by `_limit`
         self._over_limit = 0
+        #: The first request is vital and has not started. It does not wait in `_bursts`.
+        self._is_probe = False
         self._queued_bytes = 0  # of the requests in `_queue`
         self._loop = asyncio.get_running_loop()
         self._parser = httptools.HttpRequestParser(self)
@@ -229,15 +232,31 @@ class ApiProtocol(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if not self._is_counted and b"\r\n\r\n" in data:
             self._count_connection()
+            self._is_probe = not self._is_parsing and bool(VITAL_REQUEST.match(data))
         if self._held:
             self._release_held()
-        elif len(self._bursts.waiting) > WAITING_MAX and not self._is_parsing:
+        elif self._usual.limits and self._is_excess(data):
+            refusal = self._pipeline.waited_too_long
+            self.transport.write(b"%b\r\n%b" % (refusal.head, refusal.body))
+            self.deadline_s = self._loop.time() + self._deadlines.idle_s
+            return
+        elif len(self._bursts.waiting) > WAITING_MAX and not (self._is_parsing or self._is_probe):
             self._held = data
-            self._lanes[Urgency.USUAL].yield_to_input()
+            self._usual.yield_to_input()
             self._bursts.run(self._release_held)
             self._count_requests(len(data))
             return
         self._take_packet(data)
+
+    def _is_excess(self, data: bytes) -> bool:
+        """Whether the packet is a request of a flow that backs off, and can be refused unparsed."""
+        is_busy = self._queue or self._is_parsing or self._postponed or self._writing_paused
+        if is_busy or self._over_limit or self._farewell is not None:
+            return False
+        if (kind := classify(self._pipeline, self._accepted.caller, data)) is None:
+            return False
+        urgency, flow, keep_alive = kind
+        return keep_alive and self._lanes[urgency].refuses(flow, len(self._bursts.waiting))
 
     def _count_connection(self) -> None:
         """Count the connection when the head of its first request has arrived."""
@@ -289,7 +308,10 @@ class ApiProtocol(asyncio.Protocol):
         self._regulate_reading()
         is_in_head = self._is_parsing and self._receiving is None
         self._count_requests(max(self._head_bytes, len(data)) if is_in_head else 0)
-        if was_idle and self._queue:
+        is_probe, self._is_probe = self._is_probe, False
+        if was_idle and is_probe:
+            self._start()
+        elif was_idle and self._queue:
             self._bursts.run(self._start)
 
     def _count_requests(self, head_bytes: int) -> None:
@@ -395,7 +417,8 @@ class ApiProtocol(asyncio.Protocol):
     def on_headers_complete(self) -> None:
         if not self._is_counted:
             self._count_connection()
-        if self._over_limit:
+        # A probe gets one response beyond the limit. `opening_max` bounds such connections.
+        if self._over_limit and not self._is_probe:
             self._reject(429, self._limit.refusal(self._over_limit), RETRY_AFTER)
         parser = self._parser
         method, version = parser.get_method().decode(), parser.get_http_version()
@@ -409,6 +432,7 @@ class ApiProtocol(asyncio.Protocol):
             self._reject(400, f"400 Bad Request: {error}")
             return
         keep_alive = version == "1.1" and method != "CONNECT" and parser.should_keep_alive()
+        keep_alive = keep_alive and not self._over_limit
         if length := headers.get("content-length"):
             headers["content-length"] = length.lstrip("0") or "0"  # `int` rejects very many digits
         continues = "expect" in headers and headers["expect"].lower() == "100-continue"

@@ -1,89 +1,58 @@
-"""Refuses the request of a new connection before the connection gets a transport.
+"""Finds the flow of a request without the parser, so that a flood costs little.
 
-A client opens a connection for each request that finds the others busy, and a connection costs
-as much as a small write. So without this, a flood of small requests would leave no time for work.
+A transport, the parser and a refusal together cost as much as a small write. So a busy agent lets
+the request of a new connection wait in its socket, and refuses the excess of a flow unparsed.
 """
 
 from __future__ import annotations
 
 import re
-import socket
-from contextlib import suppress
-from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
-from registry.http.asgi import split_target
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import RETRY_AFTER, ConnectionLimit, last_response
-from registry.http.urgency import flow_of, urgency_of
-from registry.runtime.pacing.admission import Lanes
-from registry.runtime.pacing.bursts import BurstQueue
+from registry.http.urgency import VITAL, flow_of, urgency_of
+from registry.runtime.fair_queue import Flow
 from registry.runtime.shares import CallerPath, Urgency
 
-_HEAD_BYTES_MAX, _REQUEST_BYTES_MAX = 4 << 10, 16 << 10
+_HEAD_BYTES_MAX: Final = 4 << 10
 
-_REQUEST_LINE: Final = re.compile(rb"(GET|PUT|POST|DELETE) (/\S*) HTTP/1\.[01]\r")
+_REQUEST_LINE: Final = re.compile(r"(GET|PUT|POST|DELETE) (/[^ ?]*+)\??([^ ]*+) HTTP/1\.1\r")
 _HEADER: Final = re.compile(
-    r"\n(content-length|transfer-encoding|x-consul-token|authorization): *([^\r]*)", re.IGNORECASE
+    r"\n(?i:(content-length|transfer-encoding|connection|x-consul-token|authorization)): *([^\r]*)",
+    re.ASCII,
 )
 
-
-class _Request(NamedTuple):
-    method: str
-    target: bytes
-    headers: dict[str, str]  # only those of `_HEADER`
-    body_bytes: int
+_VITAL: Final = "|".join(VITAL).encode()
+VITAL_REQUEST: Final = re.compile(rb"[A-Z]++ (?:%b)" % _VITAL)
+_AREA: Final = re.compile(rb"[A-Z]++ (?!%b|/v1/stream)/v1/\w++" % _VITAL)
 
 
-@dataclass(frozen=True, slots=True)
-class Screen:
-    """Refuses only what `ApiProtocol` would refuse, and leaves everything unusual to it."""
-
-    pipeline: RequestPipeline
-    limit: ConnectionLimit
-    lanes: Lanes
-    bursts: BurstQueue
-
-    def refuses(self, sock: socket.socket, caller: CallerPath, opening: int) -> bool:
-        """Return True after a refusal. `opening` connections of the caller are not yet read."""
-        count = self.limit.counts[caller[-1]]
-        # A single one may replace a connection whose end is not yet seen.
-        is_over_limit = opening and 0 < self.limit.maximum <= count
-        if not (is_over_limit or self.lanes[Urgency.USUAL].has_limits()):
-            return False
-        if (request := _peek(sock)) is None:
-            return False
-        if is_over_limit:
-            refusal = last_response(429, self.limit.refusal(count + 1), RETRY_AFTER)
-        elif self._is_excess(request, caller, opening):
-            response = self.pipeline.waited_too_long
-            refusal = response.head + b"Connection: close\r\n\r\n" + response.body
-        else:
-            return False
-        with suppress(OSError):
-            sock.recv(_REQUEST_BYTES_MAX)  # closing with unread input would reset the connection
-            sock.send(refusal)
-        return True
-
-    def _is_excess(self, request: _Request, caller: CallerPath, opening: int) -> bool:
-        method, (path, query) = request.method, split_target(request.target)
-        if (match := self.pipeline.router.route(method, path)) is None:
-            return False
-        pattern = match.endpoint.pattern
-        lane = self.lanes[urgency_of(method, pattern, query, request.body_bytes)]
-        flow = flow_of(caller, method, pattern, query, request.headers)
-        return lane.refuses(flow, ahead=opening + len(self.bursts.waiting))
+def area_of(packet: bytes) -> bytes | None:
+    """Return a rough kind, such as `PUT /v1/kv`, or None if the request may have another lane."""
+    area = _AREA.match(packet)
+    return area[0] if area and packet.find(b"index=") < 0 and packet.find(b"hash=") < 0 else None
 
 
-def _peek(sock: socket.socket) -> _Request | None:
-    """Return the request if exactly one has arrived, and leave it in the socket."""
-    try:
-        head, is_whole, body = sock.recv(_REQUEST_BYTES_MAX, socket.MSG_PEEK).partition(b"\r\n\r\n")
-    except OSError:
+def classify(
+    pipeline: RequestPipeline, caller: CallerPath, packet: bytes
+) -> tuple[Urgency, Flow, bool] | None:
+    """Return the lane, the flow, and whether the connection stays after the response.
+
+    Return None unless the packet is exactly one ordinary request to an endpoint of the core.
+    """
+    end = packet.find(b"\r\n\r\n", 0, _HEAD_BYTES_MAX)
+    if end < 0 or not (line := _REQUEST_LINE.match(head := packet[:end].decode("latin-1"))):
         return None
-    if not is_whole or len(head) > _HEAD_BYTES_MAX or not (line := _REQUEST_LINE.match(head)):
+    headers = {name.lower(): text for name, text in _HEADER.findall(head)}
+    body_bytes = len(packet) - end - 4
+    if headers.get("content-length", "0") != str(body_bytes) or "transfer-encoding" in headers:
         return None
-    headers = {name.lower(): text for name, text in _HEADER.findall(head.decode("latin-1"))}
-    if headers.get("content-length", "0") != str(len(body)) or "transfer-encoding" in headers:
+    method, query = line[1], line[3].encode("latin-1")
+    if (match := pipeline.router.route(method, line[2].encode("latin-1"))) is None:
         return None
-    return _Request(line[1].decode(), line[2], headers, len(body))
+    pattern = match.endpoint.pattern
+    return (
+        urgency_of(method, pattern, query, body_bytes),
+        flow_of(caller, method, pattern, query, headers),
+        headers.get("connection", "keep-alive") == "keep-alive",
+    )

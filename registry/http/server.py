@@ -34,15 +34,16 @@ from registry.http.deadlines import Deadlines
 from registry.http.extensions import HttpExtension, http_hook
 from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import ApiProtocol, ConnectionLimit
+from registry.http.protocol import RETRY_AFTER, ApiProtocol, ConnectionLimit, last_response
 from registry.http.relay import PipelineRelay
-from registry.http.screening import Screen
+from registry.http.screening import area_of, classify
 from registry.http.tls import HttpsContext
 from registry.membership.addresses import format_address
-from registry.runtime.listener import Accepted, Listener
+from registry.runtime.listener import Accepted, Listener, Screen, Verdict
 from registry.runtime.open_files import BACKLOG
 from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.pacing.bursts import BurstQueue
+from registry.runtime.shares import CallerPath, Urgency
 from registry.values import limits
 from registry.values.durations import SECOND
 
@@ -195,7 +196,6 @@ class HttpServer:
         def make(accepted: Accepted) -> ApiProtocol:
             return self._protocol(accepted, self._uvicorn.config, self.state)
 
-        screen = Screen(self.request_pipeline, self.limit, running_lanes(), self._bursts)
         return Listener(
             "HTTP",
             sock,
@@ -203,8 +203,20 @@ class HttpServer:
             opening_per_address_max=self.limit.opening_max,
             tls=context,
             handshake_s=self.agent.config.limits.https_handshake_timeout_ns / 1e9,
-            refuses=None if context else screen.refuses,
+            screen=None if context else Screen(self._verdict, area_of),
         )
+
+    def _verdict(self, caller: CallerPath, packet: bytes) -> Verdict | None:
+        kind = classify(self.request_pipeline, caller, packet)
+        if kind is None or kind[0] is Urgency.VITAL:
+            return None
+        urgency, flow, _ = kind
+        if 0 < self.limit.maximum <= (count := self.limit.counts[caller[-1]]):
+            return None, last_response(429, self.limit.refusal(count + 1), RETRY_AFTER)
+        if urgency is Urgency.BLOCKING:
+            return None
+        refusal = self.request_pipeline.waited_too_long
+        return flow, b"%bConnection: close\r\n\r\n%b" % (refusal.head, refusal.body)
 
     async def run(self) -> None:
         """Wait until cancelled. Connections run by themselves."""

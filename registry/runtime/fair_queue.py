@@ -40,6 +40,9 @@ CALM_S: Final = 1.5
 #: This excess is no overload: by default, one address can have no more requests at work.
 EXCESS_MAX: Final = 256
 
+#: Nor is this one after input was backed up, until a client gives up: a burst takes long to read.
+BURST_MAX: Final = 12_000
+
 #: A client that gives up after a long wait adds this much. Few costly requests can overload too.
 _GIVEN_UP_EXCESS: Final = 32
 
@@ -79,6 +82,7 @@ class FairQueue:
         self.callers: OrderedDict[Any, Any] = OrderedDict()
         self._excess = self._record = self._growing_rounds = 0
         self._round_ends_s = self._overload_ends_s = self._next_refusals_s = 0.0
+        self._had_backlog = self._has_lost_client = False
         self._log_limiter = LogLimiter()
 
     @property
@@ -93,6 +97,7 @@ class FairQueue:
         ticket = Ticket(self, flow, start, refuse, time.monotonic())
         if not self.tickets and not self.is_overloaded:
             self._excess = self._record = self._growing_rounds = 0
+            self._had_backlog = self._has_lost_client = False
             self._round_ends_s = ticket.arrived_s + ROUND_S
         branch = self.callers
         for name in flow:
@@ -121,6 +126,11 @@ class FairQueue:
             totals["abandoned"] += 1
             if time.monotonic() - ticket.arrived_s > self._wait_s_max:
                 self._excess += _GIVEN_UP_EXCESS
+                self._has_lost_client = True
+
+    def note_backlog(self) -> None:
+        """Input is backed up: what is added now has arrived earlier, perhaps all at once."""
+        self._had_backlog = True
 
     def shed(self) -> None:
         """If the queue is overloaded, refuse the requests that have waited too long."""
@@ -147,7 +157,8 @@ class FairQueue:
             return
         self._record = self._excess
         self._growing_rounds = min(self._growing_rounds + 1, GROWING_ROUNDS)
-        begins = self._growing_rounds == GROWING_ROUNDS and self._excess > EXCESS_MAX
+        allowed = BURST_MAX if self._had_backlog and not self._has_lost_client else EXCESS_MAX
+        begins = self._growing_rounds == GROWING_ROUNDS and self._excess > allowed
         if begins or self.is_overloaded:
             self._overload_ends_s = now_s + CALM_S
 

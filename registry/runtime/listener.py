@@ -6,7 +6,8 @@ many, a new connection displaces another: an opening one if there are many of th
 established one. It is taken from the port, network and address that has the most (`Budget`).
 
 A `Listener` accepts connections itself, because the servers of asyncio report a TLS connection only
-after its handshake.
+after its handshake. The kernel's backlog is first come, first served, so a busy port empties it
+before other work: usual requests then wait in their lane, still in their sockets.
 """
 
 from __future__ import annotations
@@ -19,22 +20,54 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from registry.runtime import open_files
+from registry.runtime.fair_queue import Flow, Ticket
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.pacing.admission import running_lanes
-from registry.runtime.pacing.bursts import WAITING_MAX
 from registry.runtime.shares import Budget, CallerPath, Claim, Urgency, caller_at
 
 logger = logging.getLogger("registry.runtime.listener")
 
-#: Connections that one port accepts in one iteration of the event loop. That takes about 2 ms.
+#: Connections of one port that get a transport in one iteration of the event loop, in about 2 ms.
 ACCEPTED_AT_ONCE: Final = 32
+
+#: Connections that it accepts in one iteration, if they wait or are refused: about 6 ms.
+_SCREENED_AT_ONCE: Final = 256
+
+#: Input is backed up if the backlog has not been empty for this many iterations.
+_BACKED_UP_ITERATIONS: Final = 3
+
+_PACKET_BYTES_MAX: Final = 16 << 10
+_DONT_WAIT: Final = int(socket.MSG_DONTWAIT)
+_PEEK: Final = _DONT_WAIT | int(socket.MSG_PEEK)
+#: On Linux, the end of the connection then needs no packet of its own.
+_SEND_LAST: Final = _DONT_WAIT | int(getattr(socket, "MSG_MORE", 0))
+
+#: The flow in which a new connection waits (None: it is refused at once), and its refusal.
+Verdict = tuple[Flow | None, bytes]
 
 #: Pause after `accept` has failed, as it does when the process has no file left.
 RETRY_S: Final = 0.1
+
+
+class Screen(NamedTuple):
+    """How a busy port judges a new connection by what has arrived on it."""
+
+    #: None: serve it at once.
+    verdict: Callable[[CallerPath, bytes], Verdict | None]
+    #: While the port does not keep up, a caller's packets of one area share a verdict.
+    area: Callable[[bytes], bytes | None]
+
+
+class _ListeningSocket(socket.socket):
+    """`accept` reads these two. As enums, they would take half of its time."""
+
+    __slots__ = ()
+    family = socket.SocketType.family  # type: ignore[assignment]
+    type = socket.SocketType.type  # type: ignore[assignment]
 
 
 class _Connections:
@@ -137,6 +170,15 @@ def _shut_down(sock: socket.socket) -> None:
         sock.shutdown(socket.SHUT_RDWR)
 
 
+def _refuse(sock: socket.socket, refusal: bytes) -> None:
+    try:
+        sock.recv(_PACKET_BYTES_MAX, _DONT_WAIT)  # unread input would reset the connection
+        sock.send(refusal, _SEND_LAST)
+    except OSError:
+        pass  # the client has left
+    sock.close()
+
+
 class Port:
     """Counts the connections of one bound socket. Those with the same `name` count as one port.
 
@@ -163,12 +205,15 @@ class Port:
         """Count a new connection from the socket address `peer`; it may displace another one."""
         accepted = Accepted(self, peer, close)
         self.shared.closing = self.closing
-        opening, address = self.shared.opening, (self.name, *accepted.caller)
-        if accepted.peer[0] and 0 < self._opening_per_address_max() <= opening.held_by(address):
-            opening.displace(address)
+        if self._is_full(accepted.peer[0]):
+            self.shared.opening.displace((self.name, *accepted.caller))
         self.shared.make_room()
         accepted.count()
         return accepted
+
+    def _is_full(self, address: str) -> bool:
+        opening = self.shared.opening.held_by((self.name, *caller_at(address)))
+        return bool(address) and 0 < self._opening_per_address_max() <= opening
 
 
 class Listener(Port):
@@ -184,23 +229,25 @@ class Listener(Port):
         opening_per_address_max: Callable[[], int] = lambda: 0,
         tls: ssl.SSLContext | None = None,
         handshake_s: float | None = None,
-        refuses: Callable[[socket.socket, CallerPath, int], bool] | None = None,
+        screen: Screen | None = None,
     ) -> None:
-        """`make` returns the protocol of a connection, unless `refuses` has answered it.
-
-        That gets the socket, the caller and the number of the caller's opening connections.
-        """
+        """`make` returns the protocol of a connection."""
         super().__init__(
             name, connections_max=connections_max, opening_per_address_max=opening_per_address_max
         )
-        self._socket, self._make, self._refuses = sock, make, refuses
+        self._socket, self._make, self._screen = sock, make, screen
+        self._lanes = running_lanes()
+        self._lane = self._lanes[Urgency.USUAL]
+        self._waiting: dict[Accepted, Ticket] = {}
         self._tls = {"ssl": tls, "ssl_handshake_timeout": handshake_s} if tls else {}
         self._closing_max = min(max(2, self.shared.total // 32), ACCEPTED_AT_ONCE)
         self._attaching: dict[asyncio.Task[None], Accepted] = {}
         self._retry: asyncio.TimerHandle | None = None
         self._log_limiter = LogLimiter()
         self._is_closed = False
-        self._accepted_in_a_row = 0  # since the backlog was last empty
+        self._full_iterations = 0  # since the backlog was last empty
+        if type(sock) is socket.socket:
+            sock.__class__ = _ListeningSocket
         sock.setblocking(False)
         sock.listen(open_files.BACKLOG)
         self._resume()
@@ -214,20 +261,25 @@ class Listener(Port):
             self._retry.cancel()
         self.shared.loop.remove_reader(self._socket)
         self._socket.close()
-        for accepted in self._attaching.values():
+        for accepted in (*self._attaching.values(), *self._waiting):
             accepted.abort()
 
     def _resume(self) -> None:
         self.shared.loop.add_reader(self._socket, self._accept)
 
     def _accept(self) -> None:
-        for _ in range(ACCEPTED_AT_ONCE):
+        is_busy = self._full_iterations or self._lane.is_crowded
+        verdicts: dict[object, Verdict | None] = {}
+        attaching_max = len(self._attaching) + ACCEPTED_AT_ONCE
+        for _ in range(_SCREENED_AT_ONCE):
+            if len(self._attaching) >= attaching_max:
+                break
             if len(self.closing) >= self._closing_max:
                 return
             try:
                 sock, peer = self._socket.accept()
             except (BlockingIOError, ConnectionError):
-                self._accepted_in_a_row = 0
+                self._full_iterations = 0
                 return
             except OSError as error:
                 if self._log_limiter.admits():
@@ -236,23 +288,60 @@ class Listener(Port):
                 self.shared.loop.remove_reader(self._socket)
                 self._retry = self.shared.loop.call_later(RETRY_S, self._resume)
                 return
-            sock.setblocking(False)
-            if self._is_refused(sock, peer):
-                sock.close()
-                continue
-            accepted = self.admit(peer, partial(_shut_down, sock))
-            task = self.shared.loop.create_task(accepted.attach(sock, self._make, **self._tls))
-            self._attaching[task] = accepted
-            task.add_done_callback(self._attaching.pop)
-        self._accepted_in_a_row += ACCEPTED_AT_ONCE
-        if self._accepted_in_a_row > WAITING_MAX:
-            running_lanes()[Urgency.USUAL].yield_to_input()
+            address = peer[0] if isinstance(peer, tuple) else ""
+            # A single one may replace a connection whose end is not yet seen.
+            verdict = self._verdict(sock, address, verdicts) if is_busy or self._attaching else None
+            flow, refusal = verdict or (None, b"")
+            if verdict is None or (flow and not is_busy):
+                self._attach(self.admit(peer, partial(_shut_down, sock)), sock)
+            # Hundreds of displacements in an iteration would hit a probe before it is read.
+            elif flow is None or self._lane.refuses(flow) or self._is_full(address):
+                _refuse(sock, refusal)
+            else:
+                self._wait(self.admit(peer, _nothing), sock, flow, refusal)
+        self._full_iterations += 1
+        if self._full_iterations >= _BACKED_UP_ITERATIONS:
+            self._lane.yield_to_input()
 
-    def _is_refused(self, sock: socket.socket, peer: object) -> bool:
-        if self._refuses is None:
-            return False
-        caller = caller_at(peer[0] if isinstance(peer, tuple) else "")
-        return self._refuses(sock, caller, self.shared.opening.held_by((self.name, *caller)))
+    def _verdict(
+        self, sock: socket.socket, address: str, known: dict[object, Verdict | None]
+    ) -> Verdict | None:
+        if self._screen is None:
+            return None
+        try:
+            packet = sock.recv(_PACKET_BYTES_MAX, _PEEK)
+        except OSError:
+            return None
+        area = self._full_iterations and self._screen.area(packet)
+        if not (area and (verdict := known.get((address, area)))):
+            verdict = known[address, area] = self._screen.verdict(caller_at(address), packet)
+        return verdict
+
+    def _wait(self, accepted: Accepted, sock: socket.socket, flow: Flow, refusal: bytes) -> None:
+        start = partial(self._end_wait, accepted, sock, flow)
+        refuse = partial(start, refusal)
+        accepted.close_with(refuse)
+        if ticket := self._lane.enter(flow, start, refuse):
+            self._waiting[accepted] = ticket
+
+    def _end_wait(
+        self, accepted: Accepted, sock: socket.socket, flow: Flow, refusal: bytes = b""
+    ) -> None:
+        if ticket := self._waiting.pop(accepted, None):
+            ticket.withdraw()
+        self._lane.leave(flow, was_refused=bool(refusal and ticket and ticket.queue.is_overloaded))
+        if refusal:
+            _refuse(sock, refusal)
+            accepted.release()
+        else:
+            accepted.close_with(partial(_shut_down, sock))
+            self._attach(accepted, sock)
+
+    def _attach(self, accepted: Accepted, sock: socket.socket) -> None:
+        sock.setblocking(False)
+        task = self.shared.loop.create_task(accepted.attach(sock, self._make, **self._tls))
+        self._attaching[task] = accepted
+        task.add_done_callback(self._attaching.pop)
 
 
 class StreamProtocol(asyncio.StreamReaderProtocol):

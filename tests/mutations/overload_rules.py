@@ -47,6 +47,11 @@ OVERLOAD_RULES = {
         [(Lane.leave, "was_refused and self._may_refuse", "False")],
         f"{_HTTP}test_a_flow_backs_off_after_a_refusal",
     ),
+    "overload-burst": Rule(
+        "a fleet that connects at once is refused",
+        [(Lane.yield_to_input, "self._queue.note_backlog()", "pass")],
+        f"{_QUEUE}test_a_burst_may_take_long_to_read",
+    ),
     "overload-slot": Rule(
         "the log fills with the writes of clients that have left",
         [(Slots.run, "isinstance(pending, Irrevocable)", "False")],

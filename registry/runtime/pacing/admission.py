@@ -23,7 +23,15 @@ from dataclasses import dataclass
 from typing import Final
 from weakref import WeakValueDictionary
 
-from registry.runtime.fair_queue import ROUND_S, WAIT_S_MAX, FairQueue, Flow, Ticket, Turn, totals
+from registry.runtime.fair_queue import (
+    EXCESS_MAX,
+    WAIT_S_MAX,
+    FairQueue,
+    Flow,
+    Ticket,
+    Turn,
+    totals,
+)
 from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
 from registry.runtime.shares import VITAL_WAIT_S_MAX, Urgency
 
@@ -47,6 +55,7 @@ class _Limit:
 
     requests: float
     until_s: float
+    was_reached: bool = False  # since the last success
 
 
 class Lane:
@@ -61,28 +70,26 @@ class Lane:
         self._may_refuse = wait_s_max < math.inf
         #: The requests between `enter` and `leave`.
         self._open: dict[Flow, int] = {}
-        #: The first ends first. None ends while input is backed up.
-        self._limits: OrderedDict[Flow, _Limit] = OrderedDict()
-        self._backed_up_until_s = 0.0
+        #: The first ends first.
+        self.limits: OrderedDict[Flow, _Limit] = OrderedDict()
         self._context = Context()  # a request must inherit nothing from another
         self._window, self._started = STEPS_PER_ITERATION, 0
         self._began_s = self._grows_at_s = self._cost_s = 0.0
         self._is_active = False
 
-    def has_limits(self) -> bool:
-        """Whether any flow still backs off."""
-        limits = self._limits
-        if limits and (now_s := time.monotonic()) >= self._backed_up_until_s:
-            while limits and next(iter(limits.values())).until_s <= now_s:
-                limits.popitem(last=False)
-        return bool(limits)
+    @property
+    def is_crowded(self) -> bool:
+        return bool(self.limits) or len(self._queue.tickets) > EXCESS_MAX
 
     def refuses(self, flow: Flow, ahead: int = 0) -> bool:
         """Whether a new request must be refused at once. `ahead` others will enter before it."""
-        if not self.has_limits() or (limit := self._limits.get(flow)) is None:
+        limits = self.limits
+        while limits and next(iter(limits.values())).until_s <= time.monotonic():
+            limits.popitem(last=False)
+        limit = limits.get(flow) if limits else None
+        if limit is None or self._open.get(flow, 0) + ahead < limit.requests:
             return False
-        if self._open.get(flow, 0) + ahead < limit.requests:
-            return False
+        limit.was_reached = True
         totals["refused"] += 1
         return True
 
@@ -103,10 +110,15 @@ class Lane:
         if left := self._open.pop(flow) - 1:
             self._open[flow] = left
         if left and was_refused and self._may_refuse:
-            self._limits[flow] = _Limit(left, time.monotonic() + BACK_OFF_S)
-            self._limits.move_to_end(flow)
-        elif self._limits and (limit := self._limits.get(flow)):
+            self._back_off(flow, left)
+        elif self.limits and (limit := self.limits.get(flow)):
             limit.requests += _RAISE
+            if limit.was_reached:
+                self._back_off(flow, limit.requests)
+
+    def _back_off(self, flow: Flow, requests: float) -> None:
+        self.limits[flow] = _Limit(requests, time.monotonic() + BACK_OFF_S)
+        self.limits.move_to_end(flow)
 
     async def take_turn(self, flow: Flow) -> None:
         """Let a task go on as if it started now. Raises `WaitedTooLong`."""
@@ -116,7 +128,7 @@ class Lane:
     def yield_to_input(self) -> None:
         """Start few requests, so that the backlog of a port moves into the fair queue."""
         self._window = min(self._window, _YIELDING_WINDOW)
-        self._backed_up_until_s = time.monotonic() + ROUND_S
+        self._queue.note_backlog()
 
     def _count_start(self) -> None:
         self._started = count = self._started + 1

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import socket
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -11,9 +14,9 @@ import pytest
 
 from registry.errors import WaitedTooLong
 from registry.http import protocol
-from registry.http.screening import Screen
 from registry.http.server import HttpServer
 from registry.http.urgency import VITAL, flow_of, urgency_of
+from registry.runtime import listener
 from registry.runtime.fair_queue import FairQueue
 from registry.runtime.pacing import admission
 from registry.runtime.pacing.admission import running_lanes
@@ -23,6 +26,9 @@ from support.timing.waiting import until
 
 PUT = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1"
 GET = b"GET /v1/kv/a?wait=1s HTTP/1.1\r\nHost: x\r\n\r\n"  # in another lane
+STATUS = b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n"
+
+Arrive = Callable[..., list[socket.socket]]
 
 
 @pytest.fixture
@@ -67,6 +73,37 @@ async def test_a_flow_backs_off_after_a_refusal(
     await until(lambda: not running_lanes()[Urgency.USUAL]._open, seconds=30)
 
 
+@pytest.fixture
+def arrive(server: HttpServer) -> Iterator[Arrive]:
+    """Sends each request on a new connection, before the server accepts any."""
+
+    def send(request: bytes) -> socket.socket:
+        client = stack.enter_context(socket.create_connection(("127.0.0.1", server.port)))
+        client.sendall(request)
+        client.setblocking(False)
+        return client
+
+    with ExitStack() as stack:
+        yield lambda *requests: [send(each) for each in requests]
+
+
+async def received(client: socket.socket) -> bytes:
+    return await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 4096), 30)
+
+
+@pytest.fixture
+async def backing_off(queue: FairQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The flow of `PUT` is at its limit."""
+    monkeypatch.setattr(admission, "BACK_OFF_S", math.inf)
+    lane = running_lanes()[Urgency.USUAL]
+    flow = flow_of(caller_at("127.0.0.1"), "PUT", "/v1/kv/", b"", {})
+    for _ in range(2):
+        lane.enter(flow, pytest.fail, pytest.fail)
+        queue.oldest.withdraw()
+    lane.leave(flow, was_refused=True)
+
+
+@pytest.mark.usefixtures("backing_off")
 @pytest.mark.parametrize(
     ("sent", "connections", "refusal"),
     [
@@ -81,25 +118,70 @@ async def test_a_flow_backs_off_after_a_refusal(
 async def test_the_excess_on_new_connections_is_refused_without_a_transport(
     queue: FairQueue,
     server: HttpServer,
-    monkeypatch: pytest.MonkeyPatch,
+    arrive: Arrive,
     sent: bytes,
     connections: int,
     refusal: bytes,
 ) -> None:
-    monkeypatch.setattr(admission, "BACK_OFF_S", math.inf)
-    lanes, caller = running_lanes(), caller_at("192.0.2.1")
-    flow = flow_of(caller, "PUT", "/v1/kv/", b"", {})
-    for _ in range(2):
-        lanes[Urgency.USUAL].enter(flow, pytest.fail, pytest.fail)
-        queue.oldest.withdraw()
-    lanes[Urgency.USUAL].leave(flow, was_refused=True)
-    server.limit.counts["192.0.2.1"] = connections
-    screen = Screen(server.request_pipeline, server.limit, lanes, server._bursts)
-    client, accepted = socket.socketpair()
-    with client, accepted:
-        client.send(sent)
-        assert screen.refuses(accepted, caller, opening=1) == bool(refusal)
-        assert refusal in client.recv(4096) if refusal else accepted.recv(4096) == sent
+    server.limit.counts["127.0.0.1"] = connections
+    (client,) = arrive(sent)
+    if refusal:
+        assert refusal in await received(client)
+        assert not server.state.connections
+    else:
+        await until(lambda: bool(queue.tickets or server.state.connections), seconds=30)
+
+
+@pytest.mark.usefixtures("backing_off")
+async def test_the_excess_on_an_open_connection_is_refused_unparsed(
+    server: HttpServer, queue: FairQueue
+) -> None:
+    async with connect(server.port) as wire:
+        assert (await wire.request(GET)).status == 404
+        assert (await wire.request(PUT.replace(b"Host", b"No name"))).status == 429
+        head = b"PUT /v1/kv/a?token=b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
+        await wire.send(head % len(PUT))
+        await until(lambda: bool(queue.tickets), seconds=30)
+        queue.start_next()
+        assert (await wire.request(PUT)).status == 200  # a body, not a request
+
+
+async def test_a_probe_overtakes_new_connections_that_wait_in_their_sockets(
+    server: HttpServer, queue: FairQueue, arrive: Arrive
+) -> None:
+    attached = listener.ACCEPTED_AT_ONCE
+    destroy = PUT.replace(b"kv", b"session/destroy")
+    renew = destroy.replace(b"destroy", b"renew")
+    *_, served, refused, stopped, probe = arrive(*[PUT] * (attached + 2), destroy, renew)
+    assert b" 429 " not in await received(probe)
+    assert len(server.state.connections) == attached + 1
+    of_served, of_refused, *_ = queue.tickets
+    of_refused.refuse()
+    assert b"overloaded" in await received(refused)
+    of_served.start()
+    await until(lambda: len(queue.tickets) == attached + 2, seconds=30)
+    await server.drain()
+    assert b" 200 " in await received(served)
+    await server.stop()
+    assert b" 429 " in await received(stopped)
+    assert not running_lanes()[Urgency.USUAL]._open
+
+
+async def test_a_flood_from_its_address_does_not_displace_a_probe(
+    server: HttpServer, queue: FairQueue, arrive: Arrive
+) -> None:
+    server.limit.maximum = 1
+    probe, *_ = arrive(STATUS, *[PUT] * 2 * server.limit.opening_max())
+    assert b" 200 " in await received(probe)
+
+
+async def test_a_probe_waits_behind_no_burst_and_may_exceed_the_limit(server: HttpServer) -> None:
+    server.limit.counts["127.0.0.1"] = server.limit.maximum
+    server._bursts._count = 1000  # so no iteration ends
+    server._bursts.waiting.extend([lambda: None] * 1000)
+    async with connect(server.port) as wire:
+        assert (await wire.request(STATUS + PUT)).status == 200
+        assert await wire.ended()
 
 
 async def test_a_body_of_unknown_size_is_not_vital(server: HttpServer, queue: FairQueue) -> None:

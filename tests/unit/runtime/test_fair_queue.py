@@ -10,6 +10,7 @@ import pytest
 
 from registry.runtime import fair_queue
 from registry.runtime.fair_queue import FairQueue, Ticket
+from registry.runtime.pacing.admission import Lane
 
 
 class Service:
@@ -56,6 +57,24 @@ def test_a_long_wait_is_no_overload(service: Service, phases: list[tuple[int, in
     for phase in phases:
         service.run(*phase)
     assert not service.refused
+
+
+@pytest.mark.parametrize(
+    ("clients", "gives_up", "is_overload"),
+    [(10_000, False, False), (10_000, True, True), (14_000, False, True)],
+)
+async def test_a_burst_may_take_long_to_read(
+    service: Service, clients: int, gives_up: bool, is_overload: bool
+) -> None:
+    lane = Lane(fair_queue.WAIT_S_MAX)
+    service.queue = lane._queue
+    for _ in range(clients // 400):
+        lane.yield_to_input()
+        service.run(1, 400, 4)
+        if gives_up:
+            service.queue.oldest.withdraw()
+    service.run(30, 100, 100)
+    assert bool(service.refused) == is_overload
 
 
 def test_only_the_excess_of_the_loud_caller_is_refused(service: Service) -> None:

@@ -25,16 +25,20 @@ async def test_a_flood_of_vital_requests_takes_only_its_share(
     assert ran[-30:] == [*Urgency] * 10
 
 
-async def test_a_limit_ends_unless_input_is_backed_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_limit_lasts_while_it_is_reached_and_requests_succeed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     now_s, lane, flow = 0.0, admission.Lane(1), ("loud",)
     clock = SimpleNamespace(monotonic=lambda: now_s, thread_time=lambda: 0)
     monkeypatch.setattr(admission, "time", clock)
     for _ in range(9):
         assert lane.enter(flow, lambda: None, pytest.fail) is None
     lane.leave(flow, was_refused=True)
-    now_s += admission.BACK_OFF_S
+    for _ in range(4):
+        now_s += admission.BACK_OFF_S / 2
+        assert lane.refuses(flow, ahead=9)
+        lane.leave(flow)
     lane.yield_to_input()
-    assert lane.refuses(flow)
     assert lane.enter(("quiet",), lambda: None, pytest.fail) is not None
     now_s += admission.BACK_OFF_S
-    assert not lane.refuses(flow)
+    assert not lane.refuses(flow, ahead=9)
