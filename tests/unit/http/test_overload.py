@@ -65,7 +65,7 @@ async def test_a_flow_backs_off_after_a_refusal(
         await until(lambda: len(queue.tickets) == 2, seconds=30)
         (queue.start_next if is_from_later_queue else queue.oldest.refuse)()
         assert (await first.response()).status == 429
-        assert (await first.request(PUT)).status == 429
+        assert (await asyncio.wait_for(first.request(PUT), 30)).status == 429
         await first.send(PUT.replace(b"/a", b"/a?token=other"))
         await until(lambda: len(queue.tickets) == 2, seconds=30)
         queue.start_next()
