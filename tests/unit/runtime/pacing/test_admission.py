@@ -19,7 +19,26 @@ async def test_a_flood_of_vital_requests_takes_only_its_share(
     for urgency in Urgency:
         for _ in range(200):
             start = partial(loop.call_soon, ran.append, urgency)
-            lanes[urgency].queue().add(((),), start, pytest.fail)
+            lanes[urgency].enter(((),), start, pytest.fail)
     while len(ran) < 600:  # noqa: ASYNC110 - one iteration at a time
         await asyncio.sleep(0)
     assert ran[-30:] == [*Urgency] * 10
+
+
+async def test_a_limit_lasts_while_it_is_reached_and_requests_succeed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    now_s, lane, flow = 0.0, admission.Lane(1), ("loud",)
+    clock = SimpleNamespace(monotonic=lambda: now_s, thread_time=lambda: 0)
+    monkeypatch.setattr(admission, "time", clock)
+    for _ in range(9):
+        assert lane.enter(flow, lambda: None, pytest.fail) is None
+    lane.leave(flow, was_refused=True)
+    for _ in range(4):
+        now_s += admission.BACK_OFF_S / 2
+        assert lane.refuses(flow, ahead=9)
+        lane.leave(flow)
+    lane.yield_to_input()
+    assert lane.enter(("quiet",), lambda: None, pytest.fail) is not None
+    now_s += admission.BACK_OFF_S
+    assert not lane.refuses(flow, ahead=9)
