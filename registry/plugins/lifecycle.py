@@ -45,10 +45,14 @@ _WITH_CONTEXT = (
     "registry_ui_panels",
     "registry_change_sinks",
     "registry_rollout_judges",
-    "registry_self_checks",
 )
 #: The same, except for built-in features, which receive the core's objects there.
-_WITH_CONTEXT_UNLESS_BUILTIN = ("registry_leader_tasks", "registry_front_ends", "registry_calls")
+_WITH_CONTEXT_UNLESS_BUILTIN = (
+    "registry_leader_tasks",
+    "registry_front_ends",
+    "registry_calls",
+    "registry_self_checks",
+)
 
 
 SendCall = Callable[[str, CallHandler, bytes, str | None], Coroutine[Any, Any, bytes]]

@@ -17,7 +17,7 @@ from registry.server.consensus import log_status
 from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.members import server_of
 from registry.server.server import Server
-from registry.state.catalog.health import health_of
+from registry.state.catalog.health import AllHealth, health_of
 from registry.state.catalog.queries import CountUsage
 from registry.state.catalog.records import INSTANCES
 from registry.state.kv import ENTRIES as KV_ENTRIES
@@ -49,11 +49,13 @@ class ServerGauges:
 
     def __init__(self, server: Server, metrics: Metrics, measures: Sequence[MeasureState]) -> None:
         self._server, self._metrics = server, metrics
-        self._measures = (_count_state, _count_instances, *measures)
+        self._measures = (_count_state, self._instances, *measures)
         self._datacenter = server.settings.facts.datacenter
         #: The last answer of a leader to this follower, with the id of that leader.
         self._reported: tuple[str, ClusterHealth] | None = None
         self._counted_index = -1
+        #: The gauges of the instances, with the indexes of the last restore and of the catalog.
+        self._of_catalog: tuple[tuple[int, int], list[StateGauge]] = (-1, -1), []
         metrics.collectors += [self._set_consensus, self._set_health, self._set_members]
         metrics.collectors.append(self._set_comparison)
         metrics.slow_collectors += [SlowCollector(self._ask_leader), SlowCollector(self._count)]
@@ -132,6 +134,12 @@ class ServerGauges:
         self._metrics.drop_gauge(_INSTANCES)
         for name, value, labels in gauges:
             self._metrics.gauge(name, value, datacenter=self._datacenter, **labels)
+
+    def _instances(self, reader: Reader) -> list[StateGauge]:
+        version = self._server.machine.restore_index, AllHealth().index(reader)
+        if version != self._of_catalog[0]:
+            self._of_catalog = version, list(_count_instances(reader))
+        return self._of_catalog[1]
 
     def _measure(self, reader: Reader) -> list[StateGauge]:
         return [gauge for measure in self._measures for gauge in measure(reader)]

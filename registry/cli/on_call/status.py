@@ -227,6 +227,7 @@ def _print_report(report: Report, rows_max: int | None) -> None:
 
 def _print_findings(findings: Sequence[Finding], rows_max: int | None) -> None:
     """Each check has a section, so that one with many findings hides no other."""
+    screen.say(f"Self-checks: {screen.counted(len(findings), 'finding') if findings else 'pass'}")
     by_check = defaultdict(list)
     for each in findings:
         by_check[each.check].append(each)
