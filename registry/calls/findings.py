@@ -60,7 +60,7 @@ class Findings(msgspec.Struct, frozen=True):
         return [*filter(is_shown, self.found), *([HIDDEN] if hides else [])]
 
 
-class FindingsCall(Call[Findings], frozen=True, array_like=True):
+class AllFindingsCall(Call[Findings], frozen=True, array_like=True):
     """Asks any server for the findings of all. Only an operator may insist on a new run."""
 
     method = "findings"

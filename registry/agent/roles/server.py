@@ -29,7 +29,7 @@ from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
-from registry.calls.findings import FindingsCall, OwnFindingsCall
+from registry.calls.findings import AllFindingsCall, OwnFindingsCall
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Overloaded, RegistryError
 from registry.hooks import ExternalLog
@@ -136,7 +136,7 @@ class ServerRole(AgentRole):
                 **(self._issuer.calls() if self._issuer else {}),
                 **{each.request: each.answer for each in plugins.call_handlers()},
                 **plugin_call_table(plugins),
-                FindingsCall: lambda _, call: self._self_checks.of_all(call),
+                AllFindingsCall: lambda _, call: self._self_checks.of_all(call),
                 OwnFindingsCall: lambda _, call: self._self_checks.own(call),
             }
             extensions = plugins.from_features(agent_hook, config)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.core import log_engine
-from registry.calls.findings import Findings, FindingsCall
+from registry.calls.findings import AllFindingsCall, Findings
 from registry.errors import NoPath, PermissionDenied, RegistryError, Unavailable
 from registry.values.certificate_expiry import expiry_findings
 from registry.values.findings import SERVERS, Finding
@@ -41,5 +41,5 @@ async def read_findings(agent: AgentFacade) -> list[Finding]:
 
 async def _ask_a_server(agent: AgentFacade) -> list[Finding]:
     with suppress(PermissionDenied):
-        return (await agent.backend.ask(FindingsCall(is_fresh=True))).found
-    return (await agent.backend.ask(FindingsCall())).found
+        return (await agent.backend.ask(AllFindingsCall(is_fresh=True))).found
+    return (await agent.backend.ask(AllFindingsCall())).found

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.core import core_checks
 from registry.agent.self_checks.settings import differences, shared_settings
-from registry.calls.findings import Findings, FindingsCall, OwnFindings, OwnFindingsCall
+from registry.calls.findings import AllFindingsCall, Findings, OwnFindings, OwnFindingsCall
 from registry.errors import RegistryError, Rejected
 from registry.hooks import SelfCheck
 from registry.runtime.single_flight import SingleFlight
@@ -50,7 +50,7 @@ class SelfChecks:
         self._flights = SingleFlight()
         self._kept, self._kept_at_s = Findings([]), -math.inf
 
-    async def of_all(self, call: FindingsCall) -> Findings:
+    async def of_all(self, call: AllFindingsCall) -> Findings:
         if call.is_fresh:
             return await self._flights.queued("fresh", self._collect)
         if time.monotonic() < self._kept_at_s + KEPT_S:
@@ -63,7 +63,7 @@ class SelfChecks:
         return await self._flights.join("own", self._run_checks)
 
     async def set_gauges(self) -> None:
-        found = (await self.of_all(FindingsCall())).found
+        found = (await self.of_all(AllFindingsCall())).found
         counts = Counter({(SERVERS, "unknown"): 0})  # a healthy cluster has the gauge too
         counts.update((each.check, each.severity) for each in found)
         metrics = self._agent().metrics

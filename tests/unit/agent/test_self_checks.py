@@ -18,7 +18,7 @@ import pytest
 from registry.agent.self_checks import core, runner, tokens
 from registry.agent.self_checks.settings import differences, shared_settings
 from registry.agent.telemetry import server_gauges
-from registry.calls.findings import FindingsCall, OwnFindingsCall
+from registry.calls.findings import AllFindingsCall, OwnFindingsCall
 from registry.config.values import AgentConfig
 from registry.errors import PermissionDenied
 from registry.hooks import Finding, PluginContext, SelfCheck, hookimpl
@@ -129,9 +129,9 @@ async def test_weak_tokens_see_no_details_and_cause_no_run(
     assert await found(agent, "") == ["hidden unknown"]
     assert await agent.status(f"GET {PATH}", LOST) == 403
     async with agent.rpc() as stranger:
-        assert not (await FindingsCall().send(stranger)).servers
+        assert not (await AllFindingsCall().send(stranger)).servers
         for call in (
-            FindingsCall(is_fresh=True),
+            AllFindingsCall(is_fresh=True),
             OwnFindingsCall(agent.agent.node.resources.node_id),
         ):
             with pytest.raises(PermissionDenied):
