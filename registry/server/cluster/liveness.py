@@ -109,6 +109,11 @@ class _Absence:
     def is_spared(self) -> bool:
         return self.verdict in (None, MemberStatus.ALIVE) and self.member.status not in _RUNNING
 
+    @property
+    def needs_review(self) -> bool:
+        """Whether the verdict may still change. A node that has failed can be forced to leave."""
+        return self.is_silent or self.member.status not in (*_RUNNING, self.verdict)
+
     def spare(self, until_s: float, reason: AbsenceReason) -> None:
         if until_s > self.until_s:
             self.until_s, self.reason = until_s, reason
@@ -269,12 +274,12 @@ class Liveness:
     def _pause_s(self) -> float:
         if self._returning or any(each.is_spared for each in self._absent.values()):
             return REVIEW_S
-        has_failed = any(each.is_silent for each in self._absent.values())
+        has_failed = any(each.needs_review for each in self._absent.values())
         return FAILED_REVIEW_S if has_failed else math.inf
 
     async def review(self, due_s: float) -> None:
         """Ping the silent nodes, and publish the verdicts that change."""
-        absent = [each for each in self._absent.values() if each.is_silent or each.is_spared]
+        absent = [each for each in self._absent.values() if each.needs_review]
         answers = await self._gather_evidence([each for each in absent if each.is_silent])
         self._doubt_if_server_lost()
         now = self.monotonic()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from itertools import product
 from typing import Any, cast
 from unittest.mock import AsyncMock
 
@@ -144,6 +145,19 @@ async def test_a_forced_leave_ends_the_grace_of_an_agent_that_answered(fleet: Fl
     member = fleet.report("a", LEFT, restart="30")
     fleet.liveness.end_grace("a")
     assert fleet.liveness.verdict(member) is LEFT
+
+
+@pytest.mark.parametrize("tags", [{}, {"restart": "30"}], ids=["killed", "stopped"])
+async def test_the_verdict_follows_the_last_report_in_the_end(tags: dict[str, str]) -> None:
+    """For example, autopilot makes a stopped server leave after its grace has ended."""
+    steps = product((ALIVE, FAILED, LEFT, REAPED), (1, 40))
+    for history in product(steps, repeat=3):
+        fleet = Fleet()
+        for status, seconds in history:
+            member = fleet.report("a", status, **tags)
+            fleet.now += seconds
+            await fleet.liveness.review(fleet.now)
+        assert await fleet.seconds_until(member, member.status) is not None, history
 
 
 async def test_a_leader_that_wakes_lets_agents_connect(fleet: Fleet) -> None:
