@@ -9,13 +9,14 @@ from registry.errors import SecretUnavailable
 from registry.values.fingerprints import fingerprint
 
 _KEY_BYTES = 32
+_REMEDY = "copy that of another server, or for a new cluster run: registry keygen"
 
 
 def read_keys(path: str) -> dict[bytes, bytes]:
     """The keys of the file by id, in order. Raises `SecretUnavailable` if the file is invalid."""
     try:
         if not Path(path).is_file():
-            raise key_file_error(path, "is not a file; create it with: registry keygen")
+            raise key_file_error(path, f"is not a file; {_REMEDY}")
         if Path(path).stat().st_mode & 0o006:
             raise key_file_error(path, "is open to all users; use: chmod 600")
         lines = Path(path).read_bytes().splitlines()
@@ -29,7 +30,7 @@ def read_keys(path: str) -> dict[bytes, bytes]:
                 raise key_file_error(path, f"line {number} is not {_KEY_BYTES} bytes in base64")
             keys[bytes.fromhex(fingerprint(key))] = key
     if not keys:
-        raise key_file_error(path, "has no key; create one with: registry keygen")
+        raise key_file_error(path, f"has no key; {_REMEDY}")
     return keys
 
 

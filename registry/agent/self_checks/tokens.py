@@ -1,4 +1,4 @@
-"""Whether the tokens of all agents exist.
+"""Whether the tokens of all agents exist, and those for DNS may read something.
 
 Each agent names them in the report that it sends to the leader anyway. The leader looks them up
 when it is asked. So a fleet makes no further calls, and a restore or a repair shows at once.
@@ -52,10 +52,22 @@ class TokenCheck:
         await self._server.reads.admit(ReadOptions())
         by_node = self._server.syncs.tokens_by_node()
         missing = await self._missing({it for each in by_node.values() for it in each.values()})
-        found = []
+        found, absent = [], missing
         if agent.config.primary_datacenter != agent.datacenter:
             found = [_TOO_MANY] if len(missing) > ASKED_MAX else []
             missing = await self._missing_in_primary(sorted(missing)[:ASKED_MAX])
+        for_dns = {node: each["dns"] for node, each in by_node.items() if "dns" in each}
+        useless = await self._without_reads(set(for_dns.values()) - absent)
+        found += [
+            Finding(
+                severity="warning",
+                text=f"The DNS of {node} finds no service, because its token may read none.",
+                remedy="Give acl.tokens.dns a policy with service:read and node:read.",
+                node=node,
+            )
+            for node in sorted(for_dns)
+            if for_dns[node] in useless
+        ]
         return found + [
             Finding(
                 severity="warning",
@@ -82,6 +94,17 @@ class TokenCheck:
             if not count % BATCH:
                 await asyncio.sleep(0)
         return missing
+
+    async def _without_reads(self, secrets: set[str]) -> set[str]:
+        authorizer, found = self._server.authorizer, set()
+        assert authorizer is not None, "access control is on"
+        for secret in secrets:
+            await authorizer.prepare(secret, ignores_token=True)
+            permissions = authorizer.resolved(secret, ignores_token=True).permissions
+            if any(map(permissions.hides_all, ("service", "node"))):
+                found.add(secret)
+            await asyncio.sleep(0)  # it may have compiled rules
+        return found
 
     async def _missing_in_primary(self, secrets: Collection[str]) -> set[str]:
         reads = (self._server.read(ResolveToken(secret=each), ReadOptions()) for each in secrets)

@@ -14,7 +14,7 @@ _CAUSES = {
     "denied": "its token lacks a permission, usually {needed}: grant it, or {renew}",
     "old-server": "finish the upgrade of the servers: {error}",
     "rejected": "the servers reject it, so correct its definition: {error}",
-    "no-contact": "it does not reach the leader, so dead instances stay: check the RPC port",
+    "no-contact": "it does not reach the leader, so dead instances stay: check TLS and RPC port",
 }
 
 

@@ -24,14 +24,9 @@ async def dns_answers(agent: AgentFacade) -> list[Finding]:
     try:
         if not agent.config.acl.is_recording:  # else it would count as a need of the token
             await answerer.probe(request)
-        permissions = await agent.acting_as(tokens.dns).permissions()
+        await agent.acting_as(tokens.dns).permissions()
     except RegistryError as error:
         text = f"The DNS of {agent.node_name} answers SERVFAIL: {error}."
         remedy = "Check that its token exists (acl.tokens.dns, else default), and a server leads."
         return [Finding(severity="critical", text=text, remedy=remedy)]
-    is_blind = not permissions.observes and any(map(permissions.hides_all, ("service", "node")))
-    if is_blind and tokens.dns != tokens.default:
-        text = f"The DNS of {agent.node_name} finds no service, because its token may read none."
-        remedy = "Give acl.tokens.dns a policy with service:read and node:read."
-        return [Finding(severity="warning", text=text, remedy=remedy)]
     return []

@@ -148,7 +148,7 @@ async def test_a_restore_that_loses_the_dns_token_shows_at_once(agent: Guarded) 
     assert "dns critical" in await found(agent)
     assert token not in str(await agent.until(PATH, lambda it: it[-1]["Check"] == "tokens"))
     await agent.ok("PUT acl/token", body={"SecretID": token})
-    assert await found(agent) == ["dns warning"]  # it has no policy
+    assert await found(agent) == ["tokens warning"]  # it has no policy
 
 
 async def test_a_client_without_its_token_and_a_full_disk(
@@ -163,6 +163,10 @@ async def test_a_client_without_its_token_and_a_full_disk(
         await agent.until(PATH, lambda it: "The agent token of b does not exist" in str(it))
         token = await agent.issue("", SecretID=LOST)
         assert await found(agent) == []
+        await agent.ok("PUT agent/token/dns", body={"Token": LOST})
+        await agent.until(PATH, lambda it: "The DNS of b finds no service" in str(it))
+        await agent.ok("PUT agent/token/dns", body={"Token": ROOT})
+        await agent.until(PATH, lambda it: "The DNS of b" not in str(it))
         await agent.ok(f"DELETE acl/token/{token.accessor}")
         fill_disk(monkeypatch, 91)
         assert await found(agent) == ["disk warning", "tokens warning"]
