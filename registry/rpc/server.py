@@ -39,7 +39,7 @@ from registry.rpc.caller import Caller as Caller
 from registry.rpc.connection import GATHERED_BYTES_MAX, SEND_BUFFER_BYTES
 from registry.rpc.faults import fault_of
 from registry.rpc.foreign import FindProtocol, ForeignCallers, ForeignSession
-from registry.rpc.security import RpcSecurity
+from registry.rpc.security import RpcSecurity, TlsPurpose
 from registry.rpc.settings import CALLS_SCALE
 from registry.rpc.settings import RpcServerSettings as RpcServerSettings
 from registry.rpc.stream import Hello, Side, Stream, StreamPhase
@@ -202,6 +202,7 @@ class RpcServer:
                     self._socket,
                     partial(_Session, self),
                     opening_per_address_max=lambda: per_address_max,
+                    may_start_tls=self._may_start_tls,
                 )
                 try:
                     while True:
@@ -215,6 +216,11 @@ class RpcServer:
         finally:
             self._tasks = None
             self._socket.close()
+
+    def _may_start_tls(self, received: bytes) -> bool:
+        if self.security.rules.accepting is None:
+            return False
+        return not received or any(received[0] == purpose.value for purpose in TlsPurpose)
 
     def announce_end(self, reason: str) -> None:
         """Refuse new requests and connections with `reason`, but answer the open requests."""

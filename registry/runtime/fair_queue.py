@@ -66,6 +66,8 @@ class Ticket:
     start: Callable[[], object]
     refuse: Callable[[], object]
     arrived_s: float
+    #: For an owner that is not told when its client leaves. If true at its turn, it is refused.
+    has_left: Callable[[], bool] | None = None
 
     def withdraw(self) -> None:
         self.queue.withdraw(self)
@@ -110,14 +112,19 @@ class FairQueue:
         return ticket
 
     def start_next(self) -> None:
-        branch: Any = self.callers
-        while branch is not None:
-            first = next(iter(branch))
-            branch.move_to_end(first)
-            branch = branch[first]
-        self._remove(first)
-        self._excess -= 1
-        first.start()
+        for _ in range(min(len(self.tickets), _REFUSED_AT_ONCE)):
+            branch: Any = self.callers
+            while branch is not None:
+                first = next(iter(branch))
+                branch.move_to_end(first)
+                branch = branch[first]
+            if not (first.has_left and first.has_left()):
+                self._remove(first)
+                self._excess -= 1
+                first.start()
+                return
+            self.withdraw(first)
+            first.refuse()
 
     def withdraw(self, ticket: Ticket) -> None:
         """Remove a request whose client has left, if it still waits."""

@@ -7,13 +7,15 @@ established one. It is taken from the port, network and address that has the mos
 
 A `Listener` accepts connections itself, because the servers of asyncio report a TLS connection only
 after its handshake. The kernel's backlog is first come, first served, so a busy port empties it
-before other work: usual requests then wait in their lane, still in their sockets.
+before other work: usual requests then wait in their lane, still in their sockets. So do TLS
+handshakes, in a lane of their own.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import select
 import socket
 import ssl
 import sys
@@ -26,7 +28,7 @@ from weakref import WeakValueDictionary
 from registry.runtime import open_files
 from registry.runtime.fair_queue import Flow, Ticket
 from registry.runtime.log_limiter import LogLimiter
-from registry.runtime.pacing.admission import running_lanes
+from registry.runtime.pacing.admission import Lane, running_lanes
 from registry.runtime.shares import Budget, CallerPath, Claim, Urgency, caller_at
 
 logger = logging.getLogger("registry.runtime.listener")
@@ -45,6 +47,8 @@ _DONT_WAIT: Final = int(socket.MSG_DONTWAIT)
 _PEEK: Final = _DONT_WAIT | int(socket.MSG_PEEK)
 #: On Linux, the end of the connection then needs no packet of its own.
 _SEND_LAST: Final = _DONT_WAIT | int(getattr(socket, "MSG_MORE", 0))
+#: Other systems report the end of input as `POLLHUP`.
+_INPUT_ENDED: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 
 #: The flow in which a new connection waits (None: it is refused at once), and its refusal.
 Verdict = tuple[Flow | None, bytes]
@@ -60,14 +64,6 @@ class Screen(NamedTuple):
     verdict: Callable[[CallerPath, bytes], Verdict | None]
     #: While the port does not keep up, a caller's packets of one area share a verdict.
     area: Callable[[bytes], bytes | None]
-
-
-class _ListeningSocket(socket.socket):
-    """`accept` reads these two. As enums, they would take half of its time."""
-
-    __slots__ = ()
-    family = socket.SocketType.family  # type: ignore[assignment]
-    type = socket.SocketType.type  # type: ignore[assignment]
 
 
 class _Connections:
@@ -170,6 +166,20 @@ def _shut_down(sock: socket.socket) -> None:
         sock.shutdown(socket.SHUT_RDWR)
 
 
+def _peek(sock: socket.socket) -> bytes:
+    try:
+        return sock.recv(_PACKET_BYTES_MAX, _PEEK)
+    except OSError:
+        return b""
+
+
+def _has_input_ended(sock: socket.socket) -> bool:
+    """Whether the client has closed its side, also behind bytes that are not read yet."""
+    poll = select.poll()
+    poll.register(sock, _INPUT_ENDED)
+    return bool(poll.poll(0))
+
+
 def _refuse(sock: socket.socket, refusal: bytes) -> None:
     try:
         sock.recv(_PACKET_BYTES_MAX, _DONT_WAIT)  # unread input would reset the connection
@@ -230,12 +240,17 @@ class Listener(Port):
         tls: ssl.SSLContext | None = None,
         handshake_s: float | None = None,
         screen: Screen | None = None,
+        may_start_tls: Callable[[bytes], bool] | None = None,
     ) -> None:
-        """`make` returns the protocol of a connection."""
+        """`make` returns the protocol of a connection.
+
+        If that protocol does TLS itself, `may_start_tls` judges the bytes that have arrived so far.
+        """
         super().__init__(
             name, connections_max=connections_max, opening_per_address_max=opening_per_address_max
         )
         self._socket, self._make, self._screen = sock, make, screen
+        self._may_start_tls = may_start_tls
         self._lanes = running_lanes()
         self._lane = self._lanes[Urgency.USUAL]
         self._waiting: dict[Accepted, Ticket] = {}
@@ -246,8 +261,6 @@ class Listener(Port):
         self._log_limiter = LogLimiter()
         self._is_closed = False
         self._full_iterations = 0  # since the backlog was last empty
-        if type(sock) is socket.socket:
-            sock.__class__ = _ListeningSocket
         sock.setblocking(False)
         sock.listen(open_files.BACKLOG)
         self._resume()
@@ -289,6 +302,9 @@ class Listener(Port):
                 self._retry = self.shared.loop.call_later(RETRY_S, self._resume)
                 return
             address = peer[0] if isinstance(peer, tuple) else ""
+            if self._needs_handshake(sock):
+                self._queue_handshake(sock, peer, address)
+                continue
             # A single one may replace a connection whose end is not yet seen.
             verdict = self._verdict(sock, address, verdicts) if is_busy or self._attaching else None
             flow, refusal = verdict or (None, b"")
@@ -298,7 +314,10 @@ class Listener(Port):
             elif flow is None or self._lane.refuses(flow) or self._is_full(address):
                 _refuse(sock, refusal)
             else:
-                self._wait(self.admit(peer, _nothing), sock, flow, refusal)
+                ticket = self._wait(self._lane, flow, sock, peer, refusal)
+                # An end that comes with the request may be a half-close.
+                if ticket and (ticket.queue.is_overloaded or not _has_input_ended(sock)):
+                    ticket.has_left = partial(_has_input_ended, sock)
         self._full_iterations += 1
         if self._full_iterations >= _BACKED_UP_ITERATIONS:
             self._lane.yield_to_input()
@@ -306,31 +325,52 @@ class Listener(Port):
     def _verdict(
         self, sock: socket.socket, address: str, known: dict[object, Verdict | None]
     ) -> Verdict | None:
-        if self._screen is None:
-            return None
-        try:
-            packet = sock.recv(_PACKET_BYTES_MAX, _PEEK)
-        except OSError:
+        if self._screen is None or not (packet := _peek(sock)):
             return None
         area = self._full_iterations and self._screen.area(packet)
         if not (area and (verdict := known.get((address, area)))):
             verdict = known[address, area] = self._screen.verdict(caller_at(address), packet)
         return verdict
 
-    def _wait(self, accepted: Accepted, sock: socket.socket, flow: Flow, refusal: bytes) -> None:
-        start = partial(self._end_wait, accepted, sock, flow)
+    def _needs_handshake(self, sock: socket.socket) -> bool:
+        return self._may_start_tls(_peek(sock)) if self._may_start_tls else bool(self._tls)
+
+    def _queue_handshake(self, sock: socket.socket, peer: object, address: str) -> None:
+        def has_left() -> bool:
+            return _has_input_ended(sock) and self._needs_handshake(sock)
+
+        lane, flow = self._lanes.handshakes, (caller_at(address),)
+        # A flood would displace its oldest connections: those whose handshake has just begun.
+        if lane.refuses(flow) or (lane.has_open(flow) and self._is_full(address)) or has_left():
+            sock.close()
+        elif ticket := self._wait(lane, flow, sock, peer, b""):
+            ticket.has_left = has_left
+            ticket.queue.note_backlog()  # clients need time for their own side of a burst
+
+    def _wait(
+        self, lane: Lane, flow: Flow, sock: socket.socket, peer: object, refusal: bytes
+    ) -> Ticket | None:
+        accepted = self.admit(peer, _nothing)
+        start = partial(self._end_wait, lane, flow, sock, accepted)
         refuse = partial(start, refusal)
         accepted.close_with(refuse)
-        if ticket := self._lane.enter(flow, start, refuse):
+        if ticket := lane.enter(flow, start, refuse):
             self._waiting[accepted] = ticket
+        return ticket
 
     def _end_wait(
-        self, accepted: Accepted, sock: socket.socket, flow: Flow, refusal: bytes = b""
+        self,
+        lane: Lane,
+        flow: Flow,
+        sock: socket.socket,
+        accepted: Accepted,
+        refusal: bytes | None = None,
     ) -> None:
         if ticket := self._waiting.pop(accepted, None):
             ticket.withdraw()
-        self._lane.leave(flow, was_refused=bool(refusal and ticket and ticket.queue.is_overloaded))
-        if refusal:
+        is_overloaded = ticket is not None and ticket.queue.is_overloaded
+        lane.leave(flow, was_refused=refusal is not None and is_overloaded)
+        if refusal is not None:
             _refuse(sock, refusal)
             accepted.release()
         else:

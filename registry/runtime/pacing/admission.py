@@ -44,6 +44,9 @@ _GROWTH_S: Final = 0.02
 #: The window while input is backed up. A port reads many times as much in an iteration.
 _YIELDING_WINDOW: Final = 4
 
+#: The TLS handshakes that fill a slice. A lane cannot measure them: they run in later iterations.
+HANDSHAKES_AT_ONCE: Final = 2
+
 #: How long a flow backs off after a refusal, and how much each success raises its limit meanwhile.
 BACK_OFF_S: Final = 1.0
 _RAISE: Final = 1 / 8
@@ -65,7 +68,7 @@ class Lane:
     `_measure` are scheduled around these steps, so they see their time.
     """
 
-    def __init__(self, wait_s_max: float) -> None:
+    def __init__(self, wait_s_max: float, window_max: int = STEPS_PER_ITERATION) -> None:
         self._queue, self._loop = FairQueue(wait_s_max), asyncio.get_running_loop()
         self._may_refuse = wait_s_max < math.inf
         #: The requests between `enter` and `leave`.
@@ -73,13 +76,16 @@ class Lane:
         #: The first ends first.
         self.limits: OrderedDict[Flow, _Limit] = OrderedDict()
         self._context = Context()  # a request must inherit nothing from another
-        self._window, self._started = STEPS_PER_ITERATION, 0
+        self._window_max, self._window, self._started = window_max, window_max, 0
         self._began_s = self._grows_at_s = self._cost_s = 0.0
         self._is_active = False
 
     @property
     def is_crowded(self) -> bool:
         return bool(self.limits) or len(self._queue.tickets) > EXCESS_MAX
+
+    def has_open(self, flow: Flow) -> bool:
+        return flow in self._open
 
     def refuses(self, flow: Flow, ahead: int = 0) -> bool:
         """Whether a new request must be refused at once. `ahead` others will enter before it."""
@@ -142,7 +148,7 @@ class Lane:
 
     def _next_iteration(self) -> None:
         if self._cost_s:
-            self._resize(min(math.ceil(SLICE_S / self._cost_s), STEPS_PER_ITERATION))
+            self._resize(min(math.ceil(SLICE_S / self._cost_s), self._window_max))
         self._is_active, self._started, self._cost_s = False, 0, 0.0
         if self._queue.tickets:
             self._activate()
@@ -166,6 +172,9 @@ class Lane:
 class Lanes(dict[Urgency, Lane]):
     """The lanes of one event loop. They last as long as a port refers to them."""
 
+    #: New TLS connections, whose urgency is not known yet.
+    handshakes: Lane
+
 
 _lanes: WeakValueDictionary[int, Lanes] = WeakValueDictionary()
 
@@ -177,4 +186,5 @@ def running_lanes() -> Lanes:
         lanes[Urgency.VITAL] = Lane(VITAL_WAIT_S_MAX)
         lanes[Urgency.USUAL] = Lane(WAIT_S_MAX)
         lanes[Urgency.BLOCKING] = Lane(math.inf)
+        lanes.handshakes = Lane(WAIT_S_MAX, HANDSHAKES_AT_ONCE)
     return lanes

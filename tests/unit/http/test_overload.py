@@ -167,6 +167,22 @@ async def test_a_probe_overtakes_new_connections_that_wait_in_their_sockets(
     assert not running_lanes()[Urgency.USUAL]._open
 
 
+@pytest.mark.usefixtures("backing_off")
+@pytest.mark.parametrize("is_half_close", [False, True])
+async def test_a_write_is_dropped_if_its_client_leaves_while_it_has_no_transport(
+    server: HttpServer, queue: FairQueue, arrive: Arrive, is_half_close: bool
+) -> None:
+    (client,) = arrive(PUT.replace(b"/a", b"/a?token=other"))
+    if is_half_close:
+        client.shutdown(socket.SHUT_WR)
+    await until(lambda: bool(queue.tickets), seconds=30)
+    assert not server.state.connections
+    client.shutdown(socket.SHUT_WR)
+    running_lanes()[Urgency.USUAL]._window = 1
+    queue.start_next()
+    assert (b" 200 " if is_half_close else b" 429 ") in await received(client)
+
+
 async def test_a_flood_from_its_address_does_not_displace_a_probe(
     server: HttpServer, queue: FairQueue, arrive: Arrive
 ) -> None:
