@@ -47,6 +47,9 @@ _YIELDING_WINDOW: Final = 4
 #: The TLS handshakes that fill a slice. A lane cannot measure them: they run in later iterations.
 HANDSHAKES_AT_ONCE: Final = 2
 
+#: Longer than for a request: with so few at once, a quiet caller's turn comes later.
+HANDSHAKE_WAIT_S_MAX: Final = 0.8
+
 #: How long a flow backs off after a refusal, and how much each success raises its limit meanwhile.
 BACK_OFF_S: Final = 1.0
 _RAISE: Final = 1 / 8
@@ -186,5 +189,5 @@ def running_lanes() -> Lanes:
         lanes[Urgency.VITAL] = Lane(VITAL_WAIT_S_MAX)
         lanes[Urgency.USUAL] = Lane(WAIT_S_MAX)
         lanes[Urgency.BLOCKING] = Lane(math.inf)
-        lanes.handshakes = Lane(WAIT_S_MAX, HANDSHAKES_AT_ONCE)
+        lanes.handshakes = Lane(HANDSHAKE_WAIT_S_MAX, HANDSHAKES_AT_ONCE)
     return lanes
