@@ -248,6 +248,7 @@ class AgentParts:
             views=role.views,
             local=self.local,
             sync_local=self.sync.flush,
+            is_in_outage=lambda: self.sync.is_outage,
             membership=pools,
             plugins=self._plugins,
             reload=self._reload,

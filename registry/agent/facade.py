@@ -80,6 +80,8 @@ class AgentFacade:
     server_token: str = field(default="", repr=False)
     #: Bounds the calls that plugins make through `registry.plugin_api`.
     plugin_budget: CallBudget = field(default_factory=CallBudget)
+    #: Whether the last sync with the catalog has found no leader.
+    is_in_outage: Callable[[], bool] = lambda: False
     #: For `part`. All copies of the facade share it.
     parts: dict[type, Any] = field(default_factory=dict, repr=False)
     #: The token with which this facade acts; "" is anonymous.

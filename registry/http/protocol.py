@@ -141,6 +141,7 @@ class _Exchange(msgspec.Struct):
     timed_bytes: int = 0  # `body_bytes` when the deadline was last extended
     has_started: bool = False  # whether the head of the response is written
     is_answered: bool = False
+    is_excess: bool = False  # its body is discarded, and then it is refused
     held_bytes: int = 0  # its part of `ApiProtocol._queued_bytes`
     half_closes_until_s: float = 0.0  # see `HALF_CLOSE_S`
 
@@ -313,6 +314,8 @@ class ApiProtocol(asyncio.Protocol):
             self._start()
         elif was_idle and self._queue:
             self._bursts.run(self._start)
+        elif self._queue and self._queue[0].is_excess and self._queue[0] is not self._receiving:
+            self._shed()
 
     def _count_requests(self, head_bytes: int) -> None:
         """Count the memory of the queued requests, and of a head that is not complete."""
@@ -450,10 +453,12 @@ class ApiProtocol(asyncio.Protocol):
         exchange = self._receiving
         if exchange is None or not self._queue:
             return  # the request is rejected, or answered without its body
+        exchange.body_bytes += len(part)
+        if exchange.is_excess:
+            return
         exchange.unread.append(part)
         self._unread_bytes += len(part)
         self._progress.set()
-        exchange.body_bytes += len(part)
         if exchange.body_bytes <= _BUFFERED_BODY_BYTES_MAX:
             exchange.held_bytes += len(part)
             self._queued_bytes += len(part)
@@ -513,8 +518,12 @@ class ApiProtocol(asyncio.Protocol):
         lane, caller = self._lanes[urgency], self._accepted.caller
         flow = flow_of(caller, method, pattern, query[:_SHORT_URL_BYTES], exchange.headers)
         # The routes of all plugins are one flow. One of them must not shut out the others.
-        if match and self._is_alone(exchange) and lane.refuses(flow):
-            self._shed()
+        if match and self._can_refuse_early(exchange) and lane.refuses(flow):
+            if exchange is self._receiving:
+                exchange.is_excess = True
+                self._take_body(exchange)
+            else:
+                self._shed()
             return
         self._admitted = lane, flow
         start = partial(self._create_task, exchange, path, query, match, cached)
@@ -524,6 +533,12 @@ class ApiProtocol(asyncio.Protocol):
             exchange.half_closes_until_s = self._loop.time() + HALF_CLOSE_S
         if self._bursts.has_ended:
             self.start_waiting()
+
+    def _can_refuse_early(self, exchange: _Exchange) -> bool:
+        if exchange is not self._receiving:
+            return self._is_alone(exchange)
+        is_bounded = self._body_size(exchange) <= _BUFFERED_BODY_BYTES_MAX
+        return is_bounded and not exchange.expects_continue
 
     def _body_size(self, exchange: _Exchange) -> float:
         if exchange is not self._receiving:

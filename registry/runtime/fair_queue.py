@@ -85,6 +85,7 @@ class FairQueue:
         self._excess = self._record = self._growing_rounds = 0
         self._round_ends_s = self._overload_ends_s = self._next_refusals_s = 0.0
         self._had_backlog = self._has_lost_client = False
+        self._prefers_newest = False
         self._log_limiter = LogLimiter()
 
     @property
@@ -99,7 +100,7 @@ class FairQueue:
         ticket = Ticket(self, flow, start, refuse, time.monotonic())
         if not self.tickets and not self.is_overloaded:
             self._excess = self._record = self._growing_rounds = 0
-            self._had_backlog = self._has_lost_client = False
+            self._had_backlog = self._has_lost_client = self._prefers_newest = False
             self._round_ends_s = ticket.arrived_s + ROUND_S
         branch = self.callers
         for name in flow:
@@ -116,6 +117,8 @@ class FairQueue:
             branch: Any = self.callers
             while branch is not None:
                 first = next(iter(branch))
+                if self._prefers_newest and isinstance(first, Ticket):
+                    first, self._prefers_newest = next(reversed(branch)), False
                 branch.move_to_end(first)
                 branch = branch[first]
             if not (first.has_left and first.has_left()):
@@ -131,9 +134,21 @@ class FairQueue:
         if ticket in self.tickets:
             self._remove(ticket)
             totals["abandoned"] += 1
-            if time.monotonic() - ticket.arrived_s > self._wait_s_max:
-                self._excess += _GIVEN_UP_EXCESS
-                self._has_lost_client = True
+            self._count_given_up(time.monotonic() - ticket.arrived_s)
+
+    def note_wasted(self, waited_s: float) -> None:
+        """A client has left while its request was at work, after this time in the queue.
+
+        The client of the oldest request is then about to leave too, so a new one starts next.
+        Otherwise none might ever succeed, and that looks like an outage.
+        """
+        self._prefers_newest = waited_s > self._wait_s_max
+        self._count_given_up(waited_s)
+
+    def _count_given_up(self, waited_s: float) -> None:
+        if waited_s > self._wait_s_max:
+            self._excess += _GIVEN_UP_EXCESS
+            self._has_lost_client = True
 
     def note_backlog(self) -> None:
         """Input is backed up: what is added now has arrived earlier, perhaps all at once."""
@@ -197,12 +212,12 @@ class Turn:
     def __init__(
         self, queue: FairQueue, flow: Flow, on_start: Callable[[], object] = lambda: None
     ) -> None:
-        self.has_started = False
+        self.has_started, self.waited_s = False, 0.0
         self._on_start, self._decided = on_start, asyncio.Event()
         self._ticket = queue.add(flow, self._start, self._decided.set)
 
     def _start(self) -> None:
-        self.has_started = True
+        self.has_started, self.waited_s = True, time.monotonic() - self._ticket.arrived_s
         self._on_start()
         self._decided.set()
 

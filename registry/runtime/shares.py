@@ -48,6 +48,9 @@ has_written: ContextVar[bool] = ContextVar("has_written", default=False)
 #: What a call costs beside its own bytes: its task and its frames.
 CALL_BYTES: Final = 8 << 10
 
+#: A larger write costs as much as several small ones.
+LARGE_BYTES: Final = 16 << 10
+
 #: The size of all calls at work on the sending side: 1,024 small calls.
 WORKING_BYTES: Final = 8 << 20
 
@@ -324,13 +327,18 @@ class Slots:
     ) -> T:
         """Take `size` slots during `work`; at once without `wait`. Raises `WaitedTooLong`."""
         fits = size <= self._free and self._is_within_share(caller, size)
+        turn = None
         if wait is None or (fits and caller not in self.queue.callers):
             self._begin(caller, size)
         else:
-            await self._wait_for_turn(caller, kind, size, wait)
+            turn = await self._wait_for_turn(caller, kind, size, wait)
         pending = None
         try:
             result = await (pending := work())
+        except asyncio.CancelledError:
+            if turn is not None:
+                self.queue.note_wasted(turn.waited_s)
+            raise
         except NoLeader:
             # Otherwise they would all wait for a leader, one after the other.
             self.queue.refuse_older(QUEUED_S_MAX)
@@ -347,7 +355,7 @@ class Slots:
 
     async def _wait_for_turn(
         self, caller: CallerPath, kind: Hashable, size: int, wait: Callable[[Turn], Awaitable[None]]
-    ) -> None:
+    ) -> Turn:
         turn = Turn(self.queue, (caller, kind), partial(self._begin, caller, size))
         try:
             await wait(turn)
@@ -357,6 +365,7 @@ class Slots:
             else:
                 self._give_turns()  # a smaller call may have waited behind this one
             raise
+        return turn
 
     def _end_late(self, caller: CallerPath, size: int, result: asyncio.Future[Any]) -> None:
         if not (result.cancelled() or result.exception()):

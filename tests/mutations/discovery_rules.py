@@ -357,7 +357,7 @@ DISCOVERY_RULES = {
     ),
     "flush-in-outage": Rule(
         "each local change waits for absent servers",
-        [(AntiEntropy.flush, "self._is_outage", "False")],
+        [(AntiEntropy.flush, "self.is_outage", "False")],
         "agent/local/test_anti_entropy.py::test_no_change_waits_in_a_known_outage",
     ),
     "restart-tag-frozen": Rule(

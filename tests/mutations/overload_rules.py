@@ -57,6 +57,11 @@ OVERLOAD_RULES = {
         [(Slots.run, "isinstance(pending, Irrevocable)", "False")],
         "runtime/test_shares.py::test_a_write_in_the_log_keeps_its_slot_when_its_caller_leaves",
     ),
+    "overload-late-start": Rule(
+        "each write starts just before its client leaves, and none is ever refused",
+        [(Slots.run, "turn is not None", "False")],
+        "runtime/test_shares.py::test_the_newest_call_follows_one_that_started_too_late",
+    ),
     "overload-half-close": Rule(
         "a client that half-closes while it waits gets no answer",
         [(ApiProtocol._end_input, "self._shed()", "pass")],

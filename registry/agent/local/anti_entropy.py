@@ -169,7 +169,7 @@ class AntiEntropy:
         self._full_began = -math.inf
         self._full_due = self._clock.monotonic()
         self._failures, self._logged_failure = 0, ""
-        self._is_outage = False  # whether the last sync has found no leader
+        self.is_outage = False  # whether the last sync has found no leader
         self._unanswered = 0  # syncs that no server has answered
         #: What the servers have denied since the last full sync began: ("service", id) and so on.
         self._denied: dict[tuple[str, str], BlockedRecord] = {}
@@ -254,7 +254,7 @@ class AntiEntropy:
         while True:
             try:
                 await self._sync_due()
-                self._failures, self._logged_failure, self._is_outage = 0, "", False
+                self._failures, self._logged_failure, self.is_outage = 0, "", False
                 self._set_outdated(False)
             except RegistryError as error:
                 self._failures += 1
@@ -312,7 +312,7 @@ class AntiEntropy:
         limits_s = (
             max(FLUSH_S_MIN, each.ttl_ns / SECOND * share) for each in checks if each.ttl_ns
         )
-        without_ttl_s = FLUSH_S_MIN if self._is_outage else None
+        without_ttl_s = FLUSH_S_MIN if self.is_outage else None
         try:
             async with asyncio.timeout(min(limits_s, default=without_ttl_s)):
                 await self.sync_changes(self._local.version)
@@ -323,7 +323,7 @@ class AntiEntropy:
 
     def _note_failure(self, error: RegistryError) -> None:
         """Log each reason once, until a sync succeeds."""
-        self._is_outage = isinstance(error, NoLeader | OutcomeUnknown)
+        self.is_outage = isinstance(error, NoLeader | OutcomeUnknown)
         self._unanswered += isinstance(error, Unavailable)
         if self._logged_failure != str(error):
             self._logged_failure = str(error)

@@ -12,6 +12,7 @@ from registry.config.definition_reader import read_check
 from registry.config.definition_rules import STATUSES, validate_check
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
 from registry.http.bodies import UNDECODABLE, json_body, read_json
+from registry.http.costly_writes import change_local
 from registry.http.endpoints.agent_services import (
     NO_SCRIPTS,
     READ_EACH,
@@ -87,10 +88,9 @@ async def register(request: ApiRequest) -> None:
     definition = read_definition(request, await read_json(request), read_check, validate_check)
     local, permissions = request.agent.local, await local_permissions(request)
     authorize = partial(permissions.validate_new_check, definition)
-    await local.add_check(
-        replace(definition, token=sync_token(request)), authorize, sync_origin(request)
-    )
-    await request.agent.sync_local(definition)
+    definition = replace(definition, token=sync_token(request))
+    add = partial(local.add_check, definition, authorize, sync_origin(request))
+    await change_local(request, add, definition)
 
 
 @routes.put(
@@ -104,8 +104,10 @@ async def deregister(request: ApiRequest) -> None:
     """Deregister a check; succeeds if it does not exist."""
     local, permissions = request.agent.local, await local_permissions(request)
     authorize = partial(permissions.validate_check_change, request.argument)
-    await local.remove_check(request.argument, sync_token(request), authorize, sync_origin(request))
-    await request.agent.sync_local()
+    remove = partial(
+        local.remove_check, request.argument, sync_token(request), authorize, sync_origin(request)
+    )
+    await change_local(request, remove)
 
 
 @routes.put("/v1/agent/check/pass/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)

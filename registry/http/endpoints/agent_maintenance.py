@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from registry.http.api import ApiRequest, Routes
+from registry.http.costly_writes import change_local
 from registry.http.endpoints.agent_services import (
     UNKNOWN_SERVICE,
     WRITE_EACH,
@@ -56,7 +59,7 @@ async def _switch(request: ApiRequest, service_id: str) -> None:
             permissions.validate_service(service_id, "write")
 
     if enable:
-        await local.enter_maintenance(service_id, _REASON.of(request), token, authorize, origin)
+        switch = partial(local.enter_maintenance, service_id, _REASON.of(request))
     else:
-        await local.leave_maintenance(service_id, token, authorize, origin)
-    await request.agent.sync_local()
+        switch = partial(local.leave_maintenance, service_id)
+    await change_local(request, partial(switch, token, authorize, origin))

@@ -32,6 +32,7 @@ from registry.config.findings import of_warning, warning_lines
 from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
 from registry.http.bodies import UNDECODABLE, json_body, read_json
+from registry.http.costly_writes import change_local
 from registry.http.operations import (
     ACL_HEADERS,
     ARGUMENT,
@@ -419,16 +420,17 @@ async def register(request: ApiRequest) -> None:
     replace = _REPLACE.of(request)
     local, client = request.agent.local, _remote_client(request.client[0])
     authorize = partial((await local_permissions(request)).validate_new_service, definition)
-    await local.add_service(
+    add = partial(
+        local.add_service,
         definition,
         client=client,
         replace_checks=replace,
         authorize=authorize,
         origin=sync_origin(request),
     )
+    await change_local(request, add, *definition.checks)
     for warning in warning_lines(map(of_warning, service_warnings(definition))):
         logger.warning("%s", warning)
-    await request.agent.sync_local(*definition.checks)
 
 
 @lru_cache(maxsize=64)
@@ -486,7 +488,7 @@ async def deregister(request: ApiRequest) -> None:
     """Deregister a service and its checks; succeeds if it does not exist."""
     local, permissions = request.agent.local, await local_permissions(request)
     authorize = partial(permissions.validate_service, request.argument, "write")
-    await local.remove_service(
-        request.argument, sync_token(request), authorize, sync_origin(request)
+    remove = partial(
+        local.remove_service, request.argument, sync_token(request), authorize, sync_origin(request)
     )
-    await request.agent.sync_local()
+    await change_local(request, remove)

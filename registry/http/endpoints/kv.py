@@ -29,6 +29,7 @@ from registry.http.api import (
     index_headers,
     json_response,
 )
+from registry.http.costly_writes import write_long
 from registry.http.long_responses import set_list
 from registry.http.operations import (
     BYTES,
@@ -49,6 +50,7 @@ from registry.http.reads import ask, respond
 from registry.http.routing import location, redirection
 from registry.http.schemas.objects import ApiObject
 from registry.http.targets import with_origin, write, write_or_try
+from registry.runtime.shares import LARGE_BYTES
 from registry.state.base import Command, Query, ReadResult
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import (
@@ -304,7 +306,8 @@ async def put(request: ApiRequest) -> ApiResponse:
     else:
         kind = KvLock if chosen is _ACQUIRE else KvUnlock
         command = kind(key=key, value=value, flags=flags, session=chosen.of(request))
-    result = await write_or_try(request, command)
+    work = partial(write_or_try, request, command)
+    result = await (write_long(request, body, work) if len(body) > LARGE_BYTES else work())
     return ApiResponse(204) if result is None else json_response(result)
 
 

@@ -12,6 +12,7 @@ from registry.errors import OperationsDenied
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers, json_response
 from registry.http.bodies import decode_json, json_body, validate_shape, wait_if_large
+from registry.http.costly_writes import write_long
 from registry.http.endpoints.kv import (
     OVER_LIMIT,
     SECRET_ERRORS,
@@ -56,7 +57,6 @@ from registry.http.schemas.catalog_objects import (
 from registry.http.schemas.objects import ApiObject, derived_from
 from registry.http.targets import parse_options, warning_headers, write_or_try
 from registry.runtime.background import Throttle, in_background
-from registry.runtime.shares import Slots, current_caller
 from registry.state.base import ReadResult
 from registry.state.kv import SecretValue, plain_value
 from registry.state.txn import (
@@ -149,14 +149,8 @@ class TxnObject(TypedDict):
     ConsistencyLevel: NotRequired[str]
 
 
-_SHORT_BYTES, _COUNTED_BYTES_MAX = 1 << 10, 4 << 10
-
-
-class _LongTransactions(Slots):
-    """Decoding is a third of their cost, so they wait, and are refused, before it."""
-
-    def __init__(self) -> None:
-        super().__init__(64 * _COUNTED_BYTES_MAX)
+#: Decoding is a third of the cost of a longer one, so it waits, and is refused, before that.
+_SHORT_BYTES = 1 << 10
 
 
 @routes.put(
@@ -183,9 +177,7 @@ async def run(request: ApiRequest) -> ApiResponse:
     body = await body_within(request, limit, _LENGTH_LIMIT_HELP)
     if len(body) <= _SHORT_BYTES or INDEX.is_in(request):
         return await _answer(request, body)
-    slots, size = request.agent.part(_LongTransactions), min(len(body), _COUNTED_BYTES_MAX)
-    work = partial(_answer, request, body)
-    return await slots.run(current_caller.get(), ("txn", request.agent.token), size, work)
+    return await write_long(request, body, partial(_answer, request, body))
 
 
 async def _answer(request: ApiRequest, body: bytes) -> ApiResponse:

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import cache
 from typing import Any, TypeGuard
 
-from registry.runtime.shares import CallBudget, Irrevocable, has_written
+from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
 from registry.server.consensus import Consensus
 from registry.server.writing.large_nodes import propose_in_groups
 from registry.server.writing.levels import FeatureLevels
@@ -120,7 +120,8 @@ class Proposer:
         observers = self._observers.get(type(command), ())
         for observe in observers:
             observe(command, applied)
-        return Irrevocable(applied) if observers or _weight(command) > 1 else applied
+        is_costly = _weight(command) > 1 or len(data) > LARGE_BYTES
+        return Irrevocable(applied) if observers or is_costly else applied
 
 
 def _weight(command: Command) -> int:

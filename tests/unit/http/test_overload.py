@@ -17,7 +17,7 @@ from registry.http import protocol
 from registry.http.server import HttpServer
 from registry.http.urgency import VITAL, flow_of, urgency_of
 from registry.runtime import listener
-from registry.runtime.fair_queue import FairQueue
+from registry.runtime.fair_queue import FairQueue, totals
 from registry.runtime.pacing import admission
 from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.shares import Urgency, caller_at, has_written
@@ -270,3 +270,16 @@ async def test_a_consistent_read_takes_another_turn_after_its_quorum_round(
             await until(lambda: bool(queue.tickets), seconds=30)
             queue.start_next()
         assert (await wire.response()).status == 404
+
+
+@pytest.mark.usefixtures("backing_off")
+async def test_the_long_body_of_a_flow_that_backs_off_is_discarded(
+    server: HttpServer, queue: FairQueue
+) -> None:
+    refused = totals["refused"]
+    async with connect(server.port) as wire:
+        await wire.send(PUT.replace(b"Length: 1", b"Length: 600001"))
+        await until(lambda: bool(queue.tickets) or totals["refused"] > refused, seconds=30)
+        assert not queue.tickets
+        await wire.send(bytes(600_000) + GET)
+        assert [(await wire.response()).status for _ in range(2)] == [429, 404]

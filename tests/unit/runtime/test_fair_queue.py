@@ -98,3 +98,10 @@ def test_few_requests_are_an_overload_if_their_clients_give_up(service: Service)
         while service.now_s - service.queue.oldest.arrived_s > 2:
             service.queue.oldest.withdraw()
     assert service.refused
+
+
+def test_clients_that_give_up_just_after_their_start_count_too(service: Service) -> None:
+    for _ in range(60):
+        service.run(1, 2, 1)
+        service.queue.note_wasted(service.now_s - service.queue.oldest.arrived_s)
+    assert service.refused

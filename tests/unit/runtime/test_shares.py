@@ -165,3 +165,22 @@ async def test_a_write_in_the_log_keeps_its_slot_when_its_caller_leaves(calls: C
     assert slots.working
     applied.set_result(None)
     await until(lambda: not slots.working)
+
+
+@pytest.mark.parametrize(
+    ("wait_s_max", "expected"), [(-1, [0, 1, 4, 2, 3]), (600, [0, 1, 2, 3, 4])]
+)
+async def test_the_newest_call_follows_one_that_started_too_late(
+    wait_s_max: float, expected: list[int]
+) -> None:
+    slots, started = shares.Slots(4, wait_s_max), []
+
+    async def work(number: int) -> None:
+        started.append(number)
+        if number == 1:
+            tasks[1].cancel()
+        await asyncio.sleep(0)
+
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(slots.run(("a",), "", 1, partial(work, n))) for n in range(5)]
+    assert started == expected

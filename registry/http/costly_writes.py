@@ -1,0 +1,66 @@
+"""Keeps few costly writes at work. The others wait where overload can still refuse them.
+
+Their first step is cheap, so the lanes start all of them. Their cost comes later, in the log, on
+the disk or in the sync with the catalog, where a refusal would be too late.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from registry.agent.local.change_queue import GROUP_MAX
+from registry.config.definitions import CheckDefinition
+from registry.http.api import ApiRequest
+from registry.runtime.shares import Slots, current_caller
+
+T = TypeVar("T")
+
+#: So many bytes of a body count in full: the cost of a transaction is mostly in its operations.
+_FIRST_BYTES: Final = 4 << 10
+
+
+class _LongWrites(Slots):
+    def __init__(self) -> None:
+        super().__init__(64 * _FIRST_BYTES)
+
+
+class _RemoteWrites(_LongWrites):
+    """A datacenter that hangs must not hold the slots of this one."""
+
+
+class _LocalChanges(Slots):
+    def __init__(self) -> None:
+        super().__init__(2 * GROUP_MAX)
+        self.share = GROUP_MAX  # most agents have only one caller
+
+
+async def write_long(request: ApiRequest, body: bytes, work: Callable[[], Awaitable[T]]) -> T:
+    """Run the `work` for a long body in its turn. Raises `WaitedTooLong` before it starts."""
+    size = min(len(body), _FIRST_BYTES * min(1 + (len(body) >> 16), 6))
+    is_remote = request.agent.datacenter != (request.home or request.agent).datacenter
+    return await _in_turn(request, _RemoteWrites if is_remote else _LongWrites, size, work)
+
+
+async def change_local(
+    request: ApiRequest, change: Callable[[], Awaitable[object]], *checks: CheckDefinition
+) -> None:
+    """Change the agent's records in turn, and sync them. Raises `WaitedTooLong` before both."""
+    agent = request.agent
+
+    async def work() -> bool:
+        await change()
+        if agent.is_in_outage():
+            return False  # the next change must not wait for the servers
+        await agent.sync_local(*checks)
+        return True
+
+    if not await _in_turn(request, _LocalChanges, 1, work):
+        await agent.sync_local(*checks)
+
+
+def _in_turn(
+    request: ApiRequest, slots: type[Slots], size: int, work: Callable[[], Awaitable[T]]
+) -> Awaitable[T]:
+    kind = request.pattern, request.agent.token
+    return request.agent.part(slots).run(current_caller.get(), kind, size, work)

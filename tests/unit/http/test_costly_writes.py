@@ -1,0 +1,70 @@
+"""Few costly writes are at work, and the others can be refused without an effect."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from registry import builtins
+from registry.http.endpoints import kv
+from registry.http.server import HttpServer
+from registry.plugins import Plugins
+from registry.runtime.shares import Slots
+from registry.testing.plain_http import plain_client
+from support.agents.local_agent import make_local
+from support.timing.manual_clock import ManualClock
+from support.timing.waiting import until
+
+SENT = 36
+
+
+@pytest.mark.parametrize(
+    ("path", "padding", "is_outage", "at_work"),
+    [
+        ("kv/a", 500_000, False, 2),
+        ("kv/a", 0, False, SENT),
+        ("agent/service/register", 0, False, 32),
+        ("agent/service/register", 0, True, SENT),
+        ("agent/check/register", 0, False, 32),
+    ],
+)
+async def test_the_excess_waits_before_its_effect(
+    serve: Callable[..., Awaitable[HttpServer]],
+    monkeypatch: pytest.MonkeyPatch,
+    path: str,
+    padding: int,
+    is_outage: bool,
+    at_work: int,
+) -> None:
+    started, end, local = [], asyncio.Event(), make_local(ManualClock())
+    parts: dict[type, Any] = {}
+
+    async def hang(*given: object) -> bool:
+        started.append(given)
+        return await end.wait()
+
+    def waiting() -> list[Any]:
+        queues = (each.queue for each in parts.values() if isinstance(each, Slots))
+        return [ticket for queue in queues for ticket in queue.tickets]
+
+    monkeypatch.setattr(kv, "write_or_try", hang)
+    plugins = Plugins.load(builtins=builtins.load())
+    server = await serve(
+        local=local, plugins=plugins, parts=parts, sync_local=hang, is_in_outage=lambda: is_outage
+    )
+    check = {"TTL": "1h", "Notes": "x" * padding}
+    body = {"Check": check} if "service" in path else check
+    async with plain_client(f"http://127.0.0.1:{server.port}/v1") as client:
+        answers = asyncio.gather(
+            *(client.put(path, json={"Name": f"n{n}", **body}, timeout=60) for n in range(SENT))
+        )
+        await until(lambda: len(started) + len(waiting()) == SENT, seconds=30)
+        for ticket in waiting():
+            ticket.queue.refuse_older(-1)
+        end.set()
+        statuses = sorted(each.status_code for each in await answers)
+    assert statuses == [200] * at_work + [429] * (SENT - at_work)
+    assert len(local.checks if "agent" in path else started) == at_work
