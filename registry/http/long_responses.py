@@ -12,12 +12,14 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from registry.http.api import ApiResponse, encode_json
 from registry.http.formatting import SharedPiece, batches
 from registry.runtime.background import Throttle, in_background
+from registry.runtime.pacing.refusable import run_long
 from registry.server.reading.list_cache import CachedRow, SharedRows
 from registry.server.reading.paged_cache import SharedPages
 from registry.state.pages import Pages
@@ -48,6 +50,10 @@ async def set_list(
     def views(some: Iterable[Any]) -> Iterator[T]:
         return map(show, some) if fits is None else filter(fits, map(show, some))
 
+    async def encode(listed: list[Any]) -> bytes:
+        parts = [encode_json(list(views(some)))[1:-1] async for some in in_slices(listed)]
+        return b"[%b]" % b",".join(filter(None, parts))
+
     if isinstance(rows, SharedPages) and fits is None:
         response.body = b""
         response.pieces = await in_background(
@@ -61,8 +67,7 @@ async def set_list(
     elif isinstance(rows, SharedRows) and fits is None:
         response.body = b"[%b]" % b",".join(await _cached_json(rows.cached, show))
     else:
-        parts = [encode_json(list(views(some)))[1:-1] async for some in in_slices(rows)]
-        response.body = b"[%b]" % b",".join(filter(None, parts))
+        response.body = await in_turn(encode, rows)
 
 
 def _cached_arrays(
@@ -83,6 +88,11 @@ async def _cached_json(rows: list[CachedRow], show: Callable[[Any], object]) -> 
             each.json, each.rendered_by = encode_json(show(each.row)), show
     # During a pause, another request may have encoded a row with another function.
     return [each.json if each.rendered_by is show else encode_json(show(each.row)) for each in rows]
+
+
+def in_turn(work: Callable[[list[Any]], Awaitable[T]], rows: list[Any]) -> Awaitable[T]:
+    """Run work that goes through the rows `in_slices`. Raises `WaitedTooLong` if they are many."""
+    return run_long(partial(work, rows)) if len(rows) > _ROWS_PER_LOOK else work(rows)
 
 
 async def in_slices(rows: list[T]) -> AsyncIterator[list[T]]:

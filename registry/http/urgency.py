@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from registry.runtime.fair_queue import Flow
@@ -17,6 +17,10 @@ VITAL: Final = (
     *(f"/v1/agent/check/{verb}/" for verb in ("pass", "warn", "fail", "update")),
 )
 
+#: A request with one of these parameters may wait for a change.
+WAITING: Final = frozenset(("index", "hash", "wait"))
+
+_STREAM: Final = "/v1/stream"
 _BLOCKS: Final = re.compile(rb"(?:^|&)(?:index=[1-9]|hash=\w|wait=\d)")
 _SETS_APART: Final = re.compile(rb"(?:^|&)((?:token|dc)=[^&]*|stale|cached)")
 
@@ -25,9 +29,14 @@ def urgency_of(method: str, pattern: str, query: bytes, body_bytes: float) -> Ur
     """`pattern` is that of the endpoint, or "" for the route of a plugin."""
     if pattern.startswith(VITAL) and body_bytes <= VITAL_BYTES_MAX:
         return Urgency.VITAL
-    if method == "GET" and (pattern == "/v1/stream" or (query and _BLOCKS.search(query))):
+    if method == "GET" and (pattern == _STREAM or (query and _BLOCKS.search(query))):
         return Urgency.BLOCKING
     return Urgency.USUAL
+
+
+def is_plain_read(method: str, pattern: str, parameters: Iterable[str]) -> bool:
+    """Whether a request certainly neither writes nor waits for a change."""
+    return method == "GET" and pattern != _STREAM and WAITING.isdisjoint(parameters)
 
 
 def flow_of(

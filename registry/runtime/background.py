@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import IO, Final, TypeVar
 
 from registry.errors import RegistryError
+from registry.runtime.pacing.refusable import run_long
 from registry.runtime.tasks import shielded
 
 T = TypeVar("T")
@@ -122,7 +123,7 @@ async def in_background(compute: Callable[[Throttle], T], *, is_urgent: bool = F
     regularly.
 
     If the caller is cancelled, the thread stops at its next step. `is_urgent` is for work that
-    a whole cluster waits for (`UrgentThrottle`).
+    a whole cluster waits for (`UrgentThrottle`). A `Refusable` read may get `WaitedTooLong`.
     """
     throttle, workers = (UrgentThrottle(), _urgent_workers) if is_urgent else (Throttle(), _workers)
 
@@ -135,7 +136,7 @@ async def in_background(compute: Callable[[Throttle], T], *, is_urgent: bool = F
             _throttles.discard(throttle)
 
     try:
-        return await asyncio.get_running_loop().run_in_executor(workers, run)
+        return await run_long(lambda: asyncio.get_running_loop().run_in_executor(workers, run))
     finally:
         throttle.is_given_up = True
 

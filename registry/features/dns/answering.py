@@ -29,7 +29,14 @@ from registry.agent.facade import AgentFacade
 from registry.agent.lookups import InstanceLookup, LookupResult, read_for_lookup
 from registry.agent.reading import Found, read, unless_away
 from registry.agent.views.renderings import FromView, Renderings, Source
-from registry.errors import ConfigError, NoPath, RegistryError, ServerTooOld, Unavailable
+from registry.errors import (
+    ConfigError,
+    NoPath,
+    RegistryError,
+    ServerTooOld,
+    Unavailable,
+    WaitedTooLong,
+)
 from registry.features.dns import messages, recursors
 from registry.features.dns.messages import DnsRequest, encode_error
 from registry.features.dns.records import with_serial
@@ -47,7 +54,9 @@ from registry.features.dns.resolver import (
 from registry.features.dns.rules import Rules
 from registry.membership.addresses import format_address
 from registry.runtime.log_limiter import LogLimiter
-from registry.runtime.shares import Budget, current_caller
+from registry.runtime.pacing.admission import running_lanes
+from registry.runtime.pacing.refusable import Refusable, before_costly_step
+from registry.runtime.shares import Budget, Urgency, current_caller
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.queries import NodeServices
 from registry.values.durations import MILLISECOND, format_duration
@@ -168,7 +177,12 @@ class Answerer:
         """Return the response to a request from `answer`. Raises only `CancelledError`."""
         started, rules = time.perf_counter_ns(), self.rules
         try:
-            answer = await self._resolve(request, rules)
+            lane = running_lanes()[Urgency.USUAL]
+            with lane.counting((current_caller.get(), "dns")), Refusable("dns"):
+                await before_costly_step("question")
+                answer = await self._resolve(request, rules)
+        except WaitedTooLong:  # the queue logs it
+            answer = encode_error(request, Rcode.SERVFAIL, rules)
         except (RegistryError, TimeoutError) as error:
             self._log_failure(request, str(error) or "no answer in time")
             answer = encode_error(request, Rcode.SERVFAIL, rules)
@@ -256,6 +270,8 @@ class Answerer:
                     reads.append(_UNANSWERED)
                     step = steps.throw(error)
                 else:
+                    if isinstance(step, Read):
+                        await before_costly_step(len(reads))
                     if (kept := self._find_kept(request)) and kept[0].draws_max:
                         # Another question has encoded the pool, and kept it, while this one waited.
                         return replace(kept[0], is_reusable=False)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.catalog import NODE_NAME, SERVICE
-from registry.http.long_responses import in_slices
+from registry.http.long_responses import in_slices, in_turn
 from registry.http.operations import FLAG, ErrorResponse, Parameter, Parsed, argument, parse_bool
 from registry.http.params import CACHED, FILTER, NEAR, NODE_META, NULL_TAGS, READ, TAG
 from registry.http.reads import (
@@ -162,9 +162,9 @@ async def _preferred(
         is_tagged = has_tags(row.service.tags, asked.tags)
         return is_tagged and (fits is None or fits(to_builtins(instance_object(row))))
 
-    async def render(result: ReadResult) -> ReadResponse[list[InstanceObject]]:
+    async def choose(instances: list[InstanceHealth]) -> list[InstanceHealth]:
         by_service: dict[str, list[InstanceHealth]] = {}
-        async for some in in_slices(result.value):
+        async for some in in_slices(instances):
             for row in filter(is_asked, some):
                 name = fold(row.service.name) if isinstance(asked, AllHealth) else asked.name
                 by_service.setdefault(name, []).append(row)
@@ -172,6 +172,10 @@ async def _preferred(
         async for groups in in_slices(list(by_service.values())):
             for group in groups:
                 rows += preferred(group, client, only_passing=asked.passing_only)
+        return rows
+
+    async def render(result: ReadResult) -> ReadResponse[list[InstanceObject]]:
+        rows = await in_turn(choose, result.value)
         return await list_response(query, instance_object, None, replace(result, value=rows))
 
     return await respond(request, query, render)

@@ -17,12 +17,14 @@ import asyncio
 import math
 import time
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Final
 from weakref import WeakValueDictionary
 
+from registry.errors import WaitedTooLong
 from registry.runtime.fair_queue import (
     EXCESS_MAX,
     WAIT_S_MAX,
@@ -33,7 +35,7 @@ from registry.runtime.fair_queue import (
     totals,
 )
 from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
-from registry.runtime.shares import VITAL_WAIT_S_MAX, Urgency
+from registry.runtime.shares import VITAL_WAIT_S_MAX, Slots, Urgency
 
 #: The CPU time for the first steps of one lane's requests, in one iteration.
 SLICE_S: Final = 0.004
@@ -49,6 +51,9 @@ HANDSHAKES_AT_ONCE: Final = 2
 
 #: Longer than for a request: with so few at once, a quiet caller's turn comes later.
 HANDSHAKE_WAIT_S_MAX: Final = 0.8
+
+#: Long reads that compute at a time. With more, each would only take longer.
+_LONG_READS_MAX: Final = 8
 
 #: How long a flow backs off after a refusal, and how much each success raises its limit meanwhile.
 BACK_OFF_S: Final = 1.0
@@ -125,6 +130,20 @@ class Lane:
             if limit.was_reached:
                 self._back_off(flow, limit.requests)
 
+    @contextmanager
+    def counting(self, flow: Flow) -> Iterator[None]:
+        """`refuses` and `leave` around a request that uses `take_turn`. Raises `WaitedTooLong`."""
+        if self.refuses(flow):
+            raise WaitedTooLong
+        self._open[flow], was_refused = self._open.get(flow, 0) + 1, False
+        try:
+            yield
+        except WaitedTooLong:
+            was_refused = True
+            raise
+        finally:
+            self.leave(flow, was_refused=was_refused)
+
     def _back_off(self, flow: Flow, requests: float) -> None:
         self.limits[flow] = _Limit(requests, time.monotonic() + BACK_OFF_S)
         self.limits.move_to_end(flow)
@@ -177,6 +196,10 @@ class Lanes(dict[Urgency, Lane]):
 
     #: New TLS connections, whose urgency is not known yet.
     handshakes: Lane
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.long_reads = Slots(_LONG_READS_MAX)
 
 
 _lanes: WeakValueDictionary[int, Lanes] = WeakValueDictionary()

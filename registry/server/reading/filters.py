@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Annotated, Any, cast, get_args, get_origin, ge
 
 import msgspec
 
+from registry.runtime.pacing.refusable import refusable_read, run_long
 from registry.runtime.pacing.step_queue import take_turn
 from registry.state.regexp import MEMORY_MAX, PatternError, compile_pattern
 from registry.values import limits
@@ -221,8 +222,12 @@ async def compile_soon(expression: str, kind: type) -> Predicate:
     await prepare_parser()
     tree = None
     if len(expression) > _SHORT_LENGTH:
-        tree = await asyncio.get_running_loop().run_in_executor(_creator, _parsed, expression)
-    await take_turn(len(expression))  # RE2 compiles without releasing the interpreter
+        loop = asyncio.get_running_loop()
+        tree = await run_long(
+            lambda: loop.run_in_executor(_creator, _parsed, expression), is_preparation=True
+        )
+    # RE2 compiles without releasing the interpreter.
+    await take_turn(len(expression), may_refuse=refusable_read() is not None)
     return compile_expression(expression, kind, tree=tree)
 
 

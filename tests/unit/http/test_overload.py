@@ -25,7 +25,7 @@ from support.http_api.wire import connect
 from support.timing.waiting import until
 
 PUT = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1"
-GET = b"GET /v1/kv/a?wait=1s HTTP/1.1\r\nHost: x\r\n\r\n"  # in another lane
+GET = b"GET /v1/kv/a?index=1&wait=1ms HTTP/1.1\r\nHost: x\r\n\r\n"  # in another lane
 STATUS = b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n"
 
 Arrive = Callable[..., list[socket.socket]]
@@ -265,7 +265,7 @@ async def test_a_consistent_read_takes_another_turn_after_its_quorum_round(
     server: HttpServer, queue: FairQueue
 ) -> None:
     async with connect(server.port) as wire:
-        await wire.send(GET.replace(b"wait=1s", b"consistent"))
+        await wire.send(GET.replace(b"index=1&wait=1ms", b"consistent"))
         for _ in range(2):
             await until(lambda: bool(queue.tickets), seconds=30)
             queue.start_next()

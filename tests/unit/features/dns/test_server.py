@@ -11,6 +11,7 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest.mock import AsyncMock
 
 import dns.asyncquery
 import dns.exception
@@ -26,9 +27,11 @@ from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import ListenAddress
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig, DnsConfig, Ports
-from registry.errors import ConfigError, NoLeader
+from registry.errors import ConfigError, NoLeader, WaitedTooLong
 from registry.features.dns import answering, server
 from registry.features.dns.server import DnsServer, open_socket
+from registry.runtime.pacing.admission import running_lanes
+from registry.runtime.shares import Urgency
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
 from registry.testing.consensus import InstantBackend
@@ -352,6 +355,20 @@ async def test_the_number_of_pending_questions_is_limited(monkeypatch: pytest.Mo
                 await backend.asked(5)
         assert len(backend.options) == 5
         release.set()
+
+
+@pytest.mark.parametrize("turns", [0, 1])
+async def test_a_lookup_may_be_refused_before_and_after_its_read(
+    monkeypatch: pytest.MonkeyPatch, over_tcp: bool, turns: int
+) -> None:
+    lanes = running_lanes()
+    take_turn = AsyncMock(side_effect=[*[None] * turns, WaitedTooLong])
+    monkeypatch.setattr(lanes[Urgency.USUAL], "take_turn", take_turn)
+    backend = ScriptedBackend(lambda: ReadResult(index=1, value=[]))
+    async with serving(make_facade(backend=backend)) as running:
+        assert (await ask(running.port, over_tcp=over_tcp)).rcode() == Rcode.SERVFAIL
+    assert len(backend.options) == turns
+    assert not lanes[Urgency.USUAL]._open
 
 
 async def test_a_reload_changes_the_answers() -> None:
