@@ -17,12 +17,14 @@ import asyncio
 import math
 import time
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Final
 from weakref import WeakValueDictionary
 
+from registry.errors import WaitedTooLong
 from registry.runtime.fair_queue import (
     EXCESS_MAX,
     WAIT_S_MAX,
@@ -33,7 +35,7 @@ from registry.runtime.fair_queue import (
     totals,
 )
 from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
-from registry.runtime.shares import VITAL_WAIT_S_MAX, Urgency
+from registry.runtime.shares import VITAL_WAIT_S_MAX, Slots, Urgency
 
 #: The CPU time for the first steps of one lane's requests, in one iteration.
 SLICE_S: Final = 0.004
@@ -43,6 +45,15 @@ _GROWTH_S: Final = 0.02
 
 #: The window while input is backed up. A port reads many times as much in an iteration.
 _YIELDING_WINDOW: Final = 4
+
+#: The TLS handshakes that fill a slice. A lane cannot measure them: they run in later iterations.
+HANDSHAKES_AT_ONCE: Final = 2
+
+#: Longer than for a request: with so few at once, a quiet caller's turn comes later.
+HANDSHAKE_WAIT_S_MAX: Final = 0.8
+
+#: Long reads that compute at a time. With more, each would only take longer.
+_LONG_READS_MAX: Final = 8
 
 #: How long a flow backs off after a refusal, and how much each success raises its limit meanwhile.
 BACK_OFF_S: Final = 1.0
@@ -65,7 +76,7 @@ class Lane:
     `_measure` are scheduled around these steps, so they see their time.
     """
 
-    def __init__(self, wait_s_max: float) -> None:
+    def __init__(self, wait_s_max: float, window_max: int = STEPS_PER_ITERATION) -> None:
         self._queue, self._loop = FairQueue(wait_s_max), asyncio.get_running_loop()
         self._may_refuse = wait_s_max < math.inf
         #: The requests between `enter` and `leave`.
@@ -73,13 +84,16 @@ class Lane:
         #: The first ends first.
         self.limits: OrderedDict[Flow, _Limit] = OrderedDict()
         self._context = Context()  # a request must inherit nothing from another
-        self._window, self._started = STEPS_PER_ITERATION, 0
+        self._window_max, self._window, self._started = window_max, window_max, 0
         self._began_s = self._grows_at_s = self._cost_s = 0.0
         self._is_active = False
 
     @property
     def is_crowded(self) -> bool:
         return bool(self.limits) or len(self._queue.tickets) > EXCESS_MAX
+
+    def has_open(self, flow: Flow) -> bool:
+        return flow in self._open
 
     def refuses(self, flow: Flow, ahead: int = 0) -> bool:
         """Whether a new request must be refused at once. `ahead` others will enter before it."""
@@ -116,6 +130,20 @@ class Lane:
             if limit.was_reached:
                 self._back_off(flow, limit.requests)
 
+    @contextmanager
+    def counting(self, flow: Flow) -> Iterator[None]:
+        """`refuses` and `leave` around a request that uses `take_turn`. Raises `WaitedTooLong`."""
+        if self.refuses(flow):
+            raise WaitedTooLong
+        self._open[flow], was_refused = self._open.get(flow, 0) + 1, False
+        try:
+            yield
+        except WaitedTooLong:
+            was_refused = True
+            raise
+        finally:
+            self.leave(flow, was_refused=was_refused)
+
     def _back_off(self, flow: Flow, requests: float) -> None:
         self.limits[flow] = _Limit(requests, time.monotonic() + BACK_OFF_S)
         self.limits.move_to_end(flow)
@@ -142,7 +170,7 @@ class Lane:
 
     def _next_iteration(self) -> None:
         if self._cost_s:
-            self._resize(min(math.ceil(SLICE_S / self._cost_s), STEPS_PER_ITERATION))
+            self._resize(min(math.ceil(SLICE_S / self._cost_s), self._window_max))
         self._is_active, self._started, self._cost_s = False, 0, 0.0
         if self._queue.tickets:
             self._activate()
@@ -166,6 +194,13 @@ class Lane:
 class Lanes(dict[Urgency, Lane]):
     """The lanes of one event loop. They last as long as a port refers to them."""
 
+    #: New TLS connections, whose urgency is not known yet.
+    handshakes: Lane
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.long_reads = Slots(_LONG_READS_MAX)
+
 
 _lanes: WeakValueDictionary[int, Lanes] = WeakValueDictionary()
 
@@ -177,4 +212,5 @@ def running_lanes() -> Lanes:
         lanes[Urgency.VITAL] = Lane(VITAL_WAIT_S_MAX)
         lanes[Urgency.USUAL] = Lane(WAIT_S_MAX)
         lanes[Urgency.BLOCKING] = Lane(math.inf)
+        lanes.handshakes = Lane(HANDSHAKE_WAIT_S_MAX, HANDSHAKES_AT_ONCE)
     return lanes

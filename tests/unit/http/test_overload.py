@@ -17,7 +17,7 @@ from registry.http import protocol
 from registry.http.server import HttpServer
 from registry.http.urgency import VITAL, flow_of, urgency_of
 from registry.runtime import listener
-from registry.runtime.fair_queue import FairQueue
+from registry.runtime.fair_queue import FairQueue, totals
 from registry.runtime.pacing import admission
 from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.shares import Urgency, caller_at, has_written
@@ -25,7 +25,7 @@ from support.http_api.wire import connect
 from support.timing.waiting import until
 
 PUT = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1"
-GET = b"GET /v1/kv/a?wait=1s HTTP/1.1\r\nHost: x\r\n\r\n"  # in another lane
+GET = b"GET /v1/kv/a?index=1&wait=1ms HTTP/1.1\r\nHost: x\r\n\r\n"  # in another lane
 STATUS = b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n"
 
 Arrive = Callable[..., list[socket.socket]]
@@ -167,6 +167,22 @@ async def test_a_probe_overtakes_new_connections_that_wait_in_their_sockets(
     assert not running_lanes()[Urgency.USUAL]._open
 
 
+@pytest.mark.usefixtures("backing_off")
+@pytest.mark.parametrize("is_half_close", [False, True])
+async def test_a_write_is_dropped_if_its_client_leaves_while_it_has_no_transport(
+    server: HttpServer, queue: FairQueue, arrive: Arrive, is_half_close: bool
+) -> None:
+    (client,) = arrive(PUT.replace(b"/a", b"/a?token=other"))
+    if is_half_close:
+        client.shutdown(socket.SHUT_WR)
+    await until(lambda: bool(queue.tickets), seconds=30)
+    assert not server.state.connections
+    client.shutdown(socket.SHUT_WR)
+    running_lanes()[Urgency.USUAL]._window = 1
+    queue.start_next()
+    assert (b" 200 " if is_half_close else b" 429 ") in await received(client)
+
+
 async def test_a_flood_from_its_address_does_not_displace_a_probe(
     server: HttpServer, queue: FairQueue, arrive: Arrive
 ) -> None:
@@ -249,8 +265,21 @@ async def test_a_consistent_read_takes_another_turn_after_its_quorum_round(
     server: HttpServer, queue: FairQueue
 ) -> None:
     async with connect(server.port) as wire:
-        await wire.send(GET.replace(b"wait=1s", b"consistent"))
+        await wire.send(GET.replace(b"index=1&wait=1ms", b"consistent"))
         for _ in range(2):
             await until(lambda: bool(queue.tickets), seconds=30)
             queue.start_next()
         assert (await wire.response()).status == 404
+
+
+@pytest.mark.usefixtures("backing_off")
+async def test_the_long_body_of_a_flow_that_backs_off_is_discarded(
+    server: HttpServer, queue: FairQueue
+) -> None:
+    refused = totals["refused"]
+    async with connect(server.port) as wire:
+        await wire.send(PUT.replace(b"Length: 1", b"Length: 600001"))
+        await until(lambda: bool(queue.tickets) or totals["refused"] > refused, seconds=30)
+        assert not queue.tickets
+        await wire.send(bytes(600_000) + GET)
+        assert [(await wire.response()).status for _ in range(2)] == [429, 404]
