@@ -6,7 +6,9 @@ the disk or in the sync with the catalog, where a refusal would be too late.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, TypeVar
 
 from registry.agent.local.change_queue import GROUP_MAX
@@ -18,6 +20,9 @@ T = TypeVar("T")
 
 #: So many bytes of a body count in full: the cost of a transaction is mostly in its operations.
 _FIRST_BYTES: Final = 4 << 10
+
+#: A change is synced even if its client leaves. It keeps its slot for that, this long at most.
+_LATE_SYNC_S: Final = 2.0
 
 
 class _LongWrites(Slots):
@@ -31,7 +36,7 @@ class _RemoteWrites(_LongWrites):
 
 class _LocalChanges(Slots):
     def __init__(self) -> None:
-        super().__init__(2 * GROUP_MAX)
+        super().__init__(GROUP_MAX)
         self.share = GROUP_MAX  # most agents have only one caller
 
 
@@ -52,7 +57,14 @@ async def change_local(
         await change()
         if agent.is_in_outage():
             return False  # the next change must not wait for the servers
-        await agent.sync_local(*checks)
+        try:
+            await agent.sync_local(*checks)
+        except asyncio.CancelledError:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(agent.sync_local(), _LATE_SYNC_S)
+                if not agent.is_in_outage():
+                    agent.part(_LocalChanges).queue.shed()
+            raise
         return True
 
     if not await _in_turn(request, _LocalChanges, 1, work):

@@ -38,6 +38,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import asdict, replace
 
+from registry.agent.local.group_lock import GroupLock
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.agent.records import LocalCheck, LocalService
@@ -161,7 +162,7 @@ class AntiEntropy:
         self._cluster_size = cluster_size
         self._steps = steps
         self._clock, self._rng, self._wakeup = local.clock, local.rng, local.sync_wanted
-        self._syncing = asyncio.Lock()
+        self._syncing = GroupLock()
         self._is_stopped = False
         self._in_flight: set[asyncio.Timeout] = set()
         self._synced_version = -1  # of the local state, when the last successful sync began
@@ -340,7 +341,9 @@ class AntiEntropy:
         client removed the service of a check. The next full sync therefore runs at once.
         """
         unanswered = self._unanswered
-        async with self._syncing:
+        async with self._syncing.unless(
+            lambda: version is not None and version <= self._synced_version
+        ):
             if self._is_stopped or (version is not None and self._unanswered != unanswered):
                 return
             try:

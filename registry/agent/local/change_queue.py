@@ -10,11 +10,11 @@ no id gets a new owner between a decision about permissions and its change.
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from registry.agent.local.group_lock import GroupLock
 from registry.agent.local.persistence import Persistence, StoredCheck, StoredService, encode_change
 from registry.agent.local.record_file import EncodedRecords
 from registry.agent.records import LocalCheck
@@ -74,7 +74,7 @@ class ChangeQueue:
         install: Callable[[LocalChange], None],
     ) -> None:
         #: Held while a group runs. Hold it to change the records in another way.
-        self.lock = asyncio.Lock()
+        self.lock = GroupLock()
         self._persistence, self._find_check, self._install = persistence, find_check, install
         self._requests: deque[_Request] = deque()
 
@@ -90,7 +90,7 @@ class ChangeQueue:
         request = _Request(plan, service_id, check_ids)
         self._requests.append(request)
         try:
-            async with self.lock:
+            async with self.lock.unless(lambda: not request.is_waiting):
                 while request.is_waiting:
                     await self._run(self._take_group())
         finally:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from registry import builtins
+from registry.http.costly_writes import change_local
 from registry.http.endpoints import kv
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
@@ -68,3 +70,17 @@ async def test_the_excess_waits_before_its_effect(
         statuses = sorted(each.status_code for each in await answers)
     assert statuses == [200] * at_work + [429] * (SENT - at_work)
     assert len(local.checks if "agent" in path else started) == at_work
+
+
+async def test_a_change_keeps_its_slot_for_the_sync_when_its_client_leaves() -> None:
+    slots, held = Slots(4), []
+
+    async def sync() -> None:
+        held.append(bool(slots.working))
+        if len(held) == 1:
+            raise asyncio.CancelledError
+
+    agent = Mock(part=lambda kind: slots, sync_local=sync, is_in_outage=lambda: False)
+    with pytest.raises(asyncio.CancelledError):
+        await change_local(Mock(agent=agent), AsyncMock())
+    assert (held, slots.working) == ([True, True], {})
