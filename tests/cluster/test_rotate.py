@@ -7,6 +7,7 @@ import shutil
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from registry.cli.rotate.agents import Agents
 from registry.cli.rotate.rotation import Rotation
 from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.errors import RegistryError
+from registry.runtime.certificates import new_authority, new_key
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 
@@ -275,3 +277,34 @@ def test_gossip_without_the_directory_waits_for_a_failed_member(
     assert "lost is not running" in capsys.readouterr().err
     failed.clear()
     assert (main(words), keys("Keys")) == (0, {path.read_text().strip()})
+
+
+@pytest.mark.parametrize(
+    ("missed", "kinds"), [("secrets", ("gossip", "ca")), ("gossip", ("secrets", "ca"))]
+)
+def test_an_old_copy_of_the_directory_deploys_nothing(
+    site: Site, capsys: Output, missed: str, kinds: tuple[str, ...]
+) -> None:
+    site.unreachable = "a"
+    assert site.rotate("ca", "-wait=0s") == 1  # the copy continues this one
+    site.unreachable = ""
+    shutil.copytree(site.files.path, copy := site.root / "copy", ignore=lambda *_: ["data"])
+    assert site.rotate(missed) == 0
+    shutil.copytree(copy, site.files.path, dirs_exist_ok=True)
+    for kind in kinds:
+        assert site.rotate(kind) == 1
+        assert f"lacks the {missed} key" in capsys.readouterr().err
+    assert list(site.files.admin.glob("rotation*")) == [site.files.rotation_file("ca")]
+    site.works()
+
+
+def test_files_are_compared_again_before_each_deployment(
+    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Output
+) -> None:
+    def deploy(_: Rotation, folder: Path) -> None:
+        site.deploy(folder)
+        (folder / "ca.pem").write_text(new_authority(new_key(), "other", timedelta(1)))
+
+    monkeypatch.setattr(Rotation, "_run_deploy", deploy)
+    assert site.rotate("secrets") == 1
+    assert "ca.pem lacks the authority" in capsys.readouterr().err

@@ -16,6 +16,9 @@ WAIT = duration_flag("wait", "How long each step waits for the agents; default 5
 #: Why each agent has not confirmed a step, by its name.
 Behind = dict[str, str]
 
+FINGERPRINTS = "/v1/operator/keyring/fingerprints"
+SECRETS_KEYS = "/v1/operator/secrets-keys"
+
 ABSENT = "is not running"
 SILENT = "does not answer, or has version 1.0"
 

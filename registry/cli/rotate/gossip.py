@@ -21,10 +21,10 @@ from registry.cli.rotate.rotation import (
     FLAGS,
     Rotation,
     addressed_agents,
-    agent_config,
     has_directory,
     open_rotation,
 )
+from registry.cli.rotate.staleness import agent_config
 from registry.runtime.private_files import replace_private_file, sync_directory
 from registry.values.fingerprints import fingerprint
 from registry.values.goflags import Flag

@@ -18,7 +18,12 @@ from registry.cli.init.cluster import CONFIG_DIR
 from registry.cli.init.command import DEFAULT_DIRECTORY
 from registry.cli.init.directory import DNS_TOKEN, ClusterDirectory, read_json
 from registry.cli.processes import exit_text
-from registry.cli.rotate.agents import ABSENT, ANSWER_S, SILENT, WAIT, Agents, Behind
+from registry.cli.rotate.agents import ABSENT, ANSWER_S, FINGERPRINTS, SILENT, WAIT, Agents, Behind
+from registry.cli.rotate.staleness import (
+    agent_config,
+    validate_gossip_and_authority,
+    validate_secrets_keys,
+)
 from registry.client import AgentUnreachable, Client, Settings
 from registry.runtime.private_files import open_private
 from registry.values.durations import SECOND
@@ -79,7 +84,7 @@ class Rotation:
 
         def check() -> Behind:
             behind = dict.fromkeys(self.hosts(), ABSENT)
-            for agent in self.agents.ask("GET", "/v1/operator/keyring/fingerprints"):
+            for agent in self.agents.ask("GET", FINGERPRINTS):
                 name = agent["Node"]
                 if agent["Answered"]:
                     behind[name] = error(agent) or ""
@@ -92,6 +97,12 @@ class Rotation:
 
         return check
 
+    def validate_files(self, *, with_secrets: bool = True) -> None:
+        """Raise `CommandError` if `hosts/` lacks a key in use. Call it within `Agents.until`."""
+        if with_secrets:
+            validate_secrets_keys(self.agents, self.hosts(only_servers=True).values())
+        validate_gossip_and_authority(self.agents, self.hosts().values())
+
     def deploy_until(self, goal: str, check: Callable[[], Behind]) -> None:
         """Like `Agents.until`, and bring its files to each host that is behind."""
         served: set[str] = set()
@@ -99,6 +110,7 @@ class Rotation:
         def deploy_and_check() -> Behind:
             behind, hosts = check(), self.hosts()
             if due := sorted((behind.keys() & hosts.keys()) - served):
+                self.validate_files()
                 self._bring([hosts[name] for name in due])
                 served.update(due)
                 behind = check()
@@ -159,13 +171,16 @@ def open_rotation(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotat
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise CommandError(f"Another rotation is running in {directory.path}") from None
-        yield Rotation(directory, kind, call["deploy"], call["wait"] / SECOND)
+        rotation = Rotation(directory, kind, call["deploy"], call["wait"] / SECOND)
+
+        def is_current() -> Behind:
+            rotation.validate_files(with_secrets=kind != "secrets")  # that one writes them anew
+            return {}
+
+        rotation.agents.until("the directory is current", is_current)
+        yield rotation
 
 
 def addressed_agents(call: Invocation) -> Agents:
     """The cluster of the HTTP flags."""
     return Agents([call.client.settings], call["wait"] / SECOND)
-
-
-def agent_config(folder: Path) -> dict[str, Any]:
-    return read_json(folder / "agent.json", dict[str, Any])

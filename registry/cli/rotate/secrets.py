@@ -12,13 +12,11 @@ from registry.cli.command import PROGRAM, CommandError, Invocation, UsageError, 
 from registry.cli.commands.local import new_gossip_key
 from registry.cli.init.cluster import RETIRED, keys_in_use
 from registry.cli.init.directory import SECRET_FILES
-from registry.cli.rotate.agents import ABSENT, ANSWER_S, Agents, Behind
+from registry.cli.rotate.agents import ABSENT, ANSWER_S, SECRETS_KEYS, Agents, Behind
 from registry.cli.rotate.rotation import FLAGS, Rotation, addressed_agents, open_rotation
 from registry.runtime.key_files import read_keys
 from registry.values.fingerprints import fingerprint
 from registry.values.goflags import Flag, switch
-
-_REPORT = "/v1/operator/secrets-keys"
 
 
 @command(
@@ -58,7 +56,7 @@ def rotate_secrets(call: Invocation) -> None:
 def _reencrypt(agents: Agents) -> None:
     def attempt() -> Behind:
         agents.ask("PUT", "/v1/operator/reencrypt", timeout=max(agents.wait_s, ANSWER_S))
-        report = agents.ask("GET", _REPORT)
+        report = agents.ask("GET", SECRETS_KEYS)
         needed = {each["Fingerprint"] for each in report["Needed"]}
         return _behind(
             report, lambda server: needed <= {server["Encrypts"]}, "has secrets of another key"
@@ -66,7 +64,7 @@ def _reencrypt(agents: Agents) -> None:
 
     def checked_attempt() -> Behind:
         # Otherwise the leader would make all secrets unreadable for a server that lacks its key.
-        report = agents.ask("GET", _REPORT)
+        report = agents.ask("GET", SECRETS_KEYS)
         keys = {each["Encrypts"] for each in report["Servers"] if not each["Error"]}
         return _behind(report, lambda _: len(keys) == 1, "differs in its first key") or attempt()
 
@@ -100,7 +98,7 @@ class _Keys:
         """Find the keys in use. Raises `CommandError` if new files would take one away."""
 
         def check() -> Behind:
-            report = self._rotation.agents.ask("GET", _REPORT)
+            report = self._rotation.agents.ask("GET", SECRETS_KEYS)
             servers = report["Servers"]
             used = [each["Encrypts"] for each in servers if each["Encrypts"]]
             used = sorted(used, key=used.count, reverse=True)  # one server may have old files
@@ -147,7 +145,7 @@ class _Keys:
             return (server["Encrypts"], set(server["Loaded"])) == (keys[0], set(keys))
 
         def check() -> Behind:
-            report = self._rotation.agents.ask("GET", _REPORT)
+            report = self._rotation.agents.ask("GET", SECRETS_KEYS)
             if any(each["Fingerprint"] not in keys for each in report["Needed"]):
                 raise CommandError("A secret of an old key has come back: repeat the command")
             return self._absent(report) | _behind(

@@ -1,0 +1,68 @@
+"""Compares the files in `hosts/` with the keys that the cluster uses.
+
+A rotation deploys all files of a host. From an old copy of the directory, it would undo the
+rotations of the other kinds, and could erase the only key of the secret values.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from registry.cli.command import CommandError
+from registry.cli.commands.keyring import PATH
+from registry.cli.init.directory import read_json
+from registry.cli.rotate.agents import FINGERPRINTS, SECRETS_KEYS, Agents
+from registry.runtime.certificates import by_fingerprint
+from registry.runtime.key_files import read_keys
+from registry.values.fingerprints import fingerprint
+
+
+def validate_secrets_keys(agents: Agents, servers: Iterable[Path]) -> None:
+    report = agents.ask("GET", SECRETS_KEYS)
+    loaded = {key for each in report["Servers"] for key in each["Loaded"]}
+    used = {each["Encrypts"] for each in report["Servers"]}
+    used |= {each["Fingerprint"] for each in report["Needed"]}
+    if not any(each["Error"] for each in report["Servers"]):
+        used &= loaded  # the others are in no file that could be overwritten
+    used = {each for each in used if re.fullmatch("[0-9a-f]+", each)}  # not of a key service
+    for path in (each / "secrets.keys" for each in servers):
+        keys = {each.hex() for each in read_keys(str(path))}
+        if lacking := ", ".join(sorted(used - keys)):
+            raise _stale(path, f"the secrets key {lacking}")
+
+
+def validate_gossip_and_authority(agents: Agents, hosts: Iterable[Path]) -> None:
+    answers = [each for each in agents.ask("GET", FINGERPRINTS) if each["Answered"]]
+    issuers = {each["Issuer"] for each in answers} - {""}
+    in_files = {each["GossipKey"] for each in answers} - {""}
+    changing: dict[str, Path] = {}
+    for folder in hosts:
+        if issuers - by_fingerprint((folder / "ca.pem").read_text()).keys():
+            raise _stale(folder / "ca.pem", "the authority")
+        key, path = agent_config(folder).get("encrypt", ""), folder / "agent.json"
+        with suppress(ValueError, TypeError):  # then no keyring has it either
+            if in_files <= {fingerprint(b64decode(key))}:
+                continue
+        changing[str(key)] = path
+    # A key that all hosts have may be in no keyring, after the rotation of another datacenter.
+    if changing:
+        pools = agents.ask("GET", PATH, parameters={"local-only": "true"})
+        for key, path in changing.items():
+            if not any(key in pool["Keys"] for pool in pools):
+                raise _stale(path, "the gossip key")
+
+
+def agent_config(folder: Path) -> dict[str, Any]:
+    return read_json(folder / "agent.json", dict[str, Any])
+
+
+def _stale(path: Path, what: str) -> CommandError:
+    return CommandError(
+        f"{path} lacks {what} that the cluster uses, so do not deploy it. Use the directory of "
+        "the last rotation, or update this one from the hosts"
+    )
