@@ -308,3 +308,24 @@ def test_files_are_compared_again_before_each_deployment(
     monkeypatch.setattr(Rotation, "_run_deploy", deploy)
     assert site.rotate("secrets") == 1
     assert "ca.pem lacks the authority" in capsys.readouterr().err
+
+
+def test_the_files_have_the_gossip_key_before_it_is_used(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A server that returns blank has only the key of its files."""
+    ask = Agents.ask
+
+    def checked(agents: Agents, method: str, url: str, **more: Any) -> Any:
+        if method == "PUT":
+            assert more["json_body"]["Key"] in (site.files.hosts / "a/agent.json").read_text()
+        return ask(agents, method, url, **more)
+
+    monkeypatch.setattr(Agents, "ask", checked)
+    assert site.rotate("gossip") == 0
+
+
+def test_an_agent_that_refuses_its_reload_is_named(site: Site, capsys: Output) -> None:
+    (site.root / "a/broken.json").write_text("{")
+    assert site.run("rotate", "gossip", "-wait=0s") == 1
+    assert "a refuses to reload" in capsys.readouterr().err

@@ -75,8 +75,8 @@ def _rotate(rotation: Rotation, given: str) -> None:
             )
         return running()
 
-    def host_files() -> dict[Path, str]:
-        return {
+    def files() -> dict[Path, str]:
+        return directory.described(replace(directory.cluster(), gossip_key=key)) | {
             each / "agent.json": json.dumps(agent_config(each) | {"encrypt": key}, indent=2) + "\n"
             for each in rotation.hosts().values()
         }
@@ -94,9 +94,8 @@ def _rotate(rotation: Rotation, given: str) -> None:
     keyrings = _Keyrings(agents, key, rotation.hosts)
     if rotation.progress.step == 1:
         keyrings.install()
-    rotation.advance(2, lambda: directory.described(replace(directory.cluster(), gossip_key=key)))
+    rotation.advance(2, files)  # first: an agent that returns blank has only the key of its files
     keyrings.use()
-    rotation.advance(3, host_files)
     rotation.deploy_until("all agents have it in their files", rotation.by_fingerprints(file_error))
     keyrings.remove_others()
     rotation.finish()

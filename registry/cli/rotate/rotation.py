@@ -24,7 +24,7 @@ from registry.cli.rotate.staleness import (
     validate_gossip_and_authority,
     validate_secrets_keys,
 )
-from registry.client import AgentUnreachable, Client, Settings
+from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.runtime.private_files import open_private
 from registry.values.durations import SECOND
 from registry.values.goflags import Flag
@@ -143,10 +143,15 @@ class Rotation:
         host = agent_config(folder).get("client_addr", "127.0.0.1")
         address = f"http://[{host}]:8500" if ":" in host else f"http://{host}:8500"
         token_file = self.directory.client_settings(self._servers[0]).token_file
-        with suppress(AgentUnreachable):  # it reads the files when it starts
+        try:
             Client(Settings(address, token_file=token_file)).put(
                 "/v1/agent/reload", timeout=ANSWER_S
             )
+        except AgentUnreachable:
+            pass  # it reads the files when it starts
+        except ApiError as error:
+            error.text = f"{folder.name} refuses to reload: {error.text}"
+            raise
 
 
 def has_directory(call: Invocation) -> bool:
