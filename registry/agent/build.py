@@ -263,6 +263,7 @@ class AgentParts:
             membership=pools,
             plugins=self._plugins,
             reload=self._reload,
+            validate_files=self._validate_files,
             leave=leave,
             take_over_log=role.take_over_log,
             own_log_status=role.own_log_status,
@@ -357,6 +358,9 @@ class AgentParts:
 
     async def _reload(self) -> ReloadReport:
         return await self.reloader.reload()
+
+    def _validate_files(self) -> None:
+        self.reloader.validate_files()
 
     def _service_files(self) -> Mapping[str, str]:
         return self.reloader.loaded.service_files

@@ -61,6 +61,8 @@ class AgentFacade:
     take_over_log: Callable[[bool], Awaitable[None]]
     #: This server's own view of the log; None on a client agent.
     own_log_status: Callable[[], LogStatus | None] = lambda: None
+    #: `Reloader.validate_files`. It blocks.
+    validate_files: Callable[[], None] = lambda: None
     metrics: Metrics = field(default_factory=Metrics)
     #: Kept results that no view can follow (`registry.agent.reading.fetch_or_kept`).
     results: ResultCache = field(default_factory=ResultCache)

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
 from registry.agent.local.anti_entropy import AntiEntropy
+from registry.agent.process.host import host_errors
 from registry.agent.process.logs import set_level
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
@@ -159,6 +160,10 @@ class Reloader:
         if pending:
             logger.warning("reload: a restart is pending for: %s", ", ".join(pending))
         return replace(report, pending_restart=pending)
+
+    def validate_files(self) -> None:
+        """Raise `ConfigError` if the files or the host would fail a start. It changes nothing."""
+        host_errors(load_flags(self._flags, self._plugins).config).raise_any()
 
     def _accept_rotated(self, key: str) -> None:
         """A new `encrypt` that is in the keyring already needs no restart."""

@@ -14,6 +14,9 @@ SEVERITIES: tuple[Severity, ...] = get_args(Severity)
 #: The checks of whether a server answers, and can use its log engine.
 SERVERS, LOG_ENGINE = "servers", "log-engine"
 
+#: The check of whether a server could start again.
+RESTART = "restart"
+
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """One problem and its remedy, in whole sentences and without secrets.

@@ -8,12 +8,13 @@ from functools import partial
 
 from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.tokens import TokenCheck
+from registry.errors import ConfigError
 from registry.hooks import SelfCheck
 from registry.runtime.wall_clock import now_ms
 from registry.server.secrets.findings import undecryptable, unshared_keys
 from registry.server.server import Server
 from registry.state.indexes import last_indexes
-from registry.values.findings import LOG_ENGINE, Finding
+from registry.values.findings import LOG_ENGINE, RESTART, Finding
 from registry.values.times import time_text
 
 DISK_PERCENT_MAX = 90
@@ -28,6 +29,7 @@ def core_checks(server: Server) -> list[SelfCheck]:
         SelfCheck(name="disk", run=disk),
         SelfCheck(name=LOG_ENGINE, run=log_engine),
         SelfCheck(name="lost-data", run=partial(lost_data, server), where="leader"),
+        SelfCheck(name=RESTART, run=restart),
         SelfCheck(name="secrets", run=lambda it: undecryptable(server.key_trials, it.node_name)),
         SelfCheck(
             name="secrets-keys", run=lambda _: unshared_keys(server.key_trials), where="leader"
@@ -47,6 +49,23 @@ async def disk(agent: AgentFacade) -> list[Finding]:
         remedy="Free or add space for its data directory: a full disk stops a server.",
     )
     return [finding] if percent >= DISK_PERCENT_MAX else []
+
+
+async def restart(agent: AgentFacade) -> list[Finding]:
+    if agent.config.dev_mode:
+        return []
+    try:
+        await asyncio.to_thread(agent.validate_files)
+    except ConfigError as error:
+        # Only the places, because a reason may quote a secret.
+        places = dict.fromkeys(each.field or each.file or "its files" for each in error.errors)
+        finding = Finding(
+            severity="warning",
+            text=f"{agent.node_name} could not start again, because of {', '.join(places)}.",
+            remedy="Keep it running, and mend what `registry validate` reports on its host.",
+        )
+        return [finding]
+    return []
 
 
 async def log_engine(agent: AgentFacade) -> list[Finding]:

@@ -15,7 +15,7 @@ from registry.http.targets import validate_datacenter
 from registry.server.cluster.readiness import Verdict, judge
 from registry.server.peers.members import server_of
 from registry.values.certificate_expiry import expiry_findings
-from registry.values.findings import LOG_ENGINE, SERVERS, Finding
+from registry.values.findings import LOG_ENGINE, RESTART, SERVERS, Finding
 from registry.values.members import Member
 
 routes = Routes()
@@ -95,9 +95,12 @@ def _with_findings(
     """With an expired certificate, open connections may still work, but new ones fail."""
     needed = [each for each in members if server_of(each) or _is_named(each, node)]
     expired = [it for it in expiry_findings(needed, time.time()) if it.severity == "critical"]
-    reasons = [f"{each.text} {each.remedy}" for each in expired]
+    names = {node.lower(), *(each.name.lower() for each in needed if _is_named(each, node))}
+    own = (each for each in findings if each.node.lower() in names)
+    against = expired + [it for it in own if (it.check, it.severity) == (RESTART, "warning")]
+    reasons = [f"{each.text} {each.remedy}" for each in against]
     told = (SERVERS, LOG_ENGINE)  # the verdict names these servers already
-    warnings = [each.text for each in findings if each.check not in told and each not in expired]
+    warnings = [each.text for each in findings if each.check not in told and each not in against]
     return Verdict(
         verdict.ok and not reasons,
         (*_shortened(reasons), *verdict.reasons),

@@ -254,3 +254,25 @@ def test_keys_are_compared_without_being_shown() -> None:
     digests = r"digest \w{8} on a; digest \w{8} on b\."
     assert re.fullmatch(f"The servers differ in the primary gossip key: {digests}", primary.text)
     assert re.fullmatch(f"The servers differ in their gossip keys: {digests}", ring.text)
+
+
+async def test_a_server_that_could_not_start_again_must_not_stop(tmp_path: Path) -> None:
+    files = FileAuthority(tmp_path, days=900).issue(minutes=99 * 24 * 60)
+    (pages := tmp_path / "pages").mkdir()
+    first = {"server": True, "bootstrap": True, "autopilot": {"server_stabilization_time": "1h"}}
+    second = {"server": True, "ui_config": {"dir": str(pages)}}
+    async with (
+        member(tmp_path / "a", first | files, None) as voter,
+        member(tmp_path / "b", second | files, voter) as learner,
+    ):
+        agent, question = Guarded(voter), f"operator/ok-to-stop?node={learner.node.node_id}"
+        await agent.until("status/leader", bool)
+        await agent.until("operator/raft/configuration", lambda it: len(it["Servers"]) == 2)
+        for path, key in ((Path(files["key_file"]), "key_file"), (pages, "ui_config.dir")):
+            await agent.until(question)
+            away = path.rename(tmp_path / "away")
+            assert "restart warning" in await found(agent)
+            verdict = (await agent.send(f"GET {question}")).json()
+            [reason] = (each for each in verdict["Reasons"] if "could not start" in each)
+            assert (verdict["OK"], reason[:2], key in reason) == (False, "b ", True)
+            away.rename(path)
