@@ -75,6 +75,13 @@ class Directory:
             (self._path / name).unlink(missing_ok=True)
         return len(old)
 
+    def is_newest(self, file: Path) -> bool:
+        """Whether the file exists, and no snapshot here has a later time."""
+        try:
+            return file.exists() and all(each.string <= file.name for each in self._snapshots())
+        except OSError:
+            return False
+
     def foreign_file(self, info: SnapshotInfo) -> str:
         """The newest snapshot of another cluster; "" if this one has the data of another."""
         own = info.cluster_id[:8], _NO_ID

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import time
 from contextlib import aclosing, suppress
 from pathlib import Path
@@ -75,6 +74,7 @@ class Schedule:
     async def lead(self, term: int) -> None:
         """Make backups until cancelled."""
         self._may_retry = self.is_leading = True
+        self._own_file = ""  # other leaders may have written since
         following = self.context.tasks.supervise(self._follow_status, name="follow status")
         try:
             while True:
@@ -102,11 +102,11 @@ class Schedule:
         is_early = time.monotonic() - self._regular_s < settings.interval_s / 2
         is_extra = is_early or (left_ms > 0 and status.failure is None)
         self._is_requested = self._may_retry = False
-        if left_ms and not is_urgent and not await self._lacks_last_file(status):
+        directory = Directory(Path(settings.directory), self.context.datacenter)
+        if left_ms and not is_urgent and not await self._is_outdated(status, directory):
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), left_ms / 1000)
             return
-        directory = Directory(Path(settings.directory), self.context.datacenter)
         try:
             backup = await self._save(directory, term, is_extra=is_extra)
             if await self._write(Status(last=backup), index):
@@ -114,11 +114,14 @@ class Schedule:
         except (OSError, RegistryError) as error:
             await self._record_failure(error, status, index)
 
-    async def _lacks_last_file(self, status: Status) -> bool:
-        """Whether the last backup is out of this leader's reach. Its server may be gone."""
+    async def _is_outdated(self, status: Status, directory: Directory) -> bool:
+        """Whether the last backup is not the newest file, which an operator would restore.
+
+        It may be on a server that is gone. After a restore, the newest may be of blank servers.
+        """
         if status.last is None or status.failure or status.last.file == self._own_file:
             return False
-        return not await asyncio.to_thread(os.path.exists, status.last.file)
+        return not await asyncio.to_thread(directory.is_newest, Path(status.last.file))
 
     async def _prune(self, directory: Directory, keep: int, latest: Path) -> None:
         try:

@@ -220,9 +220,8 @@ async def test_a_blank_server_deletes_no_backup_and_names_the_good_one(tmp_path:
         await until(lambda: not empty.exists())
         assert (first.exists(), good.exists()) == (True, True)
         assert f"{good} is a backup of another" in await findings(agent)
-        first.unlink()  # the restored status names it
         (await agent.http.put("/v1/snapshot", content=good.read_bytes())).raise_for_status()
-        await next_backup(agent, first)
+        assert await next_backup(agent, first) > empty  # the newest file has the data again
         assert await findings(agent) == ""
 
 
