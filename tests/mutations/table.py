@@ -6,6 +6,7 @@ from mutations.engine_rules import ENGINE_RULES
 from mutations.member_rules import MEMBER_RULES
 from mutations.overload_rules import OVERLOAD_RULES
 from mutations.pool_rules import POOL_RULES
+from mutations.procedure_rules import PROCEDURE_RULES
 from mutations.raft_rules import RAFT_RULES
 from mutations.release_rules import RELEASE_RULES
 from mutations.restore_rules import RESTORE_RULES
@@ -20,6 +21,7 @@ RULES = (
     | DISK_RULES
     | MEMBER_RULES
     | POOL_RULES
+    | PROCEDURE_RULES
     | RESTORE_RULES
     | STATE_RULES
     | DISCOVERY_RULES

@@ -30,6 +30,7 @@ from simulation.faults.drills import DRILLS, ENGINE_DRILLS, NAMED_DRILLS
 from simulation.faults.members import rolling_upgrade
 from simulation.faults.starts import STARTS, plain_start
 from simulation.fleets.on_state import StateSite
+from simulation.procedures import run_procedures
 from simulation.workloads import WORKLOADS
 from simulation.workloads.backups import Backups
 from simulation.workloads.base import Workload
@@ -69,6 +70,7 @@ class Options:
     drills: str = ""
     fleet: str = ""
     faults: tuple[str, ...] = ()
+    steps: tuple[str, ...] = ()
     without: tuple[str, ...] = ()
     logs: str = ""
 
@@ -256,6 +258,18 @@ def _begin(scheduler: Scheduler, options: Options) -> None:
 def _finish(scheduler: Scheduler) -> Outcome:
     began_s = scheduler.now_s
     scheduler.run()
+    return _outcome(scheduler, began_s)
+
+
+def _operate(scheduler: Scheduler, options: Options) -> Outcome:
+    cluster = Cluster(scheduler, 0, {}, clients=0)
+    logging.root.handlers = [_LogReader(cluster)]
+    scheduler.at(3 * _OVERTIME_S, scheduler.fail, "stuck", "the run does not end")
+    run_procedures(cluster, options.steps)
+    return _outcome(scheduler, 0)
+
+
+def _outcome(scheduler: Scheduler, began_s: float) -> Outcome:
     scheduler.counts["virtual seconds"] = int(scheduler.now_s - began_s)
     digest = scheduler.digest.hexdigest()[:16]
     return Outcome(scheduler.seed, scheduler.failure, digest, +scheduler.counts)
@@ -279,12 +293,13 @@ def _discover(scheduler: Scheduler, seeds: Sequence[int], options: Options) -> I
 
 
 def _run(seeds: Sequence[int], options: Options) -> Iterator[Outcome]:
-    scheduler = Scheduler(start_of(seeds[0], options), print if options.logs else None)
-    is_discovery = options.fleet == "discovery"
+    show = partial(print, file=sys.stdout)  # also while the output of a command is captured
+    scheduler = Scheduler(start_of(seeds[0], options), show if options.logs else None)
+    is_calm = options.fleet in ("discovery", "procedures")
     # No setting turns the compression of gossip off, and it takes a sixth of a run's CPU time.
     swim = replace(LAN_SWIM, compresses=scheduler.rng("compression").random() < 0.05)
     # Frequent comparisons meet more faults. But their entries could hide a log that is stuck.
-    pause_s = 3600 if is_discovery else scheduler.rng("comparisons").choice((2.0, 60.0))
+    pause_s = 3600 if is_calm else scheduler.rng("comparisons").choice((2.0, 60.0))
     pauses = {"INTERVAL_S": pause_s, "RETRY_S": pause_s, "PAUSE_MIN_S": pause_s}
     with (
         substituted(scheduler),
@@ -292,8 +307,10 @@ def _run(seeds: Sequence[int], options: Options) -> Iterator[Outcome]:
         patch.multiple("registry.server.digests.comparer", **pauses),  # type: ignore[call-overload]
     ):
         try:
-            if is_discovery:
+            if options.fleet == "discovery":
                 yield from _discover(scheduler, seeds, options)
+            elif options.fleet == "procedures":
+                yield _operate(scheduler, options)
             else:
                 _begin(scheduler, options)
                 yield _finish(scheduler)

@@ -152,3 +152,18 @@ def test_a_flood_costs_the_service_only_without_refusals() -> None:
     options = f"{catcher.options} --seeds 0"
     simulate(options, "--until", "flood checked")
     assert "FAILED overload" in simulate(options, "--without", "overload-refusal", status=1)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_procedures_combine() -> None:
+    steps = "rotate_secrets stale_key_file replace_server rotate_ca rotate_gossip lose_all_servers"
+    simulate(f"--fleet procedures --seeds 0 --steps {steps}", "--until", "failures named")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_a_green_status_of_a_broken_cluster_is_noticed() -> None:
+    options = "--fleet procedures --seeds 0 --steps lost_token back_up other_acl_policy"
+    output = simulate(options, "--without", "green-settings", status=1)
+    assert re.search("FAILED false green: .*stranger at server", output)

@@ -148,9 +148,12 @@ class Agent(Host):
             self.remedies.pop(text)()
             self.start()
 
-    async def _run(self) -> None:
+    def read_startup(self) -> AgentStartup:
         keys = {**self.keys, "bind_addr": self.ip, "client_addr": self.ip}
-        self.node = _ObservedNode(_startup(json.dumps(keys)), front_ends(), LogTap())
+        return _startup(json.dumps(keys))
+
+    async def _run(self) -> None:
+        self.node = _ObservedNode(self.read_startup(), front_ends(), LogTap())
         self.node.agent, self._has_node = self, True
         # The garbage collector cannot see the cycle through cached responses and their metrics.
         metrics = self.node.resources.metrics

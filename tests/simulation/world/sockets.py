@@ -1,4 +1,4 @@
-"""Bound sockets, and the event loop's methods for the network. IPv4 only, without TLS."""
+"""Bound sockets, and the event loop's methods for the network. IPv4 only."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import errno
 import ipaddress
 import itertools
 import socket
+from asyncio.sslproto import SSLProtocol
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
@@ -114,6 +115,14 @@ class Socket:
         return self.waiting.popleft()
 
 
+class _TlsLayer(SSLProtocol):
+    def data_received(self, data: bytes) -> None:
+        for start in range(0, len(data), self.max_size):
+            part = data[start : start + self.max_size]
+            self.get_buffer(len(part))[: len(part)] = part
+            self.buffer_updated(len(part))
+
+
 class SocketCalls:
     """The part of `Process` that opens connections and reads sockets."""
 
@@ -125,7 +134,7 @@ class SocketCalls:
     async def create_server(
         self, factory: Callable[[], Any], *address: None, sock: Socket, ssl: None = None, **_: Any
     ) -> Socket:
-        assert ssl is None, "the simulator has no TLS"
+        assert ssl is None, "only accepted sockets have TLS"
         sock.set_reader(lambda: sock.waiting.popleft()[0].attach(factory()))
         return sock
 
@@ -146,7 +155,7 @@ class SocketCalls:
         local_addr: Address | None = None,
         **tls: object,
     ) -> tuple[Stream, Any]:
-        assert not tls.get("ssl"), "the simulator has no TLS"
+        assert not tls.get("ssl"), "only `start_tls` has TLS"
         assert local_addr in (None, (self.host.ip, 0)), "a host has one address"
         stream = sock or await self._connect((host, port))
         stream.attach(protocol := factory())
@@ -170,10 +179,30 @@ class SocketCalls:
         return ours
 
     async def connect_accepted_socket(
-        self, factory: Callable[[], Any], sock: Stream
-    ) -> tuple[Stream, Any]:
-        sock.attach(protocol := factory())
+        self, factory: Callable[[], Any], sock: Stream, ssl: Any = None, **limits: float
+    ) -> tuple[Any, Any]:
+        protocol = factory()
+        if ssl is not None:
+            return await self._shake_hands(
+                sock, protocol, ssl, server_side=True, **limits
+            ), protocol
+        sock.attach(protocol)
         return sock, protocol
+
+    async def start_tls(self, stream: Stream, protocol: Any, context: Any, **options: Any) -> Any:
+        return await self._shake_hands(
+            stream, protocol, context, call_connection_made=False, **options
+        )
+
+    async def _shake_hands(
+        self, stream: Stream, protocol: Any, context: Any, **options: Any
+    ) -> Any:
+        done = asyncio.Future[None]()
+        layer = _TlsLayer(asyncio.get_running_loop(), protocol, context, done, **options)
+        transport = layer._app_transport
+        stream.attach(layer)
+        await done
+        return transport
 
     def add_reader(self, sock: Socket, reader: Callable[..., object], *arguments: Any) -> None:
         sock.set_reader(lambda: reader(*arguments))

@@ -161,6 +161,10 @@ class Stream(asyncio.Transport):
         """Like `close`: the kernel still sends the bytes that it has, perhaps much later."""
         self.close()
 
+    def _force_close(self, error: Exception | None) -> None:
+        """The TLS layer of asyncio calls this."""
+        self.close()
+
     def reset(self) -> None:
         """Break the connection at both ends, as a firewall does. Bytes on their way are lost."""
         self._arrive(_Flag.RESET)

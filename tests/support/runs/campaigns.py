@@ -72,6 +72,12 @@ def _discovery(scale: float) -> Iterator[str]:
     yield f"simulation --fleet discovery --seeds 0-{last} --keep-going --counts"
 
 
+def _procedures(scale: float) -> Iterator[str]:
+    last = math.ceil(200 * scale) - 1
+    yield f"simulation --fleet procedures --seeds 0-{last} --keep-going --counts"
+    yield "pytest tests/cluster/test_procedures.py"
+
+
 def _on_engines(_scale: float) -> Iterator[str]:
     files = _files_with("ClusterOnChosenEngine", "tests/conformance", "tests/cluster")
     for engine in ("postgres", "etcd"):
@@ -228,6 +234,10 @@ CAMPAIGNS = {
     "network": Campaign(
         "a cluster whose network is cut, slow and lossy, for minutes",
         _tests("tests/cluster/test_network.py -s"),
+    ),
+    "procedures": Campaign(
+        "200 simulated and 6 real sequences of the manual's procedures; green must mean working",
+        _procedures,
     ),
     "random": Campaign("every randomized test with other values, 20 times", _randomized),
     "restore": Campaign(

@@ -116,11 +116,11 @@ class Version(NamedTuple):
         return last_start.startswith(f"{(self.site / 'registry').resolve()}\n")
 
 
-def released_version(site: Path) -> Version:
+def released_version(site: Path, *plugins: str) -> Version:
     """Take the last release from the history of the repository. Skips the test without it."""
     command = ["git", "-C", str(REPOSITORY), "archive", RELEASED_COMMIT, "registry", CLIENT]
     try:
-        archive = subprocess.run(command, capture_output=True, check=True).stdout
+        archive = subprocess.run([*command, *plugins], capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
         pytest.skip(f"git does not find the commit {RELEASED_COMMIT}: use a clone with its history")
     site.mkdir()

@@ -1,0 +1,75 @@
+"""What a sequence needs from its hosts, and real processes that provide it."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Protocol
+
+import dns.exception
+import dns.message
+import dns.query
+
+from registry.cli.init.cluster import Host
+from registry.testing.agent_cluster import loopback_address
+
+STOP_S = 60
+
+
+class Machines(Protocol):
+    """The hosts of agents. Each agent has the log engine "postgres"."""
+
+    def new_address(self) -> str: ...
+
+    def start(self, host: Host, arguments: Sequence[str], *, is_old: bool = False) -> None:
+        """Start `registry agent`, of the last release or of this version."""
+
+    def stop(self, host: Host, *, kills: bool) -> None:
+        """Send SIGKILL or SIGTERM if the agent runs, and wait for its end."""
+
+    def resolve(self, host: Host, service: str) -> list[str] | None:
+        """Return the addresses that the agent's DNS has for a service, or None."""
+
+    def note(self, event: str, detail: object = "") -> None: ...
+
+
+class Processes:
+    """Agents on loopback addresses. `old_path` is the `PYTHONPATH` of the last release."""
+
+    def __init__(self, logs: Path, old_path: str, engine_arguments: Sequence[str]) -> None:
+        self._logs, self._old_path, self._engine_arguments = logs, old_path, engine_arguments
+        self._running: dict[Host, subprocess.Popen[bytes]] = {}
+
+    def new_address(self) -> str:
+        return loopback_address()
+
+    def start(self, host: Host, arguments: Sequence[str], *, is_old: bool = False) -> None:
+        command = [sys.executable, "-m", "registry", "agent", *arguments, *self._engine_arguments]
+        variables = os.environ | ({"PYTHONPATH": self._old_path} if is_old else {})
+        with open(self._logs / f"{host.name}.log", "ab") as log:
+            self._running[host] = subprocess.Popen(
+                command, cwd=self._logs, env=variables, stdout=log, stderr=log
+            )
+
+    def stop(self, host: Host, *, kills: bool) -> None:
+        if process := self._running.get(host):
+            (process.kill if kills else process.terminate)()
+            process.wait(STOP_S)
+
+    def resolve(self, host: Host, service: str) -> list[str] | None:
+        question = dns.message.make_query(f"{service}.service.consul", "A")
+        try:
+            reply = dns.query.udp(question, host.address, timeout=3, port=8600)
+        except (OSError, dns.exception.Timeout):
+            return None
+        return [str(record) for rows in reply.answer for record in rows]
+
+    def note(self, event: str, detail: object = "") -> None:
+        print(event, detail, flush=True)
+
+    def close(self) -> None:
+        for host in self._running:
+            self.stop(host, kills=True)
