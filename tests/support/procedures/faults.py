@@ -75,8 +75,8 @@ def other_acl_policy(site: Site) -> None:
     site.mistake = Mistake((rf"{host.name}\b", "default_policy"), remedy)
 
 
-def lost_token(site: Site) -> None:
-    host, kind = site.rng.choice(site.hosts), site.rng.choice(("agent", "dns"))
+def lost_token(site: Site, kind: str = "agent") -> None:
+    host = site.rng.choice(site.hosts)
     token = site.client(host, site.tokens(host)[kind]).get("/v1/acl/token/self").json()
     site.run(f"acl token delete -id={token['AccessorID']}")
     name = host.name if kind == "agent" else DNS_TOKEN
@@ -86,6 +86,10 @@ def lost_token(site: Site) -> None:
             site.run(f"init -create-tokens -revive={name}")
 
     site.mistake = Mistake((rf"{name}\b" if kind == "agent" else "dns", "token"), remedy)
+
+
+def lost_dns_token(site: Site) -> None:
+    lost_token(site, "dns")
 
 
 def damaged_backup(site: Site) -> None:
@@ -98,4 +102,11 @@ def damaged_backup(site: Site) -> None:
 
 
 FAULTS = (killed_agent, all_killed, new_leader, emptied_disk)
-MISTAKES = (stopped_agent, stale_key_file, other_acl_policy, lost_token, damaged_backup)
+MISTAKES = (
+    stopped_agent,
+    stale_key_file,
+    other_acl_policy,
+    lost_token,
+    lost_dns_token,
+    damaged_backup,
+)

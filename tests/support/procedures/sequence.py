@@ -54,14 +54,18 @@ def run_sequence(machines: Machines, root: Path, rng: random.Random, steps: Sequ
                 probes.add_values(site)
             machines.note(f"step {name}")
             STEPS[name](site)
-            _judge(site, users)
-            if site.mistake and (STEPS[name] not in MISTAKES or number == len(steps)):
+            is_mistake = STEPS[name] in MISTAKES
+            _judge(site, users, must_name=is_mistake)
+            if site.mistake and (not is_mistake or number == len(steps)):
                 site.mend()
                 _judge(site, users)
 
 
-def _judge(site: Site, users: probes.Probes) -> None:
-    """Wait until the probes pass and `status` is green, or until `status` names the mistake."""
+def _judge(site: Site, users: probes.Probes, *, must_name: bool = False) -> None:
+    """Wait until the probes pass and `status` is green, or until `status` names the mistake.
+
+    A procedure may have ended a mistake. A new one must be named, even if a cache still hides it.
+    """
     began_s = explained_s = time.monotonic()
     while True:
         probed_s, failures = time.monotonic(), users.failures()
@@ -70,7 +74,9 @@ def _judge(site: Site, users: probes.Probes) -> None:
             site.machines.note("failures named" if failures else "mistakes named early")
             return
         # Servers of the last release cannot be checked, so `status` is never green with them.
-        if not failures and (not status or site.is_old or site.mistake):
+        # Two slow restarts of an agent count as flapping for ten minutes.
+        is_excused = site.is_old or ("(flapping)" in text and "Self-checks: pass" in text)
+        if not (failures or must_name) and (not status or is_excused or site.mistake):
             site.machines.note("probes passed")
             return
         site.machines.note("probes repeated", failures)
