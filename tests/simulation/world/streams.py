@@ -138,6 +138,9 @@ class Stream(asyncio.Transport):
         elif not self._protocol.eof_received():
             self.close()
 
+    def has_input_ended(self) -> bool:
+        return any(isinstance(each, _Flag) for each in self._received)
+
     def pause_reading(self) -> None:
         self._is_reading = False
 

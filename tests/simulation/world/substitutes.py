@@ -31,6 +31,7 @@ from simulation.world.host import Host
 from simulation.world.process import current_process, running
 from simulation.world.scheduler import Scheduler
 from simulation.world.sockets import Socket
+from simulation.world.streams import Stream
 
 #: The feature level of simulated agents. With that of a next version, there is an upgrade.
 PRETENDED_LEVEL = FEATURE_LEVEL + 1
@@ -136,6 +137,9 @@ def substituted(scheduler: Scheduler) -> Iterator[None]:
     with ExitStack() as stack:
         stack.enter_context(patch("registry.raft.shell.group_commit.SyncThread", _SyncThread))
         stack.enter_context(patch("registry.runtime.sandbox._submit", _sandbox_job))
+        stack.enter_context(
+            patch("registry.runtime.listener._has_input_ended", Stream.has_input_ended)
+        )
         stack.enter_context(
             patch("registry.runtime.tasks._imported", {})
         )  # a first import takes a job

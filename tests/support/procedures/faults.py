@@ -35,7 +35,9 @@ def emptied_disk(site: Site) -> None:
 
 
 def stopped_agent(site: Site) -> None:
-    site.stop(host := site.spare(site.rng.choice(site.hosts)), kills=True)
+    """Not one of more than three servers: autopilot would remove it, and nothing would fail."""
+    hosts = [each for each in site.hosts if len(site.servers) == 3 or not each.is_server]
+    site.stop(host := site.spare(site.rng.choice(hosts)), kills=True)
 
     def remedy() -> None:
         if host in site.stopped:
