@@ -70,7 +70,9 @@ def probe(release: str) -> None:
     for service in ("dns", "dns-fallback", "client"):
         look_up(f"{release}-{service}")
     peers = call(release, "GET operator/raft/configuration")["Servers"]
-    nodes = [each for each in call(release, "GET catalog/nodes") if each["Node"] != "db"]
+    nodes = [
+        each for each in call(release, "GET catalog/nodes") if each["Node"].startswith(release)
+    ]
     # Only an agent with a good token can write its metadata.
     assert all("kubernetes-node" in each["Meta"] for each in nodes), nodes
     voters = sorted(each["Node"] for each in peers if each["Voter"])
