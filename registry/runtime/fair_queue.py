@@ -40,8 +40,11 @@ CALM_S: Final = 1.5
 #: This excess is no overload: by default, one address can have no more requests at work.
 EXCESS_MAX: Final = 256
 
-#: Nor is this one after input was backed up, until a client gives up: a burst takes long to read.
+#: Nor is this one while the clients are patient. They may be starting one after the other.
 BURST_MAX: Final = 12_000
+
+#: After this wait clients are about to give up, unless they came in a burst that took long to read.
+PATIENCE_S: Final = 1.5
 
 #: A client that gives up after a long wait adds this much. Few costly requests can overload too.
 _GIVEN_UP_EXCESS: Final = 32
@@ -179,10 +182,12 @@ class FairQueue:
             return
         self._record = self._excess
         self._growing_rounds = min(self._growing_rounds + 1, GROWING_ROUNDS)
-        allowed = BURST_MAX if self._had_backlog and not self._has_lost_client else EXCESS_MAX
+        is_late = bool(self.tickets) and now_s - self.oldest.arrived_s > PATIENCE_S
+        loses_clients = self._has_lost_client or (is_late and not self._had_backlog)
+        allowed = EXCESS_MAX if loses_clients else BURST_MAX
         begins = self._growing_rounds == GROWING_ROUNDS and self._excess > allowed
         if begins or self.is_overloaded:
-            self._overload_ends_s = now_s + CALM_S
+            self._overload_ends_s, self._has_lost_client = now_s + CALM_S, True
 
     def _refuse(self, ticket: Ticket) -> None:
         if self._log_limiter.admits():

@@ -51,6 +51,7 @@ def service(monkeypatch: pytest.MonkeyPatch) -> Service:
         pytest.param([(1, 1000, 10), (100, 10, 10)], id="1,000 clients that wait"),
         pytest.param([(100, 3, 1), (100, 1, 1)], id="200 clients start on a starved machine"),
         pytest.param([(5, 200, 10), (100, 0, 10)], id="a burst"),
+        pytest.param([(30, 50, 30), (100, 30, 30)], id="600 clients that wait start over 3 s"),
     ],
 )
 def test_a_long_wait_is_no_overload(service: Service, phases: list[tuple[int, int, int]]) -> None:
@@ -75,6 +76,12 @@ async def test_a_burst_may_take_long_to_read(
             service.queue.oldest.withdraw()
     service.run(30, 100, 100)
     assert bool(service.refused) == is_overload
+
+
+def test_a_flood_is_refused_before_its_clients_give_up(service: Service) -> None:
+    for _ in range(50):
+        service.run(1, 40, 10)
+        assert service.now_s - service.queue.oldest.arrived_s < 2
 
 
 def test_only_the_excess_of_the_loud_caller_is_refused(service: Service) -> None:
