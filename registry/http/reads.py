@@ -33,7 +33,7 @@ from registry.http.filter import filter_errors
 from registry.http.long_responses import set_list
 from registry.http.outdated_indexes import OutdatedIndexes
 from registry.http.params import FILTER, NEAR, NO_PATH, NODE_META
-from registry.http.urgency import WAITING
+from registry.http.urgency import seems_to_block
 from registry.runtime.pacing.refusable import Refusable, before_costly_step
 from registry.server.reading.filters import Predicate, compile_soon
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
@@ -108,7 +108,7 @@ async def respond(
         render = partial(outdated.note_and_render, key, render)
         only_seems_to_block = outdated.has(key, options.min_index)
     else:
-        only_seems_to_block = not WAITING.isdisjoint(request.query.names)
+        only_seems_to_block = seems_to_block(request)
     try:
         if not only_seems_to_block:
             return await request.responder(request, query, options, render)

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from registry.http.api import ApiRequest
 from registry.runtime.fair_queue import Flow
 from registry.runtime.shares import VITAL_BYTES_MAX, CallerPath, Urgency
 
@@ -37,6 +38,11 @@ def urgency_of(method: str, pattern: str, query: bytes, body_bytes: float) -> Ur
 def is_plain_read(method: str, pattern: str, parameters: Iterable[str]) -> bool:
     """Whether a request certainly neither writes nor waits for a change."""
     return method == "GET" and pattern != _STREAM and WAITING.isdisjoint(parameters)
+
+
+def seems_to_block(request: ApiRequest) -> bool:
+    """Whether it has a parameter of blocking reads, even one that its endpoint ignores."""
+    return not WAITING.isdisjoint(request.query.names)
 
 
 def flow_of(

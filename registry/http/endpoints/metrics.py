@@ -23,6 +23,7 @@ from registry.http.operations import (
     one_of,
 )
 from registry.http.subjects import of_paths
+from registry.runtime.pacing.refusable import Refusable, before_costly_step
 from registry.state.acl.declarations import hides_name
 
 routes = Routes()
@@ -53,7 +54,9 @@ async def metrics(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     if not _wants_prometheus(request):
         await agent.metrics.refresh()
-        return json_response(agent.metrics.summary(await _hidden(agent)))
+        hides = await _hidden(agent)
+        await _before_rendering()
+        return json_response(agent.metrics.summary(hides))
     if agent.config.telemetry.prometheus_retention_time_ns <= 0:
         raise _NO_PROMETHEUS.error()
     return await _prometheus_response(agent)
@@ -86,7 +89,14 @@ async def _hidden(agent: AgentFacade) -> Hides:
 async def _prometheus_response(agent: AgentFacade) -> ApiResponse:
     metrics, hides = agent.metrics, await _hidden(agent)
     process, _ = await asyncio.gather(asyncio.to_thread(_process_text), metrics.refresh())
+    await _before_rendering()
     return ApiResponse(200, (render(metrics, hides) + process).encode(), CONTENT_TYPE)
+
+
+async def _before_rendering() -> None:
+    """Otherwise all requests that have waited for the values would render them at once."""
+    with Refusable("metrics"):  # also with `?index=`, which is ignored
+        await before_costly_step("render")
 
 
 def _process_text() -> str:

@@ -64,6 +64,17 @@ async def test_a_read_that_cannot_block_is_refused_but_no_watcher_that_is_behind
     assert statuses == [200, 200, 429, 429]
 
 
+@pytest.mark.parametrize(
+    "url", ["/metrics", "/metrics?index=9", "/v1/agent/metrics", "/v1/query/a/execute?index=9"]
+)
+async def test_costly_reads_that_never_block_take_a_turn_in_the_usual_lane(
+    client: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch, url: str
+) -> None:
+    lane = running_lanes()[Urgency.USUAL]
+    monkeypatch.setattr(lane, "take_turn", AsyncMock(side_effect=WaitedTooLong))
+    assert (await client.get(url)).status_code == 429
+
+
 async def for_client(work: Awaitable[int]) -> int:
     current_caller.set(("client",))
     with Refusable("read"):
