@@ -139,7 +139,7 @@ def test_each_endpoint_of_the_ui_and_each_topic_declares_its_subjects() -> None:
                 query = "node=x&service=x&session=x&enable=true"
                 requests += [f"{method.upper()} {path}?{query}" for method in methods]
         opened = [each.partition("?")[0] for each in requests if not is_blocked(client, each)]
-        without_names = ("panels", "rebuild", "start", "summary", "times")
+        without_names = ("panels", "start", "summary", "times")
         assert sorted(opened) == [f"GET /v1/internal/ui/{name}" for name in without_names]
         client.put("/v1/agent/check/register", json_body={"Name": "changes the node", "TTL": "1h"})
         assert client.get("/v1/timeline?kind=node,check").json()["Entries"] == []

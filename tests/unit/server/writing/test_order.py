@@ -144,7 +144,9 @@ async def test_without_access_control_a_value_for_a_secret_goes_nowhere(
     index = (await agent.ok("GET kv/a"))[0]["ModifyIndex"]
     snapshot = (await agent.send("GET snapshot")).content
     async with guarded_agent({"witness": witness}, acl={"enabled": False}) as unchecked:
-        assert (await unchecked.http.put("/v1/snapshot", content=snapshot)).is_success
+        assert (
+            await unchecked.http.put("/v1/snapshot?allow-missing-keys", content=snapshot)
+        ).is_success
         session = (await unchecked.ok("PUT session/create", body={"Checks": []}))["ID"]
         witness.seen.clear()
         for form in ("", "?dry-run", f"?cas={index}", f"?acquire={session}", f"?release={session}"):
