@@ -95,7 +95,8 @@ def asks_with_extremes(target: Target) -> None:
         head = f"GET {path}?{pairs} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
         with dial(server, "http") as connection:
             push(connection, head.encode())
-            answer = drain(connection, seconds=0.5)
+            connection.settimeout(30)  # some ask all members, and invented ones never answer
+            answer = connection.recv(300)
         assert answer.startswith(b"HTTP/1.1 "), f"{path}: {answer[:300]!r}"
 
 
