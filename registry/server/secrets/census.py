@@ -22,9 +22,8 @@ from registry.server.secrets.calls import NeededKey
 from registry.server.secrets.envelope import decode_envelope, wrapping_key
 from registry.state.base import max_index
 from registry.state.kv import SECRETS_INDEX
-from registry.state.machine import SCHEMA, StateMachine
-from registry.state.schema import declared_in
-from registry.state.secret_rows import SecretRows
+from registry.state.machine import StateMachine
+from registry.state.secret_rows import SECRET_TABLES, SecretRows
 from registry.storage.store import Reader, prefix_stop
 
 #: The data keys with which a plugin's key service is tried. A key of the file needs only one.
@@ -38,8 +37,7 @@ class KeyCensus:
     """Counts the secrets in rows by their keys."""
 
     def __init__(self) -> None:
-        self._tables = declared_in(SCHEMA.modules, SecretRows)
-        self._prefixes = tuple(table.prefix for table in self._tables)
+        self._prefixes = tuple(table.prefix for table in SECRET_TABLES)
         self._keys: dict[str, NeededKey] = {}
         self.rows_read = 0
         #: One row for each key and table, with its ciphertext.
@@ -52,11 +50,11 @@ class KeyCensus:
     def add(self, row: bytes, value: bytes) -> None:
         """Count any row of the state."""
         if row.startswith(self._prefixes):
-            table = next(each for each in self._tables if row.startswith(each.prefix))
+            table = next(each for each in SECRET_TABLES if row.startswith(each.prefix))
             self._count(table, [(row, value)])
 
     def scan(self, reader: Reader, throttle: Throttle) -> None:
-        for table in self._tables:
+        for table in SECRET_TABLES:
             rows = reader.scan(table.prefix, prefix_stop(table.prefix))
             self._count(table, throttle.through(rows))
 
