@@ -83,6 +83,8 @@ class Stub:
                 body = self.rfile.read(length := int(self.headers.get("Content-Length") or 0))
                 if len(body) < length:
                     return  # the sender was killed in the middle of its request
+                if self.headers.get("Transfer-Encoding") == "chunked":  # a file
+                    body = b"".join(iter(self.read_chunk, b""))
                 headers = {name.lower(): value for name, value in self.headers.items()}
                 request = StubRequest(self.command, self.path, body, headers)
                 stub.requests.append(request)
@@ -94,6 +96,10 @@ class Stub:
                 self.end_headers()
                 with suppress(ConnectionError):  # a command may close the connection early
                     self.wfile.write(answer)
+
+            def read_chunk(self) -> bytes:
+                size = int(self.rfile.readline() or b"0", 16)
+                return self.rfile.read(size + 2)[:size]
 
             do_GET = do_PUT = do_POST = do_DELETE = handle_any
 

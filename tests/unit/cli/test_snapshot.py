@@ -176,10 +176,13 @@ def test_a_long_restore_reports_its_progress(
 
     def record(text: str) -> None:
         messages.append(text)
-        if len(messages) == 2:
+        if len(messages) >= 2:
             twice.set()
 
     def restored(request: StubRequest) -> tuple[int, bytes]:
+        assert request.body == (tmp_path / "a.snap").read_bytes()
+        messages.clear()  # those from the time of sending
+        twice.clear()
         assert twice.wait(20)
         return 200, b""
 
