@@ -147,7 +147,12 @@ def _create_tokens(directory: ClusterDirectory, wait_s: float, revived: Sequence
     wanted = directory.tokens()
     if unknown := [name for name in revived if name not in wanted]:
         raise UsageError(f"-revive={unknown[0]}: {directory.path} has no such host")
-    revoked = with_leader(servers, wait_s, lambda server: create_tokens(server, wanted, revived))
+    known = directory.revocations()
+    revoked, learned = with_leader(
+        servers, wait_s, lambda it: create_tokens(it, wanted, revived, known)
+    )
+    if learned != known:
+        directory.save_revocations(learned)
     if DNS_TOKEN in revoked:
         raise CommandError(
             f"The DNS token was deleted: bring it back with -revive={DNS_TOKEN}, or write the "

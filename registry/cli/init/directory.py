@@ -35,6 +35,7 @@ from registry.cli.init.cluster import (
     host_files,
     new_id,
 )
+from registry.cli.init.tokens import Revocations, digest
 from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME
 from registry.client import Settings
 from registry.runtime.certificates import new_authority, new_key
@@ -60,6 +61,7 @@ class ClusterDirectory:
         self.admin, self.hosts, self.data = path / "admin", path / "hosts", path / "data"
         self._description = self.admin / "cluster.json"
         self._journal = self.admin / "unwritten-files.json"
+        self._revocations = self.admin / "revocations.json"
 
     def create(self, datacenter: str, hosts: Sequence[Host]) -> None:
         """Write a new cluster. Raises `CommandError` unless the directory is missing or empty."""
@@ -97,6 +99,8 @@ class ClusterDirectory:
         replaced = {each.name for each in hosts}
         kept = [each for each in cluster.servers if each.name not in replaced]
         validate_hosts([*kept, *hosts])
+        if (known := self.revocations()).unrecorded:  # or the new hosts would count among them
+            self.save_revocations(known)
         servers = (*kept, *(each for each in hosts if each.is_server))
         self._write_hosts(msgspec.structs.replace(cluster, servers=servers), hosts)
 
@@ -159,6 +163,20 @@ class ClusterDirectory:
             if name == path.parent.name and not is_removed:
                 tokens[name] = agent_token(cluster, name, secret)
         return tokens
+
+    def revocations(self) -> Revocations:
+        """Raises `CommandError`."""
+        if self._revocations.exists():
+            return read_json(self._revocations, Revocations)
+        # Version 1.0 kept each token in this folder until it had created it.
+        if not (folder := self.admin / "pending-tokens").exists():
+            return Revocations()
+        pending = [read_json(it, dict[str, Any]).get("SecretID") for it in folder.glob("*.json")]
+        created = (each for each in self.tokens().values() if each["SecretID"] not in pending)
+        return Revocations(unrecorded=frozenset(map(digest, created)))
+
+    def save_revocations(self, known: Revocations) -> None:
+        replace_private_file(self._revocations, msgspec.json.encode(known, order="sorted"))
 
     def client_settings(self, server: Host) -> Settings:
         """The settings of a client with the management token."""

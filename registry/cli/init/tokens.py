@@ -3,7 +3,8 @@
 A token is missing after a restore, and also after an operator has deleted it. To tell these apart,
 the cluster keeps a record of the tokens that it has had. A restore takes the record back together
 with the tokens, and a deletion does not. The record is a policy that has only comments, because
-only those who may create tokens can change a policy.
+only those who may create tokens can change a policy. The directory notes each deletion that the
+command has seen, so that a later restore does not hide it.
 """
 
 from __future__ import annotations
@@ -11,26 +12,47 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Mapping
 
+import msgspec
+
 from registry.cli.acl.ensure import ensure_policy, ensure_token, find_policy, tokens_by_secret
 from registry.cli.acl.objects import Fields
+from registry.cli.output import warn
 from registry.client import Client
 
 _RECORD = "registry-init-record"
 _DESCRIPTION = "Grants nothing. `registry init` does not create the tokens with these digests again"
 
 
+class Revocations(msgspec.Struct, frozen=True):
+    """What a directory knows of deleted tokens, by `digest`."""
+
+    deleted: frozenset[str] = frozenset()
+    #: Created by version 1.0, which kept no record.
+    unrecorded: frozenset[str] = frozenset()
+
+
+def digest(token: Fields) -> str:
+    return hashlib.sha256(token["SecretID"].encode()).hexdigest()[:12]
+
+
 def create_tokens(
-    server: Client, wanted: Mapping[str, Fields], revived: Collection[str]
-) -> list[str]:
-    """Return the names of the tokens that stay revoked. Raises the errors of `Client`."""
-    record = set(find_policy(server, _RECORD).get("Rules", "").splitlines())
+    server: Client, wanted: Mapping[str, Fields], revived: Collection[str], known: Revocations
+) -> tuple[list[str], Revocations]:
+    """Return the names that stay revoked, and the new `known`. Raises the errors of `Client`."""
+    record = set(find_policy(server, _RECORD).get("Rules", "").split()) - {"#"}
     existing, revoked = tokens_by_secret(server), []
+    deleted, unrecorded = known.deleted - {digest(wanted[it]) for it in revived}, known.unrecorded
+    present = {digest(token) for token in wanted.values() if token["SecretID"] in existing}
+    if not record and present & unrecorded:  # the state is that of 1.0, and not a blank one
+        record, unrecorded = set(unrecorded), frozenset()
+    missing = (record | deleted) - present
     for name, token in wanted.items():
-        line = f"# {hashlib.sha256(token['SecretID'].encode()).hexdigest()[:12]}"
-        if line in record and token["SecretID"] not in existing and name not in revived:
+        if digest(token) in missing and name not in revived:
             revoked.append(name)
-        else:
-            ensure_token(server, token, existing)
-            record.add(line)
-    ensure_policy(server, _RECORD, "".join(f"{line}\n" for line in sorted(record)), _DESCRIPTION)
-    return revoked
+            continue
+        if digest(token) in deleted:
+            warn(f"The deleted token of {name} exists again. Delete it, or add -revive={name}.")
+        ensure_token(server, token, existing)
+        record.add(digest(token))
+    ensure_policy(server, _RECORD, "".join(f"# {each}\n" for each in sorted(record)), _DESCRIPTION)
+    return revoked, Revocations(deleted | {digest(wanted[it]) for it in revoked}, unrecorded)
