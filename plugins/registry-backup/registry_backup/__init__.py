@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from html import escape
 from typing import TYPE_CHECKING, Any
 
@@ -43,6 +44,11 @@ async def _report(context: PluginContext, request: None, node: str) -> Report:
     return await schedule.report()
 
 
+async def _inspect(context: PluginContext, request: None, node: str) -> Report:
+    schedule: Schedule = context.state
+    return await schedule.inspect()
+
+
 async def _request_backup(context: PluginContext, request: None, node: str) -> None:
     context.state.request_backup()
 
@@ -55,6 +61,7 @@ async def _verify(context: PluginContext, is_new: bool, node: str) -> Verdict | 
 REPORT = CallHandler(
     name="report", request=None, response=Report, answer=_report, needs=("operator", "", "read")
 )
+INSPECT = msgspec.structs.replace(REPORT, name="inspect", answer=_inspect)
 
 #: Only for management tokens: both read the whole state.
 BACK_UP = CallHandler(name="back-up", request=None, response=None, answer=_request_backup)
@@ -63,6 +70,13 @@ VERIFY = CallHandler(name="verify", request=bool, response=Verdict | None, answe
 
 async def _ask_leader(handler: CallHandler, request: Request, body: object = None) -> Any:
     return await request.state.context.call(handler, body, token=request.state.api_request.token)
+
+
+async def _full_report(call: Callable[..., Awaitable[Report]], **options: str) -> Report:
+    try:
+        return await call(INSPECT, None, **options)
+    except NotFound:  # a leader of version 1.0
+        return await call(REPORT, None, **options)
 
 
 async def _findings(context: PluginContext) -> list[Finding]:
@@ -81,7 +95,7 @@ async def _findings(context: PluginContext) -> list[Finding]:
 
 
 async def _panel(request: PanelRequest) -> str:
-    report = await request.context.call(REPORT, None)  # the client has the panel's permission
+    report = await _full_report(request.context.call)  # the client has the panel's permission
     cells = (map(escape, row) for row in rows(report))
     return "<table>" + "".join(f"<tr><th>{a}</th><td>{b}</td></tr>" for a, b in cells) + "</table>"
 
@@ -113,7 +127,7 @@ def registry_leader_tasks() -> list[LeaderTask]:
 
 @hookimpl
 def registry_calls() -> list[CallHandler]:
-    return [REPORT, BACK_UP, VERIFY]
+    return [REPORT, INSPECT, BACK_UP, VERIFY]
 
 
 @hookimpl
@@ -128,7 +142,9 @@ def registry_http_routes() -> list[HttpRoute]:
 
     async def status(request: Request) -> Response:
         """Return the last backup, the last failure since then, and when the next one is due."""
-        report = await _ask_leader(REPORT, request)
+        report = await _full_report(
+            request.state.context.call, token=request.state.api_request.token
+        )
         return Response(msgspec.json.encode(report), media_type="application/json")
 
     async def back_up(request: Request) -> Response:

@@ -50,7 +50,7 @@ def _status(arguments: argparse.Namespace) -> int:
     else:
         for label, text in rows(report):
             print(f"{label:<14}{text}")
-    return 0 if report.last and not report.failure else 1
+    return 0 if report.last and not (report.failure or report.problems) else 1
 
 
 def rows(report: Report) -> Iterator[tuple[str, str]]:
@@ -62,7 +62,12 @@ def rows(report: Report) -> Iterator[tuple[str, str]]:
         yield "Last backup", "none"
     if failure := report.failure:
         yield "Failed", f"{_time(failure.time_ms)} on {failure.node}: {failure.error}"
+    for problem in report.problems:
+        yield "Problem", problem
     yield "Next backup", _time(report.next_time_ms)
+    if count := report.unpruned:
+        advice = "delete them when you no longer need them"
+        yield "Never pruned", f"{count} of the files, of version 1.0 or an ended series: {advice}"
 
 
 def _now(arguments: argparse.Namespace) -> int:

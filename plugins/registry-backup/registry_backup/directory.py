@@ -26,7 +26,9 @@ class Directory:
     def __init__(self, path: Path, datacenter: str) -> None:
         self._path, self._datacenter = path, datacenter
         name = re.escape(datacenter)
-        self._snapshot = re.compile(rf"{name}-\d{{8}}T\d{{6}}\.\d{{3}}Z-{_NAME_END}")
+        start = rf"{name}-\d{{8}}T\d{{6}}\.\d{{3}}Z-"
+        self._snapshot = re.compile(start + _NAME_END)
+        self._without_series = re.compile(rf"{start}\d+\.snap")  # of version 1.0
         self._partial = re.compile(rf"\.{name}\.term-(\d+)\.partial")
 
     def partial_path(self, term: int) -> Path:
@@ -74,6 +76,15 @@ class Directory:
         for _, name in old:
             (self._path / name).unlink(missing_ok=True)
         return len(old)
+
+    def count_unpruned(self, latest: Path) -> int:
+        """The number of snapshots of version 1.0, and of series that `latest` has ended."""
+        if (last := self._snapshot.fullmatch(latest.name)) is None:
+            return 0
+        series = last["series"].removesuffix("-extra")
+        ended = sum(each["series"].removesuffix("-extra") != series for each in self._snapshots())
+        names = os.listdir(self._path)
+        return ended + sum(bool(self._without_series.fullmatch(name)) for name in names)
 
     def is_newest(self, file: Path) -> bool:
         """Whether the file exists, and no snapshot here has a later time."""

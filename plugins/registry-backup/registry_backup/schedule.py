@@ -17,8 +17,9 @@ from msgspec.structs import replace
 
 from registry.errors import RegistryError, Rejected
 from registry.hooks import Finding, PluginContext
+from registry.plugin_api import EXPECTED_KEY
 
-from .checks import Checker, schedule_findings
+from .checks import WAIT_S, Checker, schedule_findings
 from .directory import Directory, sync
 from .settings import Settings
 from .status import Backup, Failure, Report, Status, Verdict
@@ -59,6 +60,23 @@ class Schedule:
         due_ms = status.due_ms(self.context.settings.interval_s, _now_ms())
         return Report(last=status.last, failure=status.failure, next_time_ms=due_ms)
 
+    async def inspect(self) -> Report:
+        """The report, after a look at the files."""
+        report = await self.report()
+        if report.last is None or report.failure:
+            return report
+        file = Path(report.last.file)
+        directory = Directory(file.parent, self.context.datacenter)
+        try:
+            async with asyncio.timeout(WAIT_S):
+                if found := await self.findings():
+                    return replace(report, problems=tuple(f"{it.text} {it.remedy}" for it in found))
+                count = await asyncio.to_thread(directory.count_unpruned, file)
+        except (OSError, RegistryError) as error:
+            reason = str(error) or "no result yet; ask again"
+            return replace(report, problems=(f"The last backup is not checked: {reason}",))
+        return replace(report, unpruned=count)
+
     async def findings(self) -> list[Finding]:
         status, _ = await self._read()
         found = schedule_findings(status, self.context.settings.interval_s, _now_ms())
@@ -92,6 +110,9 @@ class Schedule:
     async def _step(self, term: int) -> None:
         """Make a backup if one is due. Otherwise wait until that may be so."""
         self._changed.clear()
+        with suppress(OSError, RegistryError):  # a full store must not prevent a backup
+            if await self.context.store.get(EXPECTED_KEY) is None:
+                await self.context.store.put(EXPECTED_KEY, b"")
         status, index = await self._read()
         settings: Settings = self.context.settings
         self._set_gauges(status.last)

@@ -53,3 +53,7 @@ class Report(Status, frozen=True, kw_only=True, rename="pascal"):
     """The body of `GET /v1/backup`."""
 
     next_time_ms: int
+    #: The findings of `registry status`, if the last attempt succeeded.
+    problems: tuple[str, ...] = ()
+    #: The number of snapshots that no backup will push out. It is 0 while anything is wrong.
+    unpruned: int = 0

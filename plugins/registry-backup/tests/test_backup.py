@@ -72,9 +72,9 @@ async def back_up(agent: InProcessAgent, after: Path) -> Path:
     return await next_backup(agent, after)
 
 
-async def findings(agent: InProcessAgent) -> str:
+async def findings(agent: InProcessAgent, check: str = "backup") -> str:
     found = (await agent.http.get("/v1/operator/findings")).raise_for_status().json()
-    return " ".join(each["Text"] for each in found if each["Check"] == "backup")
+    return " ".join(each["Text"] for each in found if each["Check"] == check)
 
 
 async def test_the_panel_shows_the_status(tmp_path: Path) -> None:
@@ -199,6 +199,46 @@ async def test_it_does_nothing_until_a_reload_configures_it(
         await next_backup(agent, first)
 
 
+async def test_backups_that_have_stopped_are_a_finding_until_the_plugin_is_disabled(
+    tmp_path: Path,
+) -> None:
+    async with agent_with({}) as agent:
+        assert await findings(agent, "plugins") == ""
+        agent.write_config("backup.json", section(tmp_path))
+        await agent.http.put("/v1/agent/reload")
+        file = await next_backup(agent)
+        assert await findings(agent, "plugins") == ""
+        agent.write_config("backup.json", {})
+        await agent.http.put("/v1/agent/reload")
+        assert 'plugin "backup"' in await findings(agent, "plugins")
+    for disable in ([], ["backup"]):
+        async with agent_in_process({}, config={"plugins": {"disable": disable}}) as agent:
+            (await agent.http.put("/v1/snapshot", content=file.read_bytes())).raise_for_status()
+            assert bool(await findings(agent, "plugins")) != bool(disable)
+
+
+async def test_the_status_counts_the_files_of_version_1_0(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (old := tmp_path / "dc1-20200101T000000.000Z-5.snap").touch()
+    async with agent_with(section(tmp_path, keep=1)) as agent:
+        await back_up(agent, await next_backup(agent))
+        assert await run("status", agent) == 0
+        assert "Never pruned  1 of the files" in capsys.readouterr().out
+        assert Directory(tmp_path, "dc1").count_unpruned(old) == 0
+        old.unlink()
+        assert (await status_of(agent))["Unpruned"] == 0
+
+
+async def test_a_file_that_is_not_checked_in_time_is_a_problem(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with agent_with(section(tmp_path)) as agent:
+        await next_backup(agent)
+        monkeypatch.setattr(schedule, "WAIT_S", 0)
+        assert "is not checked" in (await status_of(agent))["Problems"][0]
+
+
 async def test_with_access_control_it_needs_no_token_but_its_clients_do(tmp_path: Path) -> None:
     async with agent_with({**section(tmp_path), "acl": ACL}) as started:
         agent = Guarded(started)
@@ -220,8 +260,10 @@ async def test_a_blank_server_deletes_no_backup_and_names_the_good_one(tmp_path:
         await until(lambda: not empty.exists())
         assert (first.exists(), good.exists()) == (True, True)
         assert f"{good} is a backup of another" in await findings(agent)
+        assert (await status_of(agent))["Unpruned"] == 0  # no advice to delete the good ones
         (await agent.http.put("/v1/snapshot", content=good.read_bytes())).raise_for_status()
         assert await next_backup(agent, first) > empty  # the newest file has the data again
+        assert (await status_of(agent))["Unpruned"] == 4
         assert await findings(agent) == ""
 
 
@@ -256,6 +298,8 @@ async def test_verify_and_the_findings_notice_a_missing_key_and_a_damaged_file(
             (file.unlink, "No such file"),
         ):
             harm()
+            assert await run("status", agent, f"-token={ROOT}") == 1
+            assert reason in capsys.readouterr().out
             assert reason in await findings(agent)
             assert await run("verify", agent, f"-token={ROOT}") == 1
             assert reason in capsys.readouterr().err

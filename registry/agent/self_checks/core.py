@@ -10,10 +10,12 @@ from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.tokens import TokenCheck
 from registry.errors import ConfigError
 from registry.hooks import SelfCheck
+from registry.plugin_api import EXPECTED_KEY
 from registry.runtime.wall_clock import now_ms
 from registry.server.secrets.findings import undecryptable, unshared_keys
 from registry.server.server import Server
 from registry.state.indexes import last_indexes
+from registry.state.plugin_store import plugins_with_key
 from registry.values.findings import LOG_ENGINE, RESTART, Finding
 from registry.values.times import time_text
 
@@ -29,6 +31,7 @@ def core_checks(server: Server) -> list[SelfCheck]:
         SelfCheck(name="disk", run=disk),
         SelfCheck(name=LOG_ENGINE, run=log_engine),
         SelfCheck(name="lost-data", run=partial(lost_data, server), where="leader"),
+        SelfCheck(name="plugins", run=partial(lost_plugins, server), where="leader"),
         SelfCheck(name=RESTART, run=restart),
         SelfCheck(name="secrets", run=lambda it: undecryptable(server.key_trials, it.node_name)),
         SelfCheck(
@@ -76,6 +79,20 @@ async def log_engine(agent: AgentFacade) -> list[Finding]:
     text = f"The server {name} {what} {log.engine}: {log.problem.rstrip('.')}."
     remedy = "See `registry docs engines`."
     return [Finding(check=LOG_ENGINE, severity="warning", text=text, remedy=remedy)]
+
+
+async def lost_plugins(server: Server, agent: AgentFacade) -> list[Finding]:
+    records = agent.plugins.records("registry_leader_tasks")
+    running = {each.name for each in records if agent.plugins.is_configured(each)}
+    return [
+        Finding(
+            severity="warning",
+            text=f'The plugin "{name}" has stopped: the leader lacks it or its settings.',
+            remedy="Give both to every server. To end it on purpose, add it to plugins.disable.",
+        )
+        for name in plugins_with_key(server.machine.reader, EXPECTED_KEY)
+        if name not in running and name not in agent.config.plugins.disable
+    ]
 
 
 async def lost_data(server: Server, agent: AgentFacade) -> list[Finding]:
