@@ -28,7 +28,7 @@ from support.log_engines.chosen_engine import shared_engine
 from support.network.netns import NamespaceNetwork, unavailable_reason
 from support.network.tunnels import tunnels
 from support.platforms.kube import CHART, KubeApiServer, kube_program, running_kube
-from support.platforms.pods import Kubelet, Pod
+from support.platforms.pods import Kubelet, Pod, by_name, files_of
 from support.plugins.packages import REPOSITORY
 
 pytestmark = pytest.mark.slow
@@ -255,6 +255,29 @@ def test_secrets_survive_upgrades_and_a_new_installation(release: Release) -> No
     release.kube.call("DELETE", path_of("v1", release.namespace, "secrets/registry-secrets"))
     with pytest.raises(HelmFailed, match="registry-secrets is missing"):
         release.helm("upgrade")
+
+
+def test_only_the_number_of_servers_reaches_a_running_pod(release: Release) -> None:
+    """With a key of the next version it could not restart, and `ok-to-stop` would never agree."""
+
+    def configurations(workloads: list[Any]) -> list[str]:
+        objects = by_name(release.workloads())
+        return [
+            "".join(files_of(volume, template, objects).values())
+            for template in (each["spec"]["template"] for each in workloads)
+            for volume in template["spec"]["volumes"]
+            if volume["name"] == "config"
+        ]
+
+    kinds = ("apps/v1/statefulsets", "apps/v1/daemonsets")
+    release.helm("install", values=documented("clients"))
+    running = release.objects(*kinds)
+    changes = "server.replicas=5,server.extraConfig.new_key=1,client.extraConfig.new_key=1"
+    release.helm("upgrade", "--reuse-values", f"--set=image.tag=next,{changes}")
+    server, client = configurations(running)
+    assert "new_key" not in server + client
+    assert '"min_quorum": 5' in server
+    assert ["new_key" in each for each in configurations(release.objects(*kinds))] == [True, True]
 
 
 # The pods

@@ -16,6 +16,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections import ChainMap
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -33,6 +34,9 @@ from support.platforms.kube import KubeApiServer
 from support.plugins.packages import REPOSITORY
 
 T = TypeVar("T")
+
+#: By kind and name.
+Objects = Mapping[tuple[str, str], Mapping[str, Any]]
 
 ENTRYPOINT = str(REPOSITORY / "examples" / "docker-compose" / "docker-entrypoint.sh")
 
@@ -100,7 +104,7 @@ class Kubelet:
     ) -> None:
         """`objects` are as the API server returns them, with their defaults."""
         self._directory, self._network, self._kube = directory, network, kube
-        self._objects = {(each["kind"], each["metadata"]["name"]): each for each in objects}
+        self._objects = by_name(objects)
         self._hosts_file = directory / "hosts"
         self._thread = ThreadPoolExecutor(1, initializer=_enter, initargs=(network.hosts[0],))
         self.pods: list[Pod] = []
@@ -118,7 +122,7 @@ class Kubelet:
         shutil.rmtree(own, ignore_errors=True)
         security = spec["securityContext"]
         volumes = {
-            each["name"]: self._volume(own / each["name"], each, security["fsGroup"])
+            each["name"]: self._volume(own / each["name"], each, template)
             for each in spec["volumes"]
         }
         for claim in workload.get("volumeClaimTemplates", ()):
@@ -239,12 +243,6 @@ class Kubelet:
         with self._hosts_file.open("r+") as file:
             file.write("\n".join(lines).ljust(4095) + "\n")
 
-    def _data(self, kind: str, name: str) -> dict[str, str]:
-        data = self._objects[kind, name]["data"]
-        if kind == "Secret":
-            return {key: base64.b64decode(value).decode() for key, value in data.items()}
-        return dict(data)
-
     def _variable(
         self, variable: Mapping[str, Any], fields: Mapping[str, str], earlier: Mapping[str, str]
     ) -> str:
@@ -252,7 +250,7 @@ class Kubelet:
             case {"valueFrom": {"fieldRef": {"fieldPath": path}}}:
                 return fields[path]
             case {"valueFrom": {"secretKeyRef": {"name": name, "key": key}}}:
-                return self._data("Secret", name)[key]
+                return _data(self._objects["Secret", name])[key]
         return _expanded(variable["value"], earlier)
 
     def _account(self, path: Path, namespace: str, name: str) -> Path:
@@ -262,21 +260,47 @@ class Kubelet:
         (path / "ca.crt").write_text(self._kube.ca_file.read_text())
         return path
 
-    def _volume(self, path: Path, volume: Mapping[str, Any], group: int) -> Path:
+    def _volume(self, path: Path, volume: Mapping[str, Any], template: Mapping[str, Any]) -> Path:
+        group = template["spec"]["securityContext"]["fsGroup"]
         if "emptyDir" in volume:
             return _writable(path, group)
-        if source := volume.get("secret"):
-            data = self._data("Secret", source["secretName"])
-        else:
-            source = volume["configMap"]
-            data = self._data("ConfigMap", source["name"])
+        (source,) = (value for key, value in volume.items() if key != "name")
         path.mkdir(parents=True)
-        for item in source.get("items") or [{"key": key, "path": key} for key in data]:
-            file = path / item["path"]
-            file.write_text(data[item["key"]])
+        for name, text in files_of(volume, template, self._objects).items():
+            file = path / name
+            file.write_text(text)
             file.chmod(source["defaultMode"])
             os.chown(file, 0, group)
         return path
+
+
+def by_name(objects: Sequence[Mapping[str, Any]]) -> Objects:
+    return {(each["kind"], each["metadata"]["name"]): each for each in objects}
+
+
+def files_of(
+    volume: Mapping[str, Any], template: Mapping[str, Any], objects: Objects
+) -> dict[str, str]:
+    """Return what a kubelet keeps in a volume of a pod, also of one that runs already."""
+    match volume:
+        case {"projected": {"sources": sources}}:
+            return dict(ChainMap(*(files_of(each, template, objects) for each in sources)))
+        case {"downwardAPI": {"items": items}}:
+            annotations = template["metadata"]["annotations"].items()
+            fields = {f"metadata.annotations['{key}']": value for key, value in annotations}
+            return {each["path"]: fields[each["fieldRef"]["fieldPath"]] for each in items}
+        case {"secret": source}:
+            data = _data(objects["Secret", source["secretName"]])
+        case _:
+            source = volume["configMap"]
+            data = _data(objects["ConfigMap", source["name"]])
+    return {each["path"]: data[each["key"]] for each in source.get("items", ())} or data
+
+
+def _data(found: Mapping[str, Any]) -> dict[str, str]:
+    if found["kind"] == "Secret":
+        return {key: base64.b64decode(value).decode() for key, value in found["data"].items()}
+    return dict(found["data"])
 
 
 def _enter(host: Host) -> None:

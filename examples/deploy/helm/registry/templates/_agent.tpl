@@ -1,6 +1,9 @@
 {{/* What servers and client agents share. Each template takes (list $ ROLE). */}}
 
-{{/* The files of the agent's ConfigMap. */}}
+{{/*
+The agent's configuration files. They are annotations of its pod, and so change only with the pod.
+From a ConfigMap, a running agent would get the keys of the next version, and could not restart.
+*/}}
 {{- define "registry.config" -}}
 {{- $ := first . }}{{ $role := last . }}{{ $values := $.Values -}}
 {{- $servers := printf "%s-server.%s.svc.%s" (include "registry.name" $) $.Release.Namespace $values.clusterDomain -}}
@@ -40,9 +43,6 @@
 
 {{- define "registry.serverConfig" -}}
 server: true
-bootstrap_expect: {{ .Values.server.replicas }}
-# The leader reloads this, and then removes surplus servers that could not leave.
-autopilot: {min_quorum: {{ .Values.server.replicas }}}
 ui_config: {enabled: true}
 {{- if .Values.acl.enabled }}
 secrets: {key_file: /etc/registry/keys/secrets-key}
@@ -78,9 +78,10 @@ plugins:
 labels:
   {{- merge (include "registry.selector" . | fromYaml) $own.podLabels | toYaml | nindent 2 }}
 annotations:
-  {{- /* Another number of servers needs no restart. */}}
-  {{- $config := regexReplaceAll `"(bootstrap_expect|min_quorum)": \d+` (include "registry.config" .) "" }}
-  {{- $ours := dict "checksum/config" (sha256sum $config) "kubectl.kubernetes.io/default-container" "registry" }}
+  {{- $ours := dict "kubectl.kubernetes.io/default-container" "registry" }}
+  {{- range $file, $text := include "registry.config" . | fromYaml }}
+  {{- $_ := set $ours (printf "config/%s" $file) $text }}
+  {{- end }}
   {{- merge $ours $own.podAnnotations | toYaml | nindent 2 }}
 {{- end }}
 
@@ -213,7 +214,18 @@ volumeMounts:
 - {name: data, emptyDir: {}}
 {{- end }}
 - name: config
-  configMap: {name: {{ include "registry.name" $ }}-{{ $role }}}
+  projected:
+    sources:
+      - downwardAPI:
+          items:
+            {{- range $file, $_ := include "registry.config" . | fromYaml }}
+            - {path: {{ $file }}, fieldRef: {fieldPath: "metadata.annotations['config/{{ $file }}']"}}
+            {{- end }}
+      {{- if $isServer }}
+      - configMap:
+          name: {{ include "registry.name" $ }}-server
+          items: [{key: 15-size.json, path: 15-size.json}]
+      {{- end }}
 {{- if $values.tls.enabled }}
 - name: tls
   secret:

@@ -1,12 +1,5 @@
 {{- if .Values.client.enabled }}
 {{- $role := list $ "client" }}
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  {{- include "registry.metadata" (list $ "client" "-client") | nindent 2 }}
-data:
-  {{- include "registry.config" $role | nindent 2 }}
----
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

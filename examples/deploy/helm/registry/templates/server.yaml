@@ -15,6 +15,10 @@ kind: ConfigMap
 metadata:
   {{- include "registry.metadata" (list $ "server" "-server") | nindent 2 }}
 data:
+  # It needs no restart. The leader reloads it, and removes surplus servers that could not leave.
+  15-size.json: |
+    {"bootstrap_expect": {{ $server.replicas }}, "autopilot": {"min_quorum": {{ $server.replicas }}}}
+  # For the checks of the next upgrade, and for pods of the chart 1.0.
   {{- include "registry.config" $role | nindent 2 }}
 ---
 apiVersion: v1
