@@ -572,12 +572,16 @@ class LoginType(msgspec.Struct, frozen=True, kw_only=True):
     A type whose values are always the same may describe them with `claims_type`: a `TypedDict` with
     one key, which holds a `TypedDict` of the values. Binding rules then write `KEY.NAME` for
     `value.NAME`, and a selector with an unknown name is refused.
+
+    `probe` receives the `Config`, and raises `LoginRefused` if no login could work now. The
+    self-checks call it on the leader, and wait for 1.5 seconds. A success counts for a minute.
     """
 
     name: str
     value_names: Callable[[Mapping[str, Any]], Any]
     verify: Callable[[Mapping[str, Any], str], Any]
     claims_type: type | None = None
+    probe: Callable[[Mapping[str, Any]], Any] | None = None
 
 
 class DiscoveryFailed(Exception):

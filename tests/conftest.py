@@ -6,6 +6,7 @@ import asyncio
 import gc
 import logging
 import math
+import os
 import signal
 from collections.abc import Callable, Generator, Iterator
 
@@ -17,6 +18,9 @@ from registry import builtins
 from support.runs import seeds
 
 builtins.register_state()
+
+# Whether an agent is green, here or in a child process, must not depend on this machine's disk.
+os.environ["REGISTRY_DISK_WARNING_PERCENT"] = "100"
 
 # Examples have no deadline, since other tests may keep the machine busy.
 settings.register_profile(

@@ -29,7 +29,7 @@ SYNCS_PER_S: Final = 200
 
 TokenKind = Literal["agent", "default", "dns"]
 
-Cause = Literal["unknown-token", "denied", "old-server", "rejected", "no-contact"]
+Cause = Literal["unknown-token", "denied", "old-server", "rejected", "no-contact", "unchecked"]
 
 
 def spread_s(nodes: int) -> float:
@@ -55,7 +55,7 @@ class Epoch(msgspec.Struct, frozen=True, array_like=True):
 class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
     """A "node", "service" or "check" that its agent cannot sync. `Service` is a name, or "".
 
-    The kind "agent" stands for all records of an agent that does not reach the leader.
+    The kind "agent" stands for all records of an agent that does not report to the leader.
     """
 
     node: str
@@ -134,7 +134,11 @@ class OwnRecordsCall(LeaderCall[OwnRecords], frozen=True, array_like=True):
 
 
 class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_like=True):
-    """Asks what the agents cannot sync: of the service with this name, or of all."""
+    """Asks what the agents cannot sync: of the service with this name, or of all.
+
+    The first lists the silent agents of that service. The second leaves those to the self-checks,
+    and ends with the client agents of which nothing is known.
+    """
 
     method = "blocked-records"
     level = RELEASE_LEVEL

@@ -18,7 +18,7 @@ LOGIN_LIMIT_S = 10.0
 
 
 def isolate_login_type(kind: LoginType, record: PluginRecord, hook: str) -> LoginType:
-    """Makes both functions async. `verify` returns valid claims or raises `LoginRefused`."""
+    """Makes its functions async. `verify` returns valid claims or raises `LoginRefused`."""
     call = partial(record.call_isolated, hook, limit_s=LOGIN_LIMIT_S)
 
     async def value_names(config: Mapping[str, Any]) -> Any:
@@ -39,7 +39,11 @@ def isolate_login_type(kind: LoginType, record: PluginRecord, hook: str) -> Logi
             # The client is anonymous, and the reason may contain parts of the configuration.
             raise LoginRefused("the auth method has failed; see the log of the leader") from error
 
-    return replace(kind, value_names=value_names, verify=verify)
+    # Not through the circuit breaker: a faulty probe must not pause logins.
+    probe = kind.probe and partial(
+        record.call, hook, kind.probe, limit_s=LOGIN_LIMIT_S, allowed_errors=(LoginRefused,)
+    )
+    return replace(kind, value_names=value_names, verify=verify, probe=probe)
 
 
 def _names_error(names: object) -> str | None:

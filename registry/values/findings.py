@@ -17,6 +17,10 @@ SERVERS, LOG_ENGINE = "servers", "log-engine"
 #: The check of whether a server could start again.
 RESTART = "restart"
 
+#: `registry rotate KIND` has the key KIND below this until it finishes. Several keys or authorities
+#: would be no sign: they may be intended. The flags are the end of a pause, in ms since 1970.
+ROTATIONS_PREFIX = "registry-rotations/"
+
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """One problem and its remedy, in whole sentences and without secrets.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,6 +15,7 @@ from playwright.sync_api import Locator, Page, expect
 from browser.test_pages import PHONE, WIDE, assert_accessible
 from registry.server.writing import proposals
 from registry.testing.agent_thread import AgentThread, agent_thread
+from registry.testing.process import AgentProcess, wait_until
 
 MINUTE = 60
 
@@ -161,3 +163,24 @@ def test_the_node_of_leases_is_no_machine_that_lacks_an_agent(page: Page, site: 
     expect(page.get_by_role("link", name="_leases-shop")).to_contain_text("Holds leases")
     page.goto("services/shop?open=_leases-shop/shop")
     expect(page.get_by_text("It has a lease")).to_be_visible()
+
+
+def test_a_quiet_overview_shows_a_new_finding(
+    open_window: Callable[..., Page], tmp_path: Path
+) -> None:
+    with AgentProcess(tmp_path, arguments=("-server", "-bootstrap", "-ui")) as agent:
+        page = open_window(agent)
+        page.clock.install()
+        page.goto("overview")
+        main = page.get_by_role("main")
+        expect(main).to_contain_text("All is well")
+
+        def shows_later(text: str) -> bool:
+            page.clock.fast_forward("00:30")
+            return text in main.inner_text()
+
+        agent.write_config("late.json", {"no_such_key": 1})  # it causes no event
+        wait_until(lambda: shows_later("could not start again"), "the finding")
+        agent.write_config("late.json", {})
+        wait_until(lambda: shows_later("All is well"), "its end")
+        page.close()

@@ -10,9 +10,11 @@ from contextlib import ExitStack, suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from registry.cli.command import CommandError
 from registry.cli.init import directory
 from registry.cli.main import main
 from registry.cli.rotate.agents import Agents
@@ -317,7 +319,7 @@ def test_the_files_have_the_gossip_key_before_it_is_used(
     ask = Agents.ask
 
     def checked(agents: Agents, method: str, url: str, **more: Any) -> Any:
-        if method == "PUT":
+        if (method, url) == ("PUT", "/v1/operator/keyring"):
             assert more["json_body"]["Key"] in (site.files.hosts / "a/agent.json").read_text()
         return ask(agents, method, url, **more)
 
@@ -329,3 +331,19 @@ def test_an_agent_that_refuses_its_reload_is_named(site: Site, capsys: Output) -
     (site.root / "a/broken.json").write_text("{")
     assert site.run("rotate", "gossip", "-wait=0s") == 1
     assert "a refuses to reload" in capsys.readouterr().err
+
+
+def test_an_abandoned_rotation_is_a_finding(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def unfinished() -> list[str]:
+        text = site.admin().get("/v1/operator/findings").text
+        return [kind for kind in KINDS if f"registry rotate {kind}" in text]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Rotation, "deploy_until", Mock(side_effect=CommandError("abandoned")))
+        assert [site.rotate(kind) for kind in KINDS] == [1, 1, 1]
+    assert unfinished() == list(KINDS)
+    assert site.rotate("gossip") == site.rotate("secrets") == site.rotate("ca", "-keep-old") == 0
+    assert unfinished() == []
+    monkeypatch.setattr("registry.agent.self_checks.core.now_ms", lambda: 1 << 50)
+    assert unfinished() == ["ca"]
+    assert (site.rotate("ca"), unfinished()) == (0, [])

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 from functools import partial
 
 from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.tokens import TokenCheck
-from registry.errors import ConfigError
+from registry.errors import ConfigError, Rejected
 from registry.hooks import SelfCheck
 from registry.plugin_api import EXPECTED_KEY
 from registry.runtime.wall_clock import now_ms
 from registry.server.secrets.findings import undecryptable, unshared_keys
 from registry.server.server import Server
 from registry.state.indexes import last_indexes
+from registry.state.kv import get_entry
 from registry.state.plugin_store import plugins_with_key
-from registry.values.findings import LOG_ENGINE, RESTART, Finding
+from registry.values.findings import LOG_ENGINE, RESTART, ROTATIONS_PREFIX, Finding
 from registry.values.times import time_text
 
-DISK_PERCENT_MAX = 90
+DISK_VARIABLE, DISK_PERCENT_MAX = "REGISTRY_DISK_WARNING_PERCENT", 90
 
 #: An operator may have no snapshot, so the notice of lost data must end by itself.
 LOST_DATA_NOTICE_MS = 3_600_000
@@ -28,11 +30,13 @@ LOST_DATA_NOTICE_MS = 3_600_000
 def core_checks(server: Server) -> list[SelfCheck]:
     """Each `run` receives the `AgentFacade`."""
     return [
+        SelfCheck(name="agents", run=partial(silent_agents, server), where="leader"),
         SelfCheck(name="disk", run=disk),
         SelfCheck(name=LOG_ENGINE, run=log_engine),
         SelfCheck(name="lost-data", run=partial(lost_data, server), where="leader"),
         SelfCheck(name="plugins", run=partial(lost_plugins, server), where="leader"),
         SelfCheck(name=RESTART, run=restart),
+        SelfCheck(name="rotations", run=partial(rotations, server), where="leader"),
         SelfCheck(name="secrets", run=lambda it: undecryptable(server.key_trials, it.node_name)),
         SelfCheck(
             name="secrets-keys", run=lambda _: unshared_keys(server.key_trials), where="leader"
@@ -44,6 +48,9 @@ def core_checks(server: Server) -> list[SelfCheck]:
 async def disk(agent: AgentFacade) -> list[Finding]:
     if agent.config.dev_mode or not agent.config.data_dir:
         return []
+    limit = os.environ.get(DISK_VARIABLE) or str(DISK_PERCENT_MAX)
+    if not limit.isdecimal():
+        raise Rejected(f"{DISK_VARIABLE} must be a whole number")
     usage = await asyncio.to_thread(shutil.disk_usage, agent.config.data_dir)
     percent = 100 * usage.used // (usage.used + usage.free or 1)  # without the reserve of root
     finding = Finding(
@@ -51,7 +58,7 @@ async def disk(agent: AgentFacade) -> list[Finding]:
         text=f"The disk of {agent.node_name} is {percent}% full, with {usage.free >> 20} MiB free.",
         remedy="Free or add space for its data directory: a full disk stops a server.",
     )
-    return [finding] if percent >= DISK_PERCENT_MAX else []
+    return [finding] if percent >= int(limit) else []
 
 
 async def restart(agent: AgentFacade) -> list[Finding]:
@@ -110,3 +117,32 @@ async def lost_data(server: Server, agent: AgentFacade) -> list[Finding]:
         is_public=True,
     )
     return [finding]
+
+
+async def silent_agents(server: Server, agent: AgentFacade) -> list[Finding]:
+    return [
+        Finding(
+            severity="warning",
+            text=f"{name} gossips but does not reach the leader, so its dead instances stay.",
+            remedy="`registry status` on its host shows the error. For one of TLS, give it the "
+            "present ca_file and certificate, and reload. Otherwise open the servers' RPC port.",
+            node=name,
+            is_public=True,
+        )
+        for name in sorted(server.syncs.silent_agents())
+    ]
+
+
+async def rotations(server: Server, agent: AgentFacade) -> list[Finding]:
+    """A note from a snapshot does not count: its rotation may have ended since."""
+    return [
+        Finding(
+            severity="warning",
+            text=f"`registry rotate {kind}` has not finished, so the old key may still be valid.",
+            remedy="Unless it is running, repeat it in the same directory. If you have finished "
+            f"by hand, run `registry kv delete {ROTATIONS_PREFIX}{kind}`.",
+        )
+        for kind in ("ca", "gossip", "secrets")
+        if (note := get_entry(server.machine.reader, f"{ROTATIONS_PREFIX}{kind}".encode()))
+        if note.modify_index > server.machine.restore_index and note.flags <= now_ms()
+    ]

@@ -7,12 +7,12 @@ when it is asked. So a fleet makes no further calls, and a restore or a repair s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from registry.agent.facade import AgentFacade
 from registry.runtime.wall_clock import now_ms
 from registry.server.server import Server
-from registry.state.acl.grants import ResolveToken
+from registry.state.acl.grants import Grant, ResolveToken
 from registry.state.acl.tables import acl_index, token_with_secret
 from registry.state.base import ReadOptions
 from registry.values.findings import Finding
@@ -53,11 +53,14 @@ class TokenCheck:
         by_node = self._server.syncs.tokens_by_node()
         missing = await self._missing({it for each in by_node.values() for it in each.values()})
         found, absent = [], missing
+        remote: dict[str, Grant] = {}
         if agent.config.primary_datacenter != agent.datacenter:
             found = [_TOO_MANY] if len(missing) > ASKED_MAX else []
-            missing = await self._missing_in_primary(sorted(missing)[:ASKED_MAX])
+            asked = sorted(missing)[:ASKED_MAX]
+            remote = await self._grants_in_primary(asked)
+            missing, absent = set(asked) - remote.keys(), absent - remote.keys()
         for_dns = {node: each["dns"] for node, each in by_node.items() if "dns" in each}
-        useless = await self._without_reads(set(for_dns.values()) - absent)
+        useless = await self._without_reads(set(for_dns.values()) - absent, remote)
         found += [
             Finding(
                 severity="warning",
@@ -95,18 +98,23 @@ class TokenCheck:
                 await asyncio.sleep(0)
         return missing
 
-    async def _without_reads(self, secrets: set[str]) -> set[str]:
+    async def _without_reads(self, secrets: set[str], remote: Mapping[str, Grant]) -> set[str]:
         authorizer, found = self._server.authorizer, set()
         assert authorizer is not None, "access control is on"
         for secret in secrets:
-            await authorizer.prepare(secret, ignores_token=True)
-            permissions = authorizer.resolved(secret, ignores_token=True).permissions
+            if secret in remote:
+                permissions = authorizer.compile(remote[secret]).permissions
+            else:
+                await authorizer.prepare(secret, ignores_token=True)
+                permissions = authorizer.resolved(secret, ignores_token=True).permissions
             if any(map(permissions.hides_all, ("service", "node"))):
                 found.add(secret)
             await asyncio.sleep(0)  # it may have compiled rules
         return found
 
-    async def _missing_in_primary(self, secrets: Collection[str]) -> set[str]:
+    async def _grants_in_primary(self, secrets: Collection[str]) -> dict[str, Grant]:
         reads = (self._server.read(ResolveToken(secret=each), ReadOptions()) for each in secrets)
         results = zip(secrets, await asyncio.gather(*reads), strict=True)
-        return {secret for secret, it in results if not it.value or it.value.is_expired(now_ms())}
+        return {
+            key: it.value for key, it in results if it.value and not it.value.is_expired(now_ms())
+        }

@@ -9,12 +9,15 @@ from registry.values.capacity import Fact
 
 TITLE = "Not synced to the catalog"
 
+_NAMED_MAX = 10
+_NO_REPORT = "no report: version 1.0, Consul, or still connecting"
+
 _CAUSES = {
     "unknown-token": "its token was deleted or has expired: {renew}, or restore lost data",
     "denied": "its token lacks a permission, usually {needed}: grant it, or {renew}",
     "old-server": "finish the upgrade of the servers: {error}",
     "rejected": "the servers reject it, so correct its definition: {error}",
-    "no-contact": "it does not reach the leader, so dead instances stay: check TLS and RPC port",
+    "no-contact": "it does not reach the leader, so dead instances stay: see `registry status`",
 }
 
 
@@ -38,8 +41,12 @@ class Blocked(Fact, frozen=True):
 
 
 def read_blocked(reader: Reader, service: str = "") -> list[Blocked]:
-    """Return those of one service, or all."""
+    """Return those of one service, or all. The reader gets the agents that are not checked."""
     path, parameters = "/v1/internal/ui/blocked-records", {"service": service or None}
     found = reader.part("records that are not synced", path, parameters, needs_leader=True)
     records = msgspec.convert(found or [], list[Blocked])
+    if names := sorted(f"agent {each.node}" for each in records if each.cause == "unchecked"):
+        more = ["further agents"] if names[_NAMED_MAX:] else []
+        reader.unchecked[_NO_REPORT] = names[:_NAMED_MAX] + more
+    records = [each for each in records if each.cause != "unchecked"]
     return sorted(records, key=lambda each: (each.kind == "node", each.node, each.id))

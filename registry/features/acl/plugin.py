@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
+from registry.hooks import SelfCheck, hookimpl
 from registry.http.extensions import HttpExtension, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
@@ -37,6 +38,13 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
     from registry.features.acl.usage_reports import report_usage
 
     return AgentExtension(tasks=[report_usage])
+
+
+@hookimpl
+def registry_self_checks() -> list[SelfCheck]:
+    from registry.features.acl.self_check import LoginCheck
+
+    return [SelfCheck(name="logins", run=LoginCheck().run, where="leader")]
 
 
 @http_hook

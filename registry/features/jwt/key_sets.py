@@ -31,7 +31,7 @@ _fetchers = ThreadPoolExecutor(8, thread_name_prefix="jwks")
 
 
 class RemoteKeySet:
-    """The keys at one URL. Only a login causes a fetch, and concurrent logins share it."""
+    """The keys at one URL. A login or self-check causes a fetch, and concurrent ones share it."""
 
     _field = "JWKSURL"
 

@@ -20,7 +20,7 @@ KEY_SETS_MAX: Final = 256
 
 
 class JwtLogin:
-    """The two functions of a `LoginType`, and the fetched keys of one server."""
+    """The functions of a `LoginType`, and the fetched keys of one server."""
 
     def __init__(self) -> None:
         self._key_set = lru_cache(KEY_SETS_MAX)(RemoteKeySet)
@@ -41,6 +41,16 @@ class JwtLogin:
         settings = read_settings(config)
         return accepted_claims(await self.payload(settings, token), settings, time.time())
 
+    async def probe(self, config: Mapping[str, Any]) -> None:
+        settings = read_settings(config)
+        if not (settings.public_keys or self._remote(settings).known()):
+            await self._remote(settings).refreshed()
+
+    def _remote(self, settings: JwtSettings) -> RemoteKeySet:
+        if settings.jwks_url:
+            return self._key_set(settings.jwks_url, settings.jwks_ca_cert)
+        return self.issuer(settings)
+
     def issuer(self, settings: JwtSettings) -> DiscoveredKeySet:
         """The issuer at the `OIDCDiscoveryURL`."""
         return self._discovered_key_set(settings.discovery_url, settings.discovery_ca_cert)
@@ -59,10 +69,6 @@ class JwtLogin:
 
         if settings.public_keys:
             return await signed_by(await asyncio.to_thread(keys_of_pems, settings.public_keys))
-        remote = (
-            self._key_set(settings.jwks_url, settings.jwks_ca_cert)
-            if settings.jwks_url
-            else self.issuer(settings)
-        )
+        remote = self._remote(settings)
         # If no known key fits, the issuer may have added one.
         return await signed_by(remote.known()) or await signed_by(await remote.refreshed())

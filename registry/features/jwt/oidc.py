@@ -50,6 +50,9 @@ class OidcLogin:
     async def verify(self, config: Mapping[str, Any], token: str) -> NoReturn:
         raise LoginRefused("the auth method takes no bearer token; use registry login -type=oidc")
 
+    async def probe(self, config: Mapping[str, Any]) -> None:
+        await self._jwt.issuer(read_oidc_settings(config)).provider()
+
     async def start(self, config: Mapping[str, Any], start: LoginStart) -> str:
         settings = read_oidc_settings(config)
         _validate_redirect(settings, start.redirect_uri)

@@ -14,11 +14,12 @@ def registry_login_types() -> list[LoginType]:
     jwt = JwtLogin()
     oidc = OidcLogin(jwt)
     return [
-        LoginType(name="jwt", value_names=jwt.value_names, verify=jwt.verify),
+        LoginType(name="jwt", value_names=jwt.value_names, verify=jwt.verify, probe=jwt.probe),
         BrowserLoginType(
             name="oidc",
             value_names=oidc.value_names,
             verify=oidc.verify,
+            probe=oidc.probe,
             start=oidc.start,
             finish=oidc.finish,
         ),

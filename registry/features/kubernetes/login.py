@@ -84,14 +84,7 @@ async def value_names(config: Mapping[str, Any]) -> list[str]:
 async def verify(config: Mapping[str, Any], bearer_token: str) -> LoginClaims:
     if not bearer_token:
         raise LoginRefused("missing jwt")
-    try:
-        settings = await asyncio.to_thread(_settings, config)
-    except ValueError as error:  # this leader may run outside the cluster
-        raise LoginRefused(f"the leader cannot use the auth method: {error}") from None
-    version = "authentication.k8s.io/v1"
-    spec = {"token": bearer_token, "audiences": settings.audiences}
-    review = {"apiVersion": version, "kind": "TokenReview", "spec": spec}
-    status = (await _request(settings, f"/apis/{version}/tokenreviews", review)).status
+    settings, status = await _review(config, bearer_token)
     # An authenticator that knows no audiences ignores them, and returns none of ours.
     is_for_us = not settings.audiences or not set(settings.audiences).isdisjoint(status.audiences)
     match status.user.username.split(":"):
@@ -103,6 +96,23 @@ async def verify(config: Mapping[str, Any], bearer_token: str) -> LoginClaims:
                 values={"namespace": namespace, "name": name, "uid": status.user.uid}
             )
     raise LoginRefused("the bearer token is not a valid token of a service account")
+
+
+async def probe(config: Mapping[str, Any]) -> None:
+    """Any verdict shows that the API answers, and accepts the reviewer."""
+    await _review(config)
+
+
+async def _review(config: Mapping[str, Any], bearer_token: str = "") -> tuple[_Settings, _Status]:
+    """Review a token, by default that of the reviewer."""
+    try:
+        settings = await asyncio.to_thread(_settings, config)
+    except ValueError as error:  # this leader may run outside the cluster
+        raise LoginRefused(f"the leader cannot use the auth method: {error}") from None
+    version = "authentication.k8s.io/v1"
+    spec = {"token": bearer_token or settings.token, "audiences": settings.audiences}
+    review = {"apiVersion": version, "kind": "TokenReview", "spec": spec}
+    return settings, (await _request(settings, f"/apis/{version}/tokenreviews", review)).status
 
 
 def _settings(config: Mapping[str, Any]) -> _Settings:

@@ -7,8 +7,14 @@ from registry.hooks import LoginType, hookimpl
 
 @hookimpl
 def registry_login_types() -> list[LoginType]:
-    from registry.features.kubernetes.login import Claims, value_names, verify
+    from registry.features.kubernetes.login import Claims, probe, value_names, verify
 
     return [
-        LoginType(name="kubernetes", value_names=value_names, verify=verify, claims_type=Claims)
+        LoginType(
+            name="kubernetes",
+            value_names=value_names,
+            verify=verify,
+            claims_type=Claims,
+            probe=probe,
+        )
     ]

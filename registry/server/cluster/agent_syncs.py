@@ -11,6 +11,7 @@ share them.
 
 from __future__ import annotations
 
+import asyncio
 import time
 import uuid
 from collections.abc import Callable
@@ -33,9 +34,10 @@ from registry.calls.syncs import (
     SyncReportCall,
     TokenKind,
     WithdrawCall,
+    spread_s,
 )
 from registry.errors import NotLeader, Rejected, TooLarge
-from registry.membership.agent_tags import OUTDATED_TAG, PROOF_TAG, proof_tag
+from registry.membership.agent_tags import OUTDATED_TAG, PROOF_TAG, is_client, proof_tag
 from registry.runtime.tasks import is_set_within
 from registry.server.cluster.warm_up import SYNC_ROUND_TOPIC, WarmUp
 from registry.server.consensus import ClusterConsensus
@@ -72,6 +74,9 @@ LISTED_MAX = 2000
 #: A live agent is listed after this time without a report; sooner if it gossips of bad news.
 SILENT_S, OUTDATED_SILENT_S = 1.5 * REPORT_WAIT_S, 10.0
 
+#: The same after its start, a lost connection or an election. It retries at least this often.
+UNCONNECTED_S = 15.0
+
 #: An agent writes a check with one of these types and no definition. Others' types come from one.
 _AGENT_CHECK_TYPES = frozenset(
     ("alias", "docker", "grpc", "h2ping", "http", "maintenance", "script", "tcp", "ttl", "udp")
@@ -91,32 +96,46 @@ class AgentSyncs:
         self._members: dict[str, Member] = {}
         #: By node, with the time of the report.
         self._blocked: dict[str, tuple[float, tuple[BlockedRecord, ...]]] = {}
-        #: By node, the time of its last report or change in gossip.
+        #: By node, the time of its last report, or of the event after which one is due.
         self._heard_at_s: dict[str, float] = {}
+        #: By node, a mark of the last report of its process in this term, unless it was cut off.
+        self._connected: dict[str, object] = {}
         self._tokens: dict[str, dict[TokenKind, str]] = {}
         self._term, self._term_began_s = -1, 0.0
 
     def member_changed(self, member: Member) -> None:
-        if self._members.get(member.name) != member:
+        known = self._members.get(member.name)
+        is_new = known is None or not _must_report(known)
+        if is_new or (known != member and member.name in self._connected):
             self._heard_at_s[member.name] = time.monotonic()
+        has_restarted = known and known.tags.get(PROOF_TAG) != member.tags.get(PROOF_TAG)
+        if has_restarted or member.status is MemberStatus.REAPED:
+            self._connected.pop(member.name, None)
+            self._tokens.pop(member.name, None)
         self._members[member.name] = member
         if member.status.is_gone:
             self._blocked.pop(member.name, None)
         if member.status is MemberStatus.REAPED:
-            self._tokens.pop(member.name, None)
             del self._members[member.name], self._heard_at_s[member.name]
 
     async def report(self, call: SyncReportCall) -> Epoch:
         name = (await self._proven(call.proof)).name
         self._note_term()
         self._heard_at_s[name] = time.monotonic()
+        self._connected[name] = mark = object()
         self._note_blocked(name, call.blocked)
         self._tokens[name] = {kind: it for kind, it in call.tokens.items() if len(it) <= TEXT_MAX}
         epoch = self._epoch(name)
         if not epoch.needs_sync_after(call.synced):
             self.warm_up.agent_synced(call)
         if epoch == call.synced:
-            await self._wait_for_change(name, REPORT_WAIT_S)
+            try:
+                await self._wait_for_change(name, REPORT_WAIT_S)
+            except asyncio.CancelledError:
+                if self._connected.get(name) is mark:
+                    del self._connected[name]
+                    self._heard_at_s[name] = time.monotonic()
+                raise
         member = self._members.get(name)
         if member and member.status is MemberStatus.ALIVE and not self._epoch(name).node_index:
             self.reconcile(member)
@@ -149,18 +168,31 @@ class AgentSyncs:
         oldest_s, service = time.monotonic() - 2 * REPORT_WAIT_S, fold(call.service)
         found = (each for at_s, all_ in self._blocked.values() if at_s > oldest_s for each in all_)
         wanted = (each for each in found if not service or fold(each.service) == service)
-        return list(islice(chain(self._silent_agents(call.service), wanted), LISTED_MAX))
+        if service:
+            return list(islice(chain(self._silent_hosts(call.service), wanted), LISTED_MAX))
+        return list(islice(chain(wanted, self._unchecked()), LISTED_MAX))
 
     def tokens_by_node(self) -> dict[str, dict[TokenKind, str]]:
         """The tokens in the last report of each live agent."""
         reported, alive = self._tokens.items(), MemberStatus.ALIVE
         return {name: tokens for name, tokens in reported if self._members[name].status is alive}
 
-    def _silent_agents(self, service: str) -> list[BlockedRecord]:
+    def silent_agents(self) -> list[str]:
+        """The names of the live agents whose report is overdue."""
         self._note_term()
-        names = [name for name, each in self._members.items() if self._is_silent(each)]
-        if not (names and service):
-            return [BlockedRecord(name, "agent", name, "", "no-contact", "") for name in names]
+        return [name for name, each in self._members.items() if self._is_silent(each)]
+
+    def _unchecked(self) -> list[BlockedRecord]:
+        judged = {*self.silent_agents(), *self._connected}
+        return [
+            BlockedRecord(name, "agent", name, "", "unchecked", "")
+            for name, each in self._members.items()
+            if name not in judged and each.status is MemberStatus.ALIVE and is_client(each.tags)
+        ]
+
+    def _silent_hosts(self, service: str) -> list[BlockedRecord]:
+        if not (names := self.silent_agents()):
+            return []
         hosts = {each.node: each.name for each in instances_of(self.state.machine.reader, service)}
         return [
             BlockedRecord(name, "agent", name, hosts[name], "no-contact", "")
@@ -169,15 +201,20 @@ class AgentSyncs:
         ]
 
     def _is_silent(self, member: Member) -> bool:
-        if member.status is not MemberStatus.ALIVE or PROOF_TAG not in member.tags:
+        if not _must_report(member):
             return False
         silent_s = time.monotonic() - max(self._heard_at_s[member.name], self._term_began_s)
-        return silent_s > (OUTDATED_SILENT_S if OUTDATED_TAG in member.tags else SILENT_S)
+        if OUTDATED_TAG in member.tags:
+            return silent_s > OUTDATED_SILENT_S
+        if member.name in self._connected:
+            return silent_s > SILENT_S
+        return silent_s > UNCONNECTED_S + spread_s(len(self._members))
 
     def _note_term(self) -> None:
         """Silence counts only within this term: earlier reports went to another leader."""
         if self._term != self.consensus.term:
             self._term, self._term_began_s = self.consensus.term, time.monotonic()
+            self._connected.clear()
 
     async def _proven(self, proof: AgentProof) -> Member:
         await self.state.admit(ReadOptions())
@@ -209,6 +246,10 @@ class AgentSyncs:
         topics = node_topic(name), adjusted_topic(name), LEADERSHIP, SYNC_ROUND_TOPIC
         with self.state.machine.topics.waiting(topics) as changed:
             await is_set_within(changed.event, limit_s)
+
+
+def _must_report(member: Member) -> bool:
+    return member.status is MemberStatus.ALIVE and PROOF_TAG in member.tags
 
 
 def _own_records(services: list[Service], checks: dict[str, str]) -> OwnRecords:

@@ -23,10 +23,15 @@ from registry.config.values import AgentConfig
 from registry.errors import PermissionDenied
 from registry.hooks import Finding, PluginContext, SelfCheck, hookimpl
 from registry.runtime.wall_clock import now_ms
+from registry.server.acl.authorizer import ResolvedToken
+from registry.server.cluster import agent_syncs
+from registry.state.acl.grants import permissions_of
 from registry.state.cluster import RaiseIndexes
+from registry.testing.command_line import Stub
 from registry.testing.consensus import InstantBackend
 from support.access.authorities import VERIFY, FileAuthority
 from support.access.guarded import ACL, ROOT, Guarded, guarded_agent
+from support.access.issuer import Issuer
 from support.access.secure_agents import member
 from support.timing.waiting import until
 
@@ -56,6 +61,7 @@ class Plugin:
 def plugin(monkeypatch: pytest.MonkeyPatch) -> Plugin:
     for name, seconds in (("CHECK_S", 20), ("ANSWER_S", 25), ("KEPT_S", 0)):
         monkeypatch.setattr(runner, name, seconds)
+    monkeypatch.delenv("REGISTRY_DISK_WARNING_PERCENT")
     fill_disk(monkeypatch, 89)
     return Plugin()
 
@@ -171,6 +177,76 @@ async def test_a_client_without_its_token_and_a_full_disk(
         fill_disk(monkeypatch, 91)
         assert await found(agent) == ["disk warning", "tokens warning"]
         assert await agent.run_command(ROOT, "status") == 3
+        for limit, wanted in (("92", []), ("most", ["disk unknown"])):
+            monkeypatch.setenv("REGISTRY_DISK_WARNING_PERCENT", limit)
+            assert await found(agent) == ["tokens warning", *wanted]
+
+
+async def test_a_client_with_another_authority_is_not_green(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    files = FileAuthority(tmp_path, days=900).issue(minutes=99 * 24 * 60)
+    old = {"ca_file": str(FileAuthority(tmp_path / "old", days=900).file), "verify_outgoing": True}
+    async with (
+        member(tmp_path / "a", files | {"server": True, "bootstrap": True}, None) as server,
+        member(tmp_path / "b", old, server),
+    ):
+        agent = Guarded(server)
+        monkeypatch.setattr(agent_syncs, "UNCONNECTED_S", 3600)
+        await agent.until("catalog/nodes", lambda it: len(it) == 2)
+        assert await agent.run_command(ROOT, "status") == 0
+        assert "Not checked: agent b (" in capsys.readouterr().err
+        monkeypatch.setattr(agent_syncs, "UNCONNECTED_S", 0)
+        [finding] = await agent.until(PATH, lambda it: len(it) == 1)
+        assert (finding["Node"], "ca_file" in finding["Remedy"]) == ("b", True)
+        assert await agent.run_command(ROOT, "status") == 3
+
+
+async def test_another_datacenter_judges_the_rights_of_a_global_dns_token() -> None:
+    async with guarded_agent() as primary:
+        of_nodes = {
+            "blind": {"dns": await primary.token(operator="read")},
+            "fine": {"dns": await primary.token(service=":read", node=":read")},
+        }
+        backend = primary.agent.node._facade.backend
+        server = Mock(machine=InstantBackend().machine, read=backend.read)
+        server.reads.admit = lambda _: asyncio.sleep(0)
+        server.syncs.tokens_by_node = lambda: of_nodes
+        server.authorizer.compile = lambda it: ResolvedToken(permissions_of(it, "deny", "dc2"))
+        [finding] = await tokens.TokenCheck(server).run(Mock(datacenter="dc2"))
+        assert "The DNS of blind finds no service" in finding.text
+
+
+@pytest.mark.parametrize("kind", ["jwt", "oidc"])
+async def test_an_auth_method_without_keys(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    monkeypatch.setattr("registry.features.jwt.key_sets.FETCH_PAUSE_S", 0)
+    monkeypatch.setattr("registry.features.acl.self_check.PROBE_S", 20)
+    with Stub() as issuer:
+        url = f"http://{issuer.address}"
+        config: dict[str, Any] = {"OIDCDiscoveryURL": url, "BoundAudiences": ["a"]}
+        if kind == "oidc":
+            config |= {"OIDCClientID": "a", "OIDCClientSecret": "b", "AllowedRedirectURIs": [url]}
+        await agent.ok("PUT acl/auth-method", body={"Name": "sso", "Type": kind, "Config": config})
+        assert await found(agent) == ["logins warning"]
+        document = {"issuer": url, "jwks_uri": f"{url}/keys"}
+        issuer.answer("GET /.well-known/openid-configuration", document)
+        issuer.answer("GET /keys", {"keys": [Issuer().jwk]})
+        assert await found(agent) == []
+        issuer.requests.clear()
+        monkeypatch.setattr("registry.features.jwt.key_sets.TTL_S", 0)
+        assert (await found(agent), issuer.requests) == ([], [])
+        monkeypatch.setattr(agent.agent.node._facade.plugins, "login_types", list)
+        assert f"lacks the login type {kind}" in str(await agent.ok(f"GET {PATH}"))
+
+
+async def test_a_rotation_in_a_snapshot_may_have_ended_since(agent: Guarded) -> None:
+    await agent.ok("PUT kv/registry-rotations/ca")
+    assert await found(agent) == ["rotations warning"]
+    snapshot = (await agent.send("GET snapshot")).content
+    await agent.http.put("/v1/snapshot", content=snapshot, headers={"X-Consul-Token": ROOT})
+    assert await found(agent) == []
 
 
 async def test_a_large_fleet_costs_another_datacenter_few_questions() -> None:

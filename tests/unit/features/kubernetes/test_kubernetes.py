@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from registry.features.kubernetes.login import value_names, verify
+from registry.features.kubernetes.login import probe, value_names, verify
 from registry.hooks import LoginRefused
 from registry.runtime.certificates import new_authority, new_key
 from registry.testing.in_process import agent_in_process
@@ -85,6 +85,12 @@ async def test_an_error_of_the_api_refuses_the_login(
         await verify(config | {"ServiceAccountJWT": "expired"}, "web")
     assert "status 401" in caplog.text
     assert "expired" not in caplog.text
+
+
+async def test_the_probe_finds_an_expired_reviewer(config: dict[str, str]) -> None:
+    await probe(config)
+    with pytest.raises(LoginRefused, match="no usable answer"):
+        await probe(config | {"ServiceAccountJWT": "expired"})
 
 
 async def test_an_api_that_ignores_audiences_gives_no_login(config: dict[str, str]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from unittest.mock import AsyncMock, Mock
 
@@ -117,6 +118,8 @@ async def test_a_live_agent_without_reports_is_listed(
 
     async def listed_after(seconds: float, service: str = "") -> list[str]:
         clock.return_value += seconds
+        if not service:
+            return syncs.silent_agents()
         return [it.node for it in await syncs.blocked_records(BlockedRecordsCall(service=service))]
 
     syncs.member_changed(Member("of-1.0", "10.0.0.1", 8301, {}))
@@ -128,6 +131,33 @@ async def test_a_live_agent_without_reports_is_listed(
     assert await listed_after(0) == ["N1", "n2"]
     monkeypatch.setattr(syncs.consensus, "term", 2)
     assert await listed_after(0) == []
+
+
+@pytest.mark.parametrize("event", ["restart", "lost connection", "new leader"])
+async def test_an_earlier_report_is_no_good_news(
+    syncs: AgentSyncs, monkeypatch: pytest.MonkeyPatch, event: str
+) -> None:
+    clock = Mock(return_value=time.monotonic())
+    monkeypatch.setattr("registry.server.cluster.agent_syncs.time", Mock(monotonic=clock))
+    epoch = await syncs.report(SyncReportCall(proof=OWN))
+    if event == "new leader":
+        monkeypatch.setattr(syncs.consensus, "term", 2)
+    elif event == "lost connection":
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0):
+                await syncs.report(SyncReportCall(proof=OWN, synced=epoch))
+    for start in "ab":
+        if event == "restart":
+            syncs.member_changed(Member("n1", "10.0.0.1", 8301, {PROOF_TAG: start}))
+        assert not await syncs.blocked_records(BlockedRecordsCall(service="web"))
+        clock.return_value += 8
+    assert await syncs.blocked_records(BlockedRecordsCall(service="web"))
+
+
+async def test_an_agent_that_cannot_report_is_named(syncs: AgentSyncs) -> None:
+    syncs.member_changed(Member("of-1.0", "10.0.0.1", 8301, {"role": "node"}))
+    [record] = await syncs.blocked_records(BlockedRecordsCall())
+    assert (record.node, record.cause) == ("of-1.0", "unchecked")
 
 
 async def test_a_sync_counts_although_an_override_has_changed_since(syncs: AgentSyncs) -> None:

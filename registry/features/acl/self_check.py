@@ -1,0 +1,59 @@
+"""Finds the auth methods with which no login can work."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+import msgspec
+
+from registry.agent.facade import AgentFacade
+from registry.errors import RegistryError
+from registry.features.acl.state.auth_methods import AclAuthMethod
+from registry.features.acl.state.login import GetAuthMethod, ListAuthMethods
+from registry.hooks import Finding, LoginRefused
+from registry.state.base import ReadOptions
+from registry.values.bounded_dict import BoundedDict
+
+#: Each probe may ask another system, so only the first methods by name are checked.
+METHODS_MAX = 32
+
+#: The time limit of a probe, which is within that of the check, and how long a success counts.
+PROBE_S, PASSED_S = 1.5, 60.0
+
+
+class LoginCheck:
+    def __init__(self) -> None:
+        self._passed_until_s = BoundedDict[AclAuthMethod, float](METHODS_MAX)
+
+    async def run(self, agent: AgentFacade) -> list[Finding]:
+        acl, is_primary = agent.config.acl, agent.config.primary_datacenter == agent.datacenter
+        if not (acl.enabled and (is_primary or acl.enable_token_replication)):
+            return []
+        methods = (await agent.backend.read(ListAuthMethods(), ReadOptions())).value[:METHODS_MAX]
+        errors = await asyncio.gather(*(self._error(agent, each) for each in methods))
+        return [
+            Finding(
+                severity="warning",
+                text=f"The auth method {method.name} fails its test: {error}.",
+                remedy=f"Let {agent.node_name} reach its issuer and load its plugin, "
+                "or update or delete it with `registry acl auth-method`.",
+            )
+            for method, error in zip(methods, errors, strict=True)
+            if error
+        ]
+
+    async def _error(self, agent: AgentFacade, listed: AclAuthMethod) -> str | None:
+        kind = next((it for it in agent.plugins.login_types() if it.name == listed.type), None)
+        if kind is None:
+            return f"the leader lacks the login type {listed.type}"
+        if kind.probe is None or time.monotonic() < self._passed_until_s.get(listed, 0.0):
+            return None
+        method = (await agent.backend.read(GetAuthMethod(name=listed.name), ReadOptions())).value
+        try:
+            if method:  # it may have been deleted meanwhile
+                await asyncio.wait_for(kind.probe(msgspec.json.decode(method.config)), PROBE_S)
+        except (LoginRefused, RegistryError, TimeoutError) as error:
+            return str(error) or "no answer in time"
+        self._passed_until_s[listed] = time.monotonic() + PASSED_S
+        return None
