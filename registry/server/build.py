@@ -189,6 +189,7 @@ def build_server(
     of_plugins = PluginLeaderTasks(state, host.plugins)
     leader = LeaderTasks(
         core.driver,
+        machine,
         host.recorder,
         on_start=cluster.autopilot.begin,
         first=housekeeping.begin,

@@ -188,7 +188,7 @@ class SessionExpiry:
         command = write.command
         assert isinstance(command, SessionRenew)
         began_s = time.perf_counter()
-        has_lease = self._consensus.try_lease_read()
+        has_lease = self._consensus.try_lease_read() and not self._machine.freeze.is_on
         session = find_session(self._machine.reader, command.id)
         if isinstance(session, Refused):
             return session

@@ -25,6 +25,7 @@ from registry.server.host import ReplicatedState, ServerPlugins
 from registry.server.restores import WriteCommand
 from registry.state.base import Refused
 from registry.state.cluster import CreateIdentity, cluster_identity
+from registry.state.freeze import FREEZE_TOPIC
 from registry.state.kv import (
     RELEASES_TOPIC,
     KvReap,
@@ -50,11 +51,12 @@ Task = Callable[[], Coroutine[Any, Any, None]]
 
 
 class LeaderTasks:
-    """Runs tasks while this server leads."""
+    """Runs tasks while this server leads, and the state is not frozen."""
 
     def __init__(
         self,
         consensus: Consensus,
+        machine: StateMachine,
         recorder: Recorder,
         *,
         on_start: Callable[[], None],
@@ -62,7 +64,7 @@ class LeaderTasks:
         tasks: Sequence[Task],
     ) -> None:
         """`on_start` is called before the barrier. `first` ends before the `tasks` start."""
-        self._consensus, self._recorder = consensus, recorder
+        self._consensus, self._machine, self._recorder = consensus, machine, recorder
         self._on_start, self._first, self._tasks = on_start, first, tasks
         self._leading = asyncio.Event()
         self._ended = asyncio.Event()  # set when this leadership ends; each has its own
@@ -103,10 +105,20 @@ class LeaderTasks:
         self._on_start()
         with timed(self._recorder, "leader.barrier"):
             await self._consensus.barrier()
-        await self._first()
-        async with asyncio.TaskGroup() as group:
-            for task in self._tasks:
-                group.create_task(task())
+        while True:
+            await self._until_freeze(is_on=False)
+            await self._first()
+            async with asyncio.TaskGroup() as group:
+                running = [group.create_task(task()) for task in self._tasks]
+                await self._until_freeze(is_on=True)
+                for each in running:
+                    each.cancel()
+            logger.warning("the cluster is frozen, and takes no writes")
+
+    async def _until_freeze(self, *, is_on: bool) -> None:
+        while self._machine.freeze.is_on != is_on:
+            with self._machine.topics.waiting((FREEZE_TOPIC,)) as changed:
+                await changed.event.wait()
 
 
 class PluginLeaderTasks:

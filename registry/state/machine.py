@@ -21,6 +21,7 @@ from registry.state import (
     authority,
     base,
     cluster,
+    freeze,
     key_listings,
     kv,
     level,
@@ -47,7 +48,7 @@ from registry.state.catalog import records as catalog_records
 from registry.state.changes import ChangeJournal
 from registry.state.digest import MARK
 from registry.state.indexes import last_indexes
-from registry.state.recent import RecentChanges
+from registry.state.recent import LEADERSHIP, RecentChanges
 from registry.state.retired import names as retired
 from registry.state.retired import reports as retired_reports
 from registry.state.schema import Schema
@@ -65,6 +66,7 @@ SCHEMA: Final = Schema(
     acl_tables,
     level,
     cluster,
+    freeze,
     kv,
     key_listings,
     reencryption,
@@ -236,6 +238,7 @@ class StateMachine:
         self._prepared: _Prepared | None = None
         self._applied_index = _applied_index(store)
         self._indexes = last_indexes(store)
+        self.freeze = freeze.freeze_of(store)
         self._decoded: dict[bytes, Any] = {}  # `Transaction.decoded` of the last written batch
         #: The index of the last change of each key, service and node.
         self.recent = RecentChanges(self.index)
@@ -342,6 +345,8 @@ class StateMachine:
             return SKIPPED
         try:
             command = SCHEMA.command_decoder.decode(entry.data)
+            if self.freeze.is_on and type(command) is not freeze.SetFreeze:
+                return freeze.FROZEN
             tx.now_ms, tx.origin = command.now_ms, command.origin
             result = command.apply(tx)
             if type(result) is not Refused:
@@ -434,6 +439,9 @@ class StateMachine:
         self._write(tx, entry.index, batch)
         if last_indexes(self._store) != self._indexes:
             self._replaced()  # each answer has a new index
+        before, self.freeze = self.freeze, freeze.freeze_of(self._store)
+        if self.freeze != before and self.freeze.stage == "handed-over":
+            self.topics.publish(frozenset({LEADERSHIP}))  # ends the reads that need a leader
         return result
 
     # An operator's restore. `registry.state.backup.restore` explains the steps.
@@ -459,7 +467,7 @@ class StateMachine:
         return self._applied_index < self._switch_index
 
     def _switch(self, entry: LogEntry, command: SwitchState) -> Refused | None:
-        refused = self.restores.switch(entry.index, command)
+        refused = freeze.FROZEN if self.freeze.is_on else self.restores.switch(entry.index, command)
         if refused is not None:
             self._write(Transaction(self._store), entry.index)
         else:
@@ -472,6 +480,7 @@ class StateMachine:
         level.validate_state_level(self._store, "the snapshot")
         self._applied_index = _applied_index(self._store)
         self._indexes = last_indexes(self._store)
+        self.freeze = freeze.freeze_of(self._store)
         self._decoded = {}
         self.generation += 1
         if self.journal is not None:

@@ -32,6 +32,7 @@ def core_checks(server: Server) -> list[SelfCheck]:
     return [
         SelfCheck(name="agents", run=partial(silent_agents, server), where="leader"),
         SelfCheck(name="disk", run=disk),
+        SelfCheck(name="freeze", run=partial(frozen, server)),
         SelfCheck(name=LOG_ENGINE, run=log_engine),
         SelfCheck(name="lost-data", run=partial(lost_data, server), where="leader"),
         SelfCheck(name="plugins", run=partial(lost_plugins, server), where="leader"),
@@ -59,6 +60,18 @@ async def disk(agent: AgentFacade) -> list[Finding]:
         remedy="Free or add space for its data directory: a full disk stops a server.",
     )
     return [finding] if percent >= int(limit) else []
+
+
+async def frozen(server: Server, agent: AgentFacade) -> list[Finding]:
+    freeze = server.machine.freeze
+    state = "is frozen" if freeze.stage == "frozen" else "has handed over its data"
+    finding = Finding(
+        severity="critical",
+        text=f"The server {agent.node_name} {state}, and takes no writes.",
+        remedy="`registry to-consul status` says how to finish or abort the switch.",
+        is_public=True,
+    )
+    return [finding] if freeze.is_on else []
 
 
 async def restart(agent: AgentFacade) -> list[Finding]:

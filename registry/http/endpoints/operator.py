@@ -1,19 +1,21 @@
-"""`/v1/operator`: the Raft configuration, leadership, the log engine, and catalog usage."""
+"""`/v1/operator`: the Raft configuration, leadership, the log engine, the freeze, and usage."""
 
 from __future__ import annotations
 
-from typing import Any, TypedDict
+from typing import Any, TypedDict, get_args
 
 from registry.calls.cluster import FactsCall, RemoveCall, TransferCall
 from registry.calls.log_engines import MigrateCall
 from registry.errors import NotFound, PermissionDenied, Rejected
 from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes
+from registry.http.errors import accepted
 from registry.http.operations import BOOLEAN, ErrorResponse, Parameter, SuccessResponse
-from registry.http.params import DATACENTER, READ
+from registry.http.params import DATACENTER, READ, uint_parameter
 from registry.http.reads import ask, read_response
 from registry.http.schemas.log_status import LogStatusObject
 from registry.http.targets import denial_first
 from registry.state.catalog.queries import CountUsage, Usage
+from registry.state.freeze import CHANGED, Freeze, GetFreeze, SetFreeze, Stage
 
 routes = Routes()
 
@@ -27,6 +29,13 @@ _TO = Parameter(
         400, "Bad request: Must specify ?to with raft or the name of a log engine"
     ),
 )
+_NO_STAGE = ErrorResponse(400, "Bad request: ?stage must be none, frozen or handed-over")
+_STAGE = Parameter(
+    "stage",
+    "`frozen` refuses writes, `handed-over` also all but stale reads, and `none` ends the freeze.",
+    missing=_NO_STAGE,
+)
+_CAS = uint_parameter("cas", "Change it only if this is its modify index.")
 _GLOBAL = Parameter("global", "Accepted, but only this datacenter is counted.", BOOLEAN)
 _NO_PEER = {
     given: ErrorResponse(500, f'{given.name} "…" was not found in the Raft configuration')
@@ -69,6 +78,11 @@ class MigrationObject(TypedDict):
     FormerEngine: str
     FormerName: str
     ServersBehind: list[str]
+
+
+class FreezeObject(TypedDict):
+    Stage: str
+    ModifyIndex: int
 
 
 class ServiceUsageObject(TypedDict):
@@ -166,6 +180,27 @@ async def migrate(request: ApiRequest) -> MigrationObject:
         "FormerName": report.former.name,
         "ServersBehind": report.behind,
     }
+
+
+@routes.get("/v1/operator/freeze", *READ)
+async def get_freeze(request: ApiRequest) -> ReadResponse[FreezeObject]:
+    """Return whether the cluster is frozen."""
+    query = GetFreeze()
+    result = await ask(request, query)
+    return read_response(query, result, _freeze(result.value))
+
+
+@routes.put("/v1/operator/freeze", DATACENTER, _STAGE, _CAS, ErrorResponse(409, CHANGED.reason))
+async def set_freeze(request: ApiRequest) -> FreezeObject:
+    """Freeze the cluster, so that another one can take over its data, or end the freeze."""
+    if (stage := _STAGE.of(request)) not in get_args(Stage):
+        raise _NO_STAGE.error()
+    command = SetFreeze(stage=stage, cas_index=_CAS.of(request))
+    return _freeze(accepted(await request.agent.write(command)))
+
+
+def _freeze(freeze: Freeze) -> FreezeObject:
+    return {"Stage": freeze.stage, "ModifyIndex": freeze.modify_index}
 
 
 @routes.get("/v1/operator/usage", *READ, _GLOBAL)

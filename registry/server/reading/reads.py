@@ -36,6 +36,7 @@ from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.health import ChecksInState, NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.state.catalog.records import WARM_TOPIC, get_node, shows_checks, shows_many_nodes
+from registry.state.freeze import FROZEN, GetFreeze
 from registry.state.machine import StateMachine, encode_query
 from registry.state.memory_query import MemoryQuery
 from registry.state.pages import Pages
@@ -56,6 +57,7 @@ REST_MAX_S = 3.0
 
 _SHARED = ReadOptions(mode="stale", takes_pages=True)
 _OF_ONE_NODE = NodeServices, NodeChecks
+_FOR_THAWING = GetFreeze, ResolveToken
 
 
 def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
@@ -233,6 +235,8 @@ class Reads:
             await is_set_within(own_checks, OWN_CHECKS_WAIT_S)
         while True:
             mode = await self.admit(options)
+            if self._is_handed_over(options) and type(query) not in _FOR_THAWING:
+                raise NoLeader(FROZEN.reason)
             if mode == "consistent" and not options.min_index:
                 await continue_in_turn(query)
             if access is not None and access.needs_preparation(token):
@@ -333,7 +337,11 @@ class Reads:
 
         A consistent read also needs its quorum round.
         """
-        return self._is_current(options) and self._acl_mode_error() is None
+        is_current = self._is_current(options) and not self._is_handed_over(options)
+        return is_current and self._acl_mode_error() is None
+
+    def _is_handed_over(self, options: ReadOptions) -> bool:
+        return self._machine.freeze.stage == "handed-over" and options.mode != "stale"
 
     @property
     def records_lost_at_s(self) -> float | None:

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import cache
 from typing import Any, TypeGuard
 
+from registry.errors import NoLeader
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
 from registry.server.consensus import Consensus
 from registry.server.writing.large_nodes import propose_in_groups
@@ -26,6 +27,7 @@ from registry.state.base import (
     Transaction,
 )
 from registry.state.catalog.commands import Deregister, Register
+from registry.state.freeze import FROZEN, SetFreeze
 from registry.state.level import needed_level
 from registry.state.limits import (
     USUAL_ENTRY_BYTES,
@@ -62,9 +64,11 @@ class Proposer:
         `checked` are the permissions for `Rechecked`.
 
         Raises `OutOfRange` for values that no field can hold, and `ServerTooOld` for a command that
-        not all servers know. In both cases nothing was proposed.
+        not all servers know. In both cases nothing was proposed. Raises `NoLeader` if frozen.
         """
         began_s = time.perf_counter()
+        if self._machine.freeze.is_on and type(command) is not SetFreeze:
+            raise NoLeader(FROZEN.reason)  # retries must not fill the log
         await self._levels.admit(command, self.propose)
         if _may_change_whole_node(command) and self._consensus.is_leader:
             await propose_in_groups(command, self._machine, self.propose)
@@ -76,6 +80,8 @@ class Proposer:
             kind=type(command),
             weight=_weight(command),
         )
+        if result is FROZEN:
+            raise NoLeader(FROZEN.reason)
         has_written.set(True)
         if command.timer:
             self._timer(command.timer).add((time.perf_counter() - began_s) * 1000)

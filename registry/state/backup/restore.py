@@ -48,6 +48,7 @@ from registry.state.cluster import (
     cluster_identity,
     restored_identity,
 )
+from registry.state.freeze import FREEZE_KEY
 from registry.state.indexes import INDEXES_KEY, Indexes, last_indexes
 from registry.state.tables import PlainRows, any_row
 from registry.state.topics import Topic, table_topic
@@ -69,7 +70,7 @@ _PIECES = STATE + encode_parts("restore-pieces")
 _PROGRESS = STATE + encode_parts("restore-progress")
 _SWITCHING = STATE + encode_parts("restore-switching")
 
-_NOT_RESTORED = (_RESTORE_ROWS, APPLIED, *OBSOLETE_TABLES)
+_NOT_RESTORED = (_RESTORE_ROWS, APPLIED, FREEZE_KEY, *OBSOLETE_TABLES)
 
 PLAIN_ROWS: Final = PlainRows(dict.fromkeys((APPLIED, _PIECES, _PROGRESS, INDEXES_KEY), any_row))
 

@@ -24,7 +24,15 @@ from support.strangers.server_port import INTEGERS, client, extreme
 register_state()
 
 #: Without access control, any caller may change these settings of the whole cluster.
-_SETTINGS = ("acl-", "authority-", "cluster-raise", "operator-", "state-level", "rechecked")
+_SETTINGS = (
+    "acl-",
+    "authority-",
+    "cluster-raise",
+    "freeze-",
+    "operator-",
+    "state-level",
+    "rechecked",
+)
 _KINDS = [
     kind for kind in SCHEMA.commands if not str(kind.__struct_config__.tag).startswith(_SETTINGS)
 ]

@@ -338,7 +338,7 @@ _RELEASES = [
 
 _KEYRING = "/v1/operator/keyring"
 _OPERATOR = [
-    *_gets("operator::read", "agent/host operator/raft/configuration operator/log"),
+    *_gets("operator::read", "agent/host operator/raft/configuration operator/log operator/freeze"),
     *_gets("operator::read", "operator/autopilot/configuration operator/autopilot/health"),
     *_gets("operator::read", "operator/autopilot/state operator/usage internal/ui/cluster"),
     *_gets("agent:<agent>:read operator::read", "internal/ui/cluster-history"),
@@ -355,6 +355,7 @@ _OPERATOR = [
     AccessRow(f"DELETE {_KEYRING}", "keyring::write", {"Key": "<other_key>"}, refused=(500,)),
     AccessRow("PUT /v1/operator/autopilot/configuration?cas=1", OPERATOR_W, {}),
     # These requests pass the authorizer and then fail, so that the cluster stays as it is.
+    AccessRow("PUT /v1/operator/freeze?stage=none&cas=1", OPERATOR_W, allowed=409),
     AccessRow("DELETE /v1/operator/raft/peer?id=<node_id>", OPERATOR_W, allowed=500),
     AccessRow("POST /v1/operator/raft/transfer-leader?id=<node_id>", OPERATOR_W, allowed=500),
     AccessRow("PUT /v1/operator/migrate?to=raft", OPERATOR_W),

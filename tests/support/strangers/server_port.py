@@ -39,6 +39,7 @@ from registry.server.endpoint import ServerCalls
 from registry.server.peers.raft_transport import encode_message
 from registry.server.secrets import calls as secrets_calls
 from registry.state.base import ReadOptions
+from registry.state.freeze import SetFreeze
 from registry.state.machine import SCHEMA
 from registry.testing.agent_cluster import rpc_address
 from registry.testing.process import AgentProcess
@@ -222,9 +223,9 @@ def calls_with_extremes(target: Target) -> None:
 
 
 def writes_extremes(target: Target) -> None:
-    """Write every command with extreme values."""
+    """Write every command with extreme values, except the freeze, which stops all others."""
     with suppress(*ENDED), Caller(target.any_server(), client()) as caller:
-        for kind in SCHEMA.commands:
+        for kind in (each for each in SCHEMA.commands if each is not SetFreeze):
             for _ in range(6):
                 caller.ask(WRITE, encode(WriteCall(0, extreme(target.rng, kind))))
         caller.answers(seconds=5)

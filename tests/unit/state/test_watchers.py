@@ -84,6 +84,7 @@ from registry.state.catalog.queries import (
 )
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.cluster import GetOrigin
+from registry.state.freeze import GetFreeze
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet, KvReap
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
@@ -259,8 +260,8 @@ NEVER_BLOCKING = {
 }
 #: Queries without an index. They do not block.
 WITHOUT_INDEX = {ExplainQuery, ExecuteQuery, RunQuery, DottedServices}
-#: The start of the tags of commands that change all indexes, which wakes all waiters.
-NEVER_DRAWN = "restore-", "cluster-raise-indexes"
+#: The start of the tags of commands that change all indexes, or stop all other commands.
+NEVER_DRAWN = "restore-", "cluster-raise-indexes", "freeze-"
 
 
 class Watched:
@@ -388,7 +389,7 @@ def test_readers_of_configurations_are_woken() -> None:
 
 
 def test_every_query_is_tested() -> None:
-    apart = set(map(type, ACL_QUERIES))
+    apart = {*map(type, ACL_QUERIES), GetFreeze}  # see `test_freeze.py`
     assert set(SCHEMA.queries) == set(TESTED_QUERIES) | apart | NEVER_BLOCKING
 
 

@@ -124,6 +124,8 @@ NEVER_WAIT = {
 OF_THE_AGENT = {"/v1/agent/service/{service}", "/v1/event/list"}
 #: These exist only with `auto_encrypt`, and `test_auto_encrypt.py` shows that they wait.
 OF_THE_AUTHORITY = {"/v1/connect/ca/roots", "/v1/agent/connect/ca/roots"}
+#: `test_freeze.py` shows that it waits.
+OF_THE_FREEZE = {"/v1/operator/freeze"}
 
 
 def endpoints_with_index() -> Iterator[str]:
@@ -136,7 +138,7 @@ def endpoints_with_index() -> Iterator[str]:
 def test_every_blocking_endpoint_is_covered() -> None:
     # Those of access control show only the result of their query, which `test_watchers.py` covers.
     found = {each for each in endpoints_with_index() if not each.startswith("/v1/acl/")}
-    assert found == set(URLS) | NEVER_WAIT | OF_THE_AGENT | OF_THE_AUTHORITY
+    assert found == set(URLS) | NEVER_WAIT | OF_THE_AGENT | OF_THE_AUTHORITY | OF_THE_FREEZE
 
 
 class Answer(NamedTuple):

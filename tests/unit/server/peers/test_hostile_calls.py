@@ -20,6 +20,7 @@ from registry.rpc.stream import Hello
 from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import ServiceHealth
+from registry.state.freeze import SetFreeze
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import SCHEMA
 from registry.values import limits
@@ -32,7 +33,8 @@ PATIENCE_S = 0.05
 
 _encode = msgspec.msgpack.Encoder().encode
 
-_writes = st.one_of(*map(extreme, SCHEMA.commands)).map(lambda command: (WRITE, [_encode(command)]))
+_KINDS = [kind for kind in SCHEMA.commands if kind is not SetFreeze]  # it would stop the others
+_writes = st.one_of(*map(extreme, _KINDS)).map(lambda command: (WRITE, [_encode(command)]))
 _reads = st.tuples(st.one_of(*map(extreme, SCHEMA.queries)), extreme(ReadOptions)).map(
     lambda asked: (READ, [_encode(asked[0]), asked[1]])
 )

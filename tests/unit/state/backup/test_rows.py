@@ -49,6 +49,7 @@ from registry.state.catalog.health import (
 from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
 from registry.state.changes import Cursor
 from registry.state.cluster import CreateIdentity
+from registry.state.freeze import SetFreeze
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import RELEASED_MAX, KvDelete, KvDeleteTree, KvReap, KvRelease, KvSet
 from registry.state.level import CONFIG_LEVEL, FEATURE_LEVEL, RaiseLevel
@@ -131,6 +132,7 @@ def full() -> Replica:
         ),
         SetConfigEntry(kind="service-defaults", name="web", settings={"Protocol": "http"}),
         SetAutopilot(settings=AutopilotSettings()),
+        SetFreeze(stage="none"),
         Register(node="n", skip_node_update=True, checks=(flaps[0],)),
         report_of("web", "n", "web-1"),
         release_of({"web": {"a": 1}}),

@@ -1,0 +1,82 @@
+"""The freeze keeps the state as it is, so that another cluster can take over an exact copy.
+
+    frozen        no command is applied, and no session is renewed; reads are still true
+    handed-over   the other cluster may take writes, so only stale reads are answered
+
+It is a row of the state, so it outlasts elections and restarts. A restore does not bring it.
+Clients get the error of a cluster without a leader, after which they retry. The leader's tasks
+pause, and start again as after an election: each session and lease then has a whole TTL.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+import msgspec
+
+from registry.state.acl.declarations import needs, unfiltered
+from registry.state.base import Command, Query, Refused, Transaction
+from registry.state.level import RELEASE_LEVEL
+from registry.state.tables import Table
+from registry.state.topics import table_topic
+from registry.storage.store import Reader
+from registry.values.bounds import Unsigned
+
+Stage = Literal["none", "frozen", "handed-over"]
+
+FREEZE_TOPIC: Final = table_topic("freeze")
+
+#: The result of each other command meanwhile.
+FROZEN: Final = Refused("an operator has frozen these servers; see `registry status`")
+
+CHANGED: Final = Refused("the freeze has changed", "conflict")
+
+
+class Freeze(msgspec.Struct, frozen=True, kw_only=True):
+    stage: Stage = "none"
+    modify_index: int = 0
+
+    @property
+    def is_on(self) -> bool:
+        return self.stage != "none"
+
+
+_TABLE: Table[Freeze] = Table("freeze", Freeze)
+FREEZE_KEY: Final = _TABLE.key("state")
+
+
+def freeze_of(reader: Reader) -> Freeze:
+    return _TABLE.get(reader, "state") or Freeze()
+
+
+class SetFreeze(Command, tag="freeze-set", frozen=True, kw_only=True):
+    """Set the stage. The index rises even if the stage stays, which fences off other callers."""
+
+    stage: Stage
+    cas_index: Unsigned | None = None
+
+    level = RELEASE_LEVEL
+    is_slow = True  # so it is a batch of its own, and the next entry sees `StateMachine.freeze`
+    is_rate_limited = False
+    authorize = needs("operator", "write")
+
+    def apply(self, tx: Transaction) -> Freeze | Refused:
+        if self.cas_index not in (None, freeze_of(tx).modify_index):
+            return CHANGED
+        freeze = Freeze(stage=self.stage, modify_index=tx.index)
+        _TABLE.put(tx, freeze, "state")
+        tx.touch(FREEZE_TOPIC)
+        return freeze
+
+
+class GetFreeze(Query, tag="freeze-get", frozen=True, kw_only=True):
+    level = RELEASE_LEVEL
+    is_rate_limited = False
+    waits_for = (FREEZE_TOPIC,)
+
+    authorize = needs("operator", "read")
+    visible = unfiltered
+
+    def run(self, reader: Reader) -> tuple[int, Freeze]:
+        freeze = freeze_of(reader)
+        return freeze.modify_index, freeze
