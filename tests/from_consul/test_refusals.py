@@ -110,19 +110,22 @@ def test_a_proxy_is_a_warning_that_keeps_run_from_beginning(fleet: Fleet) -> Non
     )
     try:
         status, found = fleet.check()
-        outcome = fleet.command("run", "-stop-command=false")
+        outcome = fleet.command("run", "-stop-command=false", "-accept=changed-services")
+        accepted = fleet.check("-accept=pause,mesh", "-accept=changed-services")
     finally:
         consul.put("/v1/catalog/deregister", json_body={"Node": "far"})
     assert status == 2
     assert "web-proxy" in found["mesh"]
-    assert (outcome.status, "-accept-warnings" in outcome.err) == (1, True)
+    assert (outcome.status, "-accept=mesh" in outcome.err) == (1, True), outcome
+    assert "[mesh]" in outcome.out
+    assert accepted == (0, {})
 
 
 def test_new_servers_with_a_key_are_not_overwritten(fleet: Fleet) -> None:
     fleet.new.client.kv_put("precious", b"1")
     try:
         status, found = fleet.check()
-        outcome = fleet.command("run", "-stop-command=false", "-accept-warnings")
+        outcome = fleet.command("run", "-stop-command=false", "-accept=not-empty")
     finally:
         fleet.new.client.kv_delete("precious")
     assert status == 3
@@ -194,7 +197,7 @@ def test_the_clients_know_whether_consul_has_gone_on_between_two_runs(
             write_and_spread(name, before)
 
         def run(*flags: str) -> Outcome:
-            words = (f"-http-addr={fleet.new.http_address}", "-accept-warnings", *flags)
+            words = (f"-http-addr={fleet.new.http_address}", *flags)
             capfd.readouterr()
             status = main(["from-consul", "run", *words, url])
             return Outcome(status, *capfd.readouterr())

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import tempfile
 import textwrap
-from collections.abc import Sequence
 from functools import cache
 from typing import Any, BinaryIO
 
@@ -21,13 +20,14 @@ from registry.cli.from_consul.clusters import (
     members_of,
     runs_consul,
 )
-from registry.cli.from_consul.findings import Finding, Level, findings_of
+from registry.cli.from_consul.findings import Finding, findings_of
 from registry.cli.from_consul.fleet import ADVICE, Stage, agents_of, stage_of
+from registry.cli.from_consul.report import ACCEPT, WIDTH, report_findings, validate_findings
 from registry.cli.from_consul.stopping import OldServers
 from registry.cli.from_consul.survey import survey_source, survey_target
 from registry.cli.from_consul.switch import WAY_BACK, Switch
 from registry.cli.output import print_json, say_now, say_outline, say_styled, table
-from registry.cli.processes import ended_by_signals
+from registry.cli.processes import ended_by_signals, outliving_the_terminal
 from registry.client import Settings
 from registry.errors import RegistryError
 from registry.values.goflags import Flag, switch
@@ -51,16 +51,14 @@ SOURCE_FLAGS = tuple(
     if flag.name in _VARIABLES
 )
 
-_SECTIONS = {
-    Level.NOTE: ("Notes", "1;36"),
-    Level.WARNING: ("Warnings", "1;33"),
-    Level.BLOCKER: ("Blockers", "1;31"),
-}
-_WIDTH = 100
-
 
 @command(
-    "from-consul check [options] URL", FORMAT, *SOURCE_FLAGS, http="client", flags_anywhere=True
+    "from-consul check [options] URL",
+    FORMAT,
+    ACCEPT,
+    *SOURCE_FLAGS,
+    http="client",
+    flags_anywhere=True,
 )
 def check(call: Invocation) -> int:
     """Reads the Consul at URL, and reports what would not come along and what to do about it.
@@ -78,12 +76,7 @@ def check(call: Invocation) -> int:
         _validate_target(target)
     with _scratch_file() as snapshot:
         findings = _findings(source, target if has_target else None, snapshot)
-    if call.wants_json:
-        print_json({"Findings": msgspec.to_builtins(findings)})
-    else:
-        _print_findings(findings)
-    levels = {finding.level for finding in findings}
-    return 3 if Level.BLOCKER in levels else 2 if Level.WARNING in levels else 0
+    return report_findings(call, findings)
 
 
 @command(
@@ -95,7 +88,7 @@ def check(call: Invocation) -> int:
         default="",
         metavar="command",
     ),
-    switch("accept-warnings", "Begin although `from-consul check` has warnings."),
+    ACCEPT,
     switch("ignore-differences", "Switch although the new servers answer differently."),
     switch("trust-copy", "Confirm that no old server was started since an earlier run's copy."),
     *SOURCE_FLAGS,
@@ -116,18 +109,22 @@ def run(call: Invocation) -> None:
     """
     source, target = _clusters(call)
     _validate_target(target)
-    with ended_by_signals(), _scratch_file() as snapshot:
+    with outliving_the_terminal(), ended_by_signals():
+        _switch(call, source, target)
+
+
+def _switch(call: Invocation, source: Source, target: Target) -> None:
+    with OldServers(call["stop-command"]) as old, _scratch_file() as snapshot:
 
         @cache
         def validate() -> None:
             say_outline("Checking both clusters")
-            findings = _findings(source, target, snapshot)
-            _validate_findings(findings, accepts_warnings=call["accept-warnings"])
+            validate_findings(call, _findings(source, target, snapshot))
 
         switching = Switch(
             source,
             target,
-            OldServers(call["stop-command"]),
+            old,
             validate=validate,
             ignores_differences=call["ignore-differences"],
             trusts_copy=call["trust-copy"],
@@ -170,7 +167,7 @@ def status(call: Invocation) -> int:
             print(table([("Node", "Address", "Type", "Consul", "Status"), *rows]), end="\n\n")
         if stage is not Stage.NOT_JOINED:
             print(f"{len(old)} of {len(agents)} agents run Consul.")
-        print(textwrap.fill(ADVICE[stage], _WIDTH))
+        print(textwrap.fill(ADVICE[stage], WIDTH))
     return {Stage.DONE: 0, Stage.SPLIT: 3}.get(stage, 2)
 
 
@@ -205,33 +202,3 @@ def _findings(source: Source, target: Target | None, snapshot: BinaryIO) -> list
         old = survey_source(source, snapshot)
     with fails_as("Error reading the new servers"):
         return findings_of(old, survey_target(target) if target else None)
-
-
-def _validate_findings(findings: Sequence[Finding], *, accepts_warnings: bool) -> None:
-    _print_findings(findings)
-    levels = {finding.level for finding in findings}
-    if Level.BLOCKER in levels:
-        raise CommandError("The switch cannot begin until the blockers are removed.")
-    if Level.WARNING in levels and not accepts_warnings:
-        raise CommandError("The switch has not begun. To begin anyway, add -accept-warnings.")
-
-
-def _print_findings(findings: Sequence[Finding]) -> None:
-    for level, (title, style) in _SECTIONS.items():
-        if section := [finding for finding in findings if finding.level is level]:
-            say_styled(f"{title}:", style)
-            for finding in section:
-                text = f"{finding.text} {finding.remedy}"
-                print(
-                    textwrap.fill(
-                        text,
-                        _WIDTH,
-                        initial_indent="  * ",
-                        subsequent_indent="    ",
-                        break_on_hyphens=False,
-                    )
-                )
-    warnings, blockers = (
-        sum(each.level is level for each in findings) for level in (Level.WARNING, Level.BLOCKER)
-    )
-    say_now(f"Summary: warnings {warnings}, blockers {blockers}")

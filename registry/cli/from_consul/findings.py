@@ -38,14 +38,14 @@ class Level(enum.Enum):
     """In the order of the report: the most urgent is last, where a terminal leaves it in view."""
 
     NOTE = "note"
-    #: Something is lost or needs your attention. `run` begins only with -accept-warnings.
+    #: Something is lost or needs your attention. `run` begins only if -accept names it.
     WARNING = "warning"
     BLOCKER = "blocker"
 
 
 class Finding(msgspec.Struct, frozen=True, rename="pascal"):
     level: Level
-    #: A name for scripts.
+    #: A name for scripts, and for -accept.
     topic: str
     text: str
     remedy: str = ""
@@ -295,7 +295,8 @@ def _snapshot(trial: Trial) -> Iterator[Finding]:
         (Level.BLOCKER, "refused", report.refused, "Change or delete them in Consul."),
     ):
         for each in records:
-            yield Finding(level, topic, f"{topic.capitalize()}: {each.count:,} {each}.", remedy)
+            name = f"{topic} {each.kind}".replace(" ", "-") if level is Level.WARNING else topic
+            yield Finding(level, name, f"{topic.capitalize()}: {each.count:,} {each}.", remedy)
     pause_s = expected_pause_s(trial)
     text = f"Writes will pause for about {pause_s:.0f} s, and for as long as two stops take."
     if pause_s < LOCK_SAFE_S:

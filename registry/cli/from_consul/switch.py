@@ -112,6 +112,7 @@ class Switch:
                     self._stop(
                         "Stopping the servers that Consul's quorum does not need:", step.servers
                     )
+                    self._old.await_commands()  # writes go on, so this costs nothing
                 case Action.PAUSE if self._await_gossip(seen):
                     pass  # the observation is old by now
                 case Action.PAUSE | Action.STOP_FOLLOWERS:
@@ -363,6 +364,7 @@ class Switch:
         for member in members:
             if is_consul_server(member.tags) and not member.status.is_gone:
                 self._target.put(key_path("/v1/agent/force-leave", member.name), timeout=TIMEOUT_S)
+        self._old.await_commands()
         self._target.delete(PLAN_PATH, timeout=TIMEOUT_S)
 
 

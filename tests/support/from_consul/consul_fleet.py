@@ -161,8 +161,6 @@ class Fleet:
         command = [sys.executable, "-m", "registry", "from-consul", "run"]
         command += [f"-http-addr={self.new.servers[0].http_address}", f"-token={MASTER_TOKEN}"]
         command += [f"-source-token={MASTER_TOKEN}", f"-stop-command={stop}"]
-        if not IS_CAMPAIGN:
-            command.append("-accept-warnings")  # of a long pause, on a slow machine
         with subprocess.Popen(
             [*command, f"http://{self.old.clients[0].http_address}"],
             stdin=subprocess.DEVNULL,

@@ -104,7 +104,7 @@ def reporting(**lists: Any) -> dict[str, Any]:
         ({"namespaces": ["default", "team"]}, "blocker namespaces"),
         ({"partitions": ["team"]}, "blocker partitions"),
         (reporting(refused=[Records("auth methods", "no such type", 1)]), "blocker refused"),
-        (reporting(warnings=[Records("tokens", "changed", 1)]), "warning changed"),
+        (reporting(warnings=[Records("tokens", "changed", 1)]), "warning changed-tokens"),
         (reporting(taken={"keys": 500_000}), "warning pause"),
     ],
 )

@@ -7,7 +7,7 @@ import os
 import shlex
 import socket
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 from typing import BinaryIO
 
@@ -218,13 +218,25 @@ def test_servers_are_not_in_use_until_the_switch_is_complete(target: Target) -> 
     assert is_in_use(target)
 
 
-def test_a_stop_command_ends_with_its_step(tmp_path: Path, running: list[OldServer]) -> None:
+def test_a_stop_command_ends_with_its_run(tmp_path: Path, running: list[OldServer]) -> None:
     written = tmp_path / "pid"
     line = f"sleep 600 & echo $! > {shlex.quote(str(written))}; wait"
-    with closing(OldServers(line)._stop_by_command(running[:1])) as waits:
+    with OldServers(line) as old:
+        waits = old._stop_by_command(running[:1])
         next(None for _ in waits if written.exists() and written.read_text())
     with pytest.raises(ProcessLookupError):
         os.kill(int(written.read_text()), 0)
+
+
+def test_a_slow_stop_command_does_not_prolong_the_pause(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "gate")
+    line = f"cd {shlex.quote(str(tmp_path))} && cat gate > disabled"
+    with OldServers(line) as old, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        assert old.stop([OldServer("a", *closed.getsockname())])
+        (tmp_path / "gate").write_text("later")
+        old.await_commands()
+    assert (tmp_path / "disabled").read_text() == "later"
 
 
 def test_a_join_is_not_repeated_while_an_old_server_runs_again(target: Target) -> None:
