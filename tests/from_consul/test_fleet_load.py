@@ -21,6 +21,11 @@ def test_each_harm_is_noticed(tmp_path: Path) -> None:
         client.kv_delete(key)
         assert f"{key} is lost" in load.failures()
 
+        wait_until(lambda: True in load.deleted.values(), "a deletion")
+        key = next(key for key, is_done in load.deleted.copy().items() if is_done)
+        client.kv_put(key, b"x")
+        assert f"{key} is back" in load.failures()
+
         client.put("/v1/agent/check/fail/service:jobs")
         wait_until(lambda: "answers for jobs without" in load.failures()[-1], "a wrong answer")
 

@@ -21,7 +21,7 @@ from registry.testing.process import wait_until
 _LIMIT_S = 60.0
 
 
-def _programs() -> Path | None:
+def program_directory() -> Path | None:
     """The directory of the server's programs. Debian keeps them off the PATH."""
     found = shutil.which("initdb") or max(
         Path("/usr/lib/postgresql").glob("[1-9][0-9]/bin/initdb"), default=None
@@ -31,7 +31,7 @@ def _programs() -> Path | None:
 
 def missing() -> str:
     """Why `LocalPostgres` or the plugin cannot run here, or ""."""
-    if _programs() is None:
+    if program_directory() is None:
         return "PostgreSQL is not installed (no initdb on the PATH): apt install postgresql"
     if importlib.util.find_spec("asyncpg") is None:
         return "asyncpg is not installed: pip install asyncpg"
@@ -148,7 +148,7 @@ class LocalPostgres:
     def _client(
         self, program: str, *options: str, database: str = "postgres", text: str = ""
     ) -> str:
-        if (programs := _programs()) is None:
+        if (programs := program_directory()) is None:
             raise RegistryError(missing())
         command = [programs / program, f"--dbname={url_of(self, database=database)}", *options]
         done = subprocess.run(command, input=text, text=True, capture_output=True, check=False)
@@ -164,14 +164,14 @@ class LocalPostgres:
             raise RegistryError(f"initdb failed; see {self.log_file}")
 
     def _run(self, program: str, *arguments: str) -> subprocess.Popen[bytes]:
-        if (programs := _programs()) is None:
+        if (programs := program_directory()) is None:
             raise RegistryError(missing())
         with ExitStack() as stack:
             data_dir, options = str(self.data_dir), dict[str, Any]()
             if os.geteuid() == 0:
                 # PostgreSQL refuses to run as root. Another user may have no access to the parent
                 # directories, so it gets the data directory as an open file.
-                user, opened = _unprivileged_user(), os.open(data_dir, os.O_RDONLY)
+                user, opened = unprivileged_user(), os.open(data_dir, os.O_RDONLY)
                 stack.callback(os.close, opened)
                 data_dir = f"/proc/self/fd/{opened}"
                 options.update(user=user.pw_uid, group=user.pw_gid, extra_groups=[])
@@ -219,7 +219,7 @@ class LocalPgBouncer:
     def __enter__(self) -> Self:
         if (program := _pgbouncer()) is None:
             raise RegistryError(missing_pgbouncer())
-        user = ["-u", _unprivileged_user().pw_name] if os.geteuid() == 0 else []
+        user = ["-u", unprivileged_user().pw_name] if os.geteuid() == 0 else []
         with ExitStack() as stack:
             log = stack.enter_context(self.log_file.open("ab"))
             process = subprocess.Popen([program, *user, self._config], stdout=log, stderr=log)
@@ -246,12 +246,12 @@ def _pgbouncer() -> str | None:
 def _hand_over(*paths: Path) -> None:
     """Give files to the user as which the server runs."""
     if os.geteuid() == 0:
-        owner = _unprivileged_user().pw_uid
+        owner = unprivileged_user().pw_uid
         for path in paths:
             os.chown(path, owner, -1)
 
 
-def _unprivileged_user() -> pwd.struct_passwd:
+def unprivileged_user() -> pwd.struct_passwd:
     try:
         return pwd.getpwnam("postgres")
     except KeyError:

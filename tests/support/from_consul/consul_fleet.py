@@ -51,7 +51,6 @@ SERVICES = ("web", "api", "jobs")
 _TIMING: dict[str, Any] = {"performance": {"raft_multiplier": 5}}
 if not IS_CAMPAIGN:
     _TIMING["gossip_lan"] = {"suspicion_mult": 200}
-_LOCK_OPTIONS = () if IS_CAMPAIGN else ("-monitor-retry=120",)
 
 
 class Fleet:
@@ -78,6 +77,8 @@ class Fleet:
                 use_token(agent, MASTER_TOKEN)
         #: The agent that runs on each client node now.
         self.clients = list(self.old.clients)
+        #: The nodes with applications: the clients, or else the servers.
+        self.hosts = self.clients or self.old.servers
         self._stack = ExitStack()
 
     def __enter__(self) -> Fleet:
@@ -95,16 +96,16 @@ class Fleet:
             agent.kill()
 
     def _start(self, target: str) -> None:
+        check = {"tcp": target, "interval": "1s", "timeout": "60s"}
+        for client in self.hosts:
+            web = {"name": "web", "port": 80, "token": APP_TOKEN, "check": check}
+            client.write_config("web.json", {"service": web})
         for server in self.old.servers:
             server.start(wait=False)
         self.new.start(wait=False)
         self._create_tokens()
-        check = {"tcp": target, "interval": "1s", "timeout": "60s"}
-        for client in self.clients:
-            web = {"name": "web", "port": 80, "token": APP_TOKEN, "check": check}
-            client.write_config("web.json", {"service": web})
         self.old.start()
-        for client in self.clients:
+        for client in self.hosts:
             _register(client, "api", {"TCP": target, "Interval": "1s", "Timeout": "60s"})
             _register(client, "jobs", {"TTL": "1h"})
             client.client.put("/v1/agent/check/pass/service:jobs")
@@ -126,18 +127,24 @@ class Fleet:
 
     @property
     def addresses(self) -> set[str]:
-        return {client.address for client in self.clients}
+        return {client.address for client in self.hosts}
 
     def _resolves_all(self, client: AgentProcess) -> bool:
         return all(resolve(client, service) == self.addresses for service in SERVICES)
 
     @contextmanager
-    def under_load(self) -> Iterator[tuple[FleetLoad, HeldLock]]:
-        """Run the applications through all clients, with the lock on the last one."""
-        load = FleetLoad(self.clients, APP_TOKEN, dict.fromkeys(SERVICES, self.addresses))
-        lock = HeldLock(self.clients[-1], APP_TOKEN, self._root / "lock.log", *_LOCK_OPTIONS)
+    def under_load(
+        self, *, is_patient: bool = not IS_CAMPAIGN
+    ) -> Iterator[tuple[FleetLoad, HeldLock]]:
+        """Run the applications through all hosts, with the lock on the last one.
+
+        A patient holder of the lock outlasts any pause, so only the servers can take it away.
+        """
+        options = ["-monitor-retry=120"] if is_patient else []
+        load = FleetLoad(self.hosts, APP_TOKEN, dict.fromkeys(SERVICES, self.addresses))
+        lock = HeldLock(self.hosts[-1], APP_TOKEN, self._root / "lock.log", *options)
         # `consul lock` stops renewing its session after a pause of 7.5 s.
-        renewals = [] if IS_CAMPAIGN else [partial(lock.renew, each) for each in self.clients]
+        renewals = [partial(lock.renew, each) for each in self.hosts if is_patient]
         with lock, load.running(self.kill, *renewals):
             load.wait_until_served()
             yield load, lock

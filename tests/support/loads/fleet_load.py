@@ -67,7 +67,7 @@ def resolve(agent: AgentProcess, service: str) -> set[str] | str:
 
 
 class FleetLoad:
-    """Through each agent: a writer, a watcher, and DNS questions for `services`.
+    """Through each agent: a writer that also deletes, a watcher, and DNS questions for `services`.
 
     `services` has the addresses of the healthy instances of each service.
     """
@@ -83,6 +83,8 @@ class FleetLoad:
         self._changes = count(1)
         #: By agent: each acknowledged key, and when it was acknowledged.
         self._written: dict[str, list[tuple[str, float]]] = {name: [] for name in self._clients}
+        #: Each key whose deletion was sent, and whether that was acknowledged.
+        self.deleted: dict[str, bool] = {}
         self._watched = dict.fromkeys(self._clients, b"")
         self._resolved: Counter[str] = Counter()
         self._wrong_answers: list[str] = []
@@ -136,17 +138,20 @@ class FleetLoad:
         wait_until(lambda: not missing(), lambda: f"{self.phase}: {missing()}", seconds=60)
 
     def failures(self) -> list[str]:
-        """Return the acknowledged writes that are lost, and the DNS answers that were wrong."""
+        """Return the acknowledged writes and deletions that are lost, and the wrong DNS answers."""
         written = [key for keys in self._written.values() for key, _ in list(keys)]
+        deleted = {key for key, is_done in self.deleted.copy().items() if is_done}
         found = eventually(
             lambda: self._any.get("/v1/kv/load/", {"keys": True, "consistent": True}).json(), "keys"
         )
-        lost = sorted(set(written) - set(found))
-        return [f"{key} is lost" for key in lost] + self._wrong_answers
+        lost = [f"{key} is lost" for key in set(written) - set(found) - set(self.deleted)]
+        back = [f"{key} is back" for key in deleted & set(found)]
+        return sorted(lost + back) + self._wrong_answers
 
-    def longest_pause_s(self) -> float:
+    def longest_pause_s(self, since: float = 0) -> float:
         """Return the longest time between two acknowledged writes through one agent."""
-        return max(b - a for keys in self._written.values() for (_, a), (_, b) in pairwise(keys))
+        pairs = (pair for keys in self._written.values() for pair in pairwise(keys))
+        return max(b - a for (_, a), (_, b) in pairs if b > since)
 
     def summary(self) -> str:
         writes = sum(map(len, self._written.values()))
@@ -168,12 +173,19 @@ class FleetLoad:
             chore()
 
     def _write(self, agent: AgentProcess) -> None:
-        client = self._clients[agent.name]
+        client, written = self._clients[agent.name], self._written[agent.name]
         for number in self._turns():
             key = f"load/{agent.name}/{number}"
             with suppress(AgentUnreachable, ApiError):
                 if client.put(f"/v1/kv/{key}", body=b"x", timeout=REQUEST_TIMEOUT_S).json():
-                    self._written[agent.name].append((key, time.monotonic()))
+                    written.append((key, time.monotonic()))
+                    if len(written) % 8 == 0:
+                        self._delete(client, written[len(written) // 4][0])
+
+    def _delete(self, client: Client, key: str) -> None:
+        self.deleted[key] = False
+        answer = client.request("DELETE", f"/v1/kv/{key}", timeout=REQUEST_TIMEOUT_S)
+        self.deleted[key] = answer.json()
 
     def _watch(self, agent: AgentProcess) -> None:
         """Keep the index through errors, so that a cluster with lower indexes would not answer."""
