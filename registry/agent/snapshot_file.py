@@ -55,6 +55,8 @@ _STATE, _META, _SUMS = "state.bin", "meta.json", "SHA256SUMS"
 
 #: Makes a rewound dump of Consul's `state.bin` and the content of its `meta.json`.
 ConvertState = Callable[[IO[bytes], dict[str, Any], Throttle], IO[bytes]]
+#: Like `write_archive`, for another format.
+WriteArchive = Callable[[StateDump, list[dict[str, Any]], Throttle], IO[bytes]]
 
 
 @dataclass(slots=True)
@@ -82,29 +84,33 @@ def spool() -> IO[bytes]:
     return tempfile.SpooledTemporaryFile(_SPOOL_BYTES_MAX)
 
 
-async def save_archive(backend: Backend) -> tuple[IO[bytes], int]:
+async def save_archive(
+    backend: Backend, writer: WriteArchive | None = None, *, is_urgent: bool = False
+) -> tuple[IO[bytes], int]:
     """Return the rewound snapshot file of the leader's state, and the index of that state."""
     servers = (await backend.ask(FactsCall())).configuration
     dump = await backend.ask(DumpCall())
     unclaimed = [dump]  # of the thread and the caller, only one gets the dump and closes it
 
     def write(throttle: Throttle) -> IO[bytes]:
-        return write_archive(unclaimed.pop(), servers, throttle)
+        return (writer or write_archive)(unclaimed.pop(), servers, throttle)
 
     try:
-        return await file_in_background(write), dump.index
+        return await file_in_background(write, is_urgent=is_urgent), dump.index
     finally:
         with suppress(IndexError):  # the thread never starts if the caller is cancelled first
             unclaimed.pop().close()
 
 
-def write_archive(dump: StateDump, servers: list[dict[str, Any]], throttle: Throttle) -> IO[bytes]:
-    """Return the complete, rewound snapshot file. Close the dump."""
+def write_archive(
+    dump: StateDump, servers: list[dict[str, Any]], throttle: Throttle, **more: Any
+) -> IO[bytes]:
+    """Return the complete, rewound snapshot file, with `more` in `meta.json`. Close the dump."""
     archive = spool()
     try:
         with dump, spool() as state:
             size, state_sum = _copy(dump.chunks, state, throttle)
-            meta = _meta(dump, servers, size)
+            meta = msgspec.json.encode(_meta(dump, servers, size) | more)
             sums = f"{hashlib.sha256(meta).hexdigest()}  {_META}\n{state_sum}  {_STATE}\n"
             state.seek(0)
             with gzip.GzipFile(fileobj=archive, mode="wb", compresslevel=3) as packed:
@@ -131,8 +137,8 @@ def _copy(chunks: Iterable[bytes], file: IO[bytes], throttle: Throttle) -> tuple
     return size, whole.hexdigest()
 
 
-def _meta(dump: StateDump, servers: list[dict[str, Any]], size: int) -> bytes:
-    meta = {
+def _meta(dump: StateDump, servers: list[dict[str, Any]], size: int) -> dict[str, Any]:
+    return {
         "Version": 1,
         "ID": f"{dump.term}-{dump.index}-{time.time_ns() // 1_000_000}",
         "Index": dump.index,
@@ -149,7 +155,6 @@ def _meta(dump: StateDump, servers: list[dict[str, Any]], size: int) -> bytes:
         },
         "Size": size,
     }
-    return msgspec.json.encode(meta)
 
 
 def _add(tar: tarfile.TarFile, name: str, content: IO[bytes], size: int) -> None:
@@ -219,7 +224,7 @@ def _restore_on_trial(state: IO[bytes], throttle: Throttle) -> None:
 
     def pairs() -> Iterator[tuple[bytes, bytes]]:
         state.seek(0)
-        return throttle.through(read_dump(_pieces(state)))
+        return throttle.through(read_dump(pieces(state)))
 
     with tempfile.TemporaryDirectory(prefix="registry-restore-") as scratch:
         with closing(RocksStore.open(Path(scratch))) as store:
@@ -242,14 +247,14 @@ def unpack_archive(archive: IO[bytes], state: IO[bytes], throttle: Throttle) -> 
 
 def _validate_state(state: IO[bytes], throttle: Throttle, content: Content) -> None:
     rows = RowReader(SCHEMA.modules)
-    for key, value in rows.validate_rows(throttle.through(read_dump(_pieces(state)))):
+    for key, value in rows.validate_rows(throttle.through(read_dump(pieces(state)))):
         content.keys.add(key, value)
         if key == IDENTITY_KEY:
             content.identity = msgspec.msgpack.decode(value, type=ClusterIdentity)
     content.tables = rows.found
 
 
-def _pieces(file: IO[bytes]) -> Iterator[bytes]:
+def pieces(file: IO[bytes]) -> Iterator[bytes]:
     while piece := file.read(_PIECE_BYTES):
         yield piece
 
@@ -273,7 +278,7 @@ def _members(
                 content = tar.extractfile(entry)
                 assert content is not None, "a regular file has content"
                 target = state if is_state else io.BytesIO()
-                _, sums[entry.name] = _copy(_pieces(content), target, throttle)
+                _, sums[entry.name] = _copy(pieces(content), target, throttle)
                 if isinstance(target, io.BytesIO):
                     texts[entry.name] = target.getvalue()
     except TAR_ERRORS as error:

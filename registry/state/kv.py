@@ -525,6 +525,10 @@ def delay_lock(tx: Transaction, key: bytes, until_ms: int) -> None:
     tx.put(_EXPIRY + encode_u64(until_ms) + _DELAY_DUE + key, b"")
 
 
+def delayed_keys(reader: Reader, now_ms: int) -> Iterator[bytes]:
+    return (key for key, raw in rows_under(reader, _DELAYS) if decode_u64(raw) > now_ms)
+
+
 def is_lock_delayed(reader: Reader, key: bytes, now_ms: int) -> bool:
     raw = reader.get(_DELAYS + key)
     return raw is not None and decode_u64(raw) > now_ms

@@ -52,7 +52,7 @@ def settings_in_force(
     return msgspec.structs.replace(record.settings, min_quorum=min_quorum)
 
 
-_TABLE: Table[AutopilotRecord] = Table("operator", AutopilotRecord, snapshot_type="Autopilot")
+AUTOPILOT: Table[AutopilotRecord] = Table("operator", AutopilotRecord, snapshot_type="Autopilot")
 
 
 #: The index that reads return while the settings are unset.
@@ -69,13 +69,13 @@ class SetAutopilot(Command, frozen=True, kw_only=True, tag="operator-autopilot")
     authorize = needs("operator", "write")
 
     def apply(self, tx: Transaction) -> bool:
-        known = _TABLE.get(tx, _KEY)
+        known = AUTOPILOT.get(tx, _KEY)
         # For unset settings, clients may have seen 0 or `UNSET_INDEX`.
         current = (known.modify_index,) if known else (0, UNSET_INDEX)
         if self.cas_index is not None and self.cas_index not in current:
             return False
         record = AutopilotRecord(settings=self.settings, create_index=0, modify_index=0)
-        _TABLE.put(tx, tx.with_indexes(record, known), _KEY)
+        AUTOPILOT.put(tx, tx.with_indexes(record, known), _KEY)
         tx.touch(table_topic("operator"))
         return True
 
@@ -90,5 +90,5 @@ class GetAutopilot(Query, frozen=True, kw_only=True, tag="operator-autopilot"):
     visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, AutopilotRecord | None]:
-        record = _TABLE.get(reader, _KEY)
+        record = AUTOPILOT.get(reader, _KEY)
         return (record.modify_index if record else 0), record

@@ -60,7 +60,7 @@ _RENEWALS = STATE + encode_parts("session-renewals")
 PLAIN_ROWS: Final = PlainRows({_NODES: text_key, _CHECKS: text_key, _RENEWALS: u64_row})
 
 
-_sessions = Table("sessions", Session, snapshot_type="Session")
+SESSIONS = Table("sessions", Session, snapshot_type="Session")
 
 
 # Ids and topics
@@ -85,7 +85,7 @@ def find_session(reader: Reader, session_id: str) -> Session | Refused | None:
     """The session, None if it does not exist, or `Refused` if the id is not a UUID."""
     if error := loose_uuid_error(session_id):
         return Refused(f"failed session lookup: index error: {error}")
-    return _sessions.get(reader, _normalized_id(session_id))
+    return SESSIONS.get(reader, _normalized_id(session_id))
 
 
 def sessions_of_node(reader: Reader, node: str) -> Iterator[Session]:
@@ -102,7 +102,7 @@ def _check_rows(node: str, check_id: str) -> bytes:
 
 def _sessions_under(reader: Reader, rows: bytes) -> Iterator[Session]:
     for key, _ in rows_under(reader, rows):
-        if (session := _sessions.get(reader, key.decode())) is not None:
+        if (session := SESSIONS.get(reader, key.decode())) is not None:
             yield session
 
 
@@ -112,7 +112,7 @@ def _sessions_under(reader: Reader, rows: bytes) -> Iterator[Session]:
 def store_session(tx: Transaction, session: Session) -> None:
     """Write a new session that has its indexes, without validating it."""
     key = _normalized_id(session.id)
-    _sessions.put(tx, session, key)
+    SESSIONS.put(tx, session, key)
     for row in _index_rows(key, session):
         tx.put(row, b"")
     _note_renewal(tx, session)
@@ -135,7 +135,7 @@ def invalidate_sessions_of_check(tx: Transaction, node: str, check_id: str) -> N
 def end_session(tx: Transaction, session: Session) -> None:
     """Delete the session, and release or delete its keys."""
     key = _normalized_id(session.id)
-    _sessions.delete(tx, key)
+    SESSIONS.delete(tx, key)
     for row in _index_rows(key, session):
         tx.delete(row)
     if session.ttl_ns:
@@ -316,7 +316,7 @@ class SessionList(Query, tag="session-list", frozen=True, kw_only=True):
     visible = rows_where(_may_read)
 
     def run(self, reader: Reader) -> tuple[int, list[Session]]:
-        return max_index(reader, _INDEX), list(_sessions.scan(reader))
+        return max_index(reader, _INDEX), list(SESSIONS.scan(reader))
 
 
 class SessionsOfNode(Query, tag="session-node", frozen=True, kw_only=True):
@@ -348,5 +348,5 @@ class SessionsWithTtl(Query, tag="session-ttl-list", frozen=True, kw_only=True):
     visible = rows_where(_may_read)
 
     def run(self, reader: Reader) -> tuple[int, list[Session]]:
-        found = [session for session in _sessions.scan(reader) if session.ttl_ns]
+        found = [session for session in SESSIONS.scan(reader) if session.ttl_ns]
         return max_index(reader, _INDEX), found

@@ -1,4 +1,4 @@
-"""What a restore does with the records of a Consul snapshot. The JSON form has Pascal case."""
+"""What becomes of the records in a snapshot from or for Consul. The JSON form has Pascal case."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class ConsulReport(msgspec.Struct, rename="pascal"):
 
     #: The number of records by kind.
     taken: dict[str, int] = {}
-    #: Consul's own bookkeeping, without which nothing is lost.
+    #: Bookkeeping and history, which the other program does not use.
     not_needed: dict[str, int] = {}
     #: Records that are taken, but with a loss or a limitation.
     warnings: list[Finding] = []

@@ -39,9 +39,9 @@ def time_text(time_ms: int, zone_s: int = 0, rest_ns: int = 0, *, digits_min: in
     return f"{text[:19]}{digits and '.'}{digits}{text[19:] if zone_s else 'Z'}"
 
 
-def pack_go_time(seconds: int, nanoseconds: int) -> bytes:
-    """Return Go's binary form of a time in UTC. `seconds` count from the year 1."""
-    return _BINARY.pack(1, seconds, nanoseconds, _UTC_ZONE)
+def pack_go_time(seconds: int, nanoseconds: int, zone_s: int = 0) -> bytes:
+    """Return Go's binary form of a time. `seconds` count from the year 1, in UTC."""
+    return _BINARY.pack(1, seconds, nanoseconds, int(zone_s / 60) or _UTC_ZONE)
 
 
 def unpack_go_time(raw: bytes) -> tuple[int, int, int]:

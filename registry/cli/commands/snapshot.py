@@ -50,11 +50,14 @@ _NAME_PARTS = ("version", "dc", "node", "status")
         f"Add the agent's {','.join(_NAME_PARTS)}, or some of them, to the name.",
         default="",
     ),
+    Flag("consul-version", "Save in the format of this Consul, such as 1.8.4.", default=""),
 )
 def save(call: Invocation) -> None:
     """Saves the whole replicated state to a file: keys, catalog, sessions, queries and more.
 
     $ registry snapshot save backup.snap
+
+    A file for Consul is no complete backup. The command names what it lacks.
     """
     path = Path(call.only_argument("FILE"))
     if call["append-filename"]:
@@ -68,7 +71,20 @@ def save(call: Invocation) -> None:
             partial.replace(path)
     finally:
         partial.unlink(missing_ok=True)
+    if "Report" in meta:
+        _warn_of_losses(meta["Report"])
     print(f"Saved and verified snapshot to index {meta['Index']}")
+
+
+def _warn_of_losses(given: Any) -> None:
+    import msgspec  # other commands start without it
+
+    from registry.values.consul_report import ConsulReport
+
+    report = msgspec.convert(given, ConsulReport)
+    for title, findings in ("Not saved", report.skipped), ("Saved with a limit", report.warnings):
+        for each in findings:
+            warn(f"Warning! {title}: {each.count} {each}")
 
 
 def _name_parts(call: Invocation) -> list[str]:
@@ -87,9 +103,11 @@ def _name_parts(call: Invocation) -> list[str]:
 
 
 def _download(call: Invocation, partial: Path) -> None:
+    version = call["consul-version"]
+    path, query = ("/v1/snapshot/consul", {"version": version}) if version else ("/v1/snapshot", {})
     with open(partial, "wb", opener=open_private) as file:
         with fails_as("Error saving snapshot"):
-            for piece in call.client.stream("/v1/snapshot"):
+            for piece in call.client.stream(path, query):
                 file.write(piece)
         file.flush()
         os.fsync(file.fileno())

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from registry.acl.legacy import translate_rules
 from registry.acl.rules import operator_parts_error, read_document, rules_error
 from registry.errors import InvalidRules, RegistryError
+from registry.features.acl.consul_export import write_records
 from registry.features.acl.state import login
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.validation import identities_error, naming_error, size_refusal
@@ -308,5 +309,6 @@ CONSUL_RECORDS: Final = ConsulRecords(
         27: _auth_method,
         65: _namespace,
     },
+    write=write_records,
     finish=_after_records,
 )

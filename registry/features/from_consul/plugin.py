@@ -1,4 +1,4 @@
-"""Imports the data directory of a Consul client, and the snapshots of Consul."""
+"""Imports the data directory of a Consul client, and reads and writes snapshots of Consul."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from registry.config.findings import Finding
 from registry.config.loading import LoadedConfig
 from registry.config.values import AgentConfig
 from registry.hooks import CheckType, LoginType
+from registry.http.extensions import HttpExtension, http_hook
 from registry.plugins import Plugins
 from registry.state.extensions import state_hook
 
@@ -27,6 +28,13 @@ def registry_state() -> list[ModuleType]:
     from registry.features.from_consul.snapshot import consul_records
 
     return [consul_records]
+
+
+@http_hook
+def registry_http(agent: AgentFacade) -> HttpExtension:
+    from registry.features.from_consul.snapshot.endpoints import routes
+
+    return HttpExtension(routes=[routes])
 
 
 @import_hook

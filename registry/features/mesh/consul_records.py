@@ -5,13 +5,16 @@ from __future__ import annotations
 import io
 from typing import Any, Final
 
-from registry.features.mesh.entries import ENTRY_KINDS, read_entry, store_entry
+from registry.features.mesh.entries import ENTRIES, ENTRY_KINDS, read_entry, store_entry
 from registry.features.mesh.settings import SETTINGS
+from registry.state.backup.consul.exporter import Exporter
 from registry.state.backup.consul.fields import Fields, plain
 from registry.state.backup.consul.importer import ConsulRecords, Importer, RecordSkipped
 from registry.state.backup.consul.stream import BadRecord, RecordStream
 from registry.values.consul_report import add_finding
 from registry.values.quote import quote
+
+_ENTRY: Final = 22
 
 
 def _entry(importer: Importer, record: Any) -> None:
@@ -38,4 +41,21 @@ def _entry(importer: Importer, record: Any) -> None:
         store_entry(importer.tx, entry, None)
 
 
-CONSUL_RECORDS: Final = ConsulRecords({22: _entry})
+def _write(exporter: Exporter) -> None:
+    for entry in exporter.scan(ENTRIES):
+        kind, name = entry.kind, f"{entry.kind}/{entry.name}"
+        if kind.endswith("-gateway") and exporter.is_before(1, 8):
+            exporter.skip("configuration entries", name, "this Consul has no such gateways")
+            continue
+        with exporter.record("configuration entries", name):
+            fields = exporter.settings(kind, SETTINGS[kind], entry.settings)
+            fields |= exporter.fields(entry, "settings")
+            if isinstance(protocol := fields.get("Config", {}).get("protocol"), str):
+                fields["Protocol"] = protocol
+            request = {"Entry": exporter.pack(fields) if kind == "proxy-defaults" else fields}
+            exporter.write(_ENTRY, exporter.pack(kind) + exporter.pack(request))
+    for table in "config-entries", "gateway-services":
+        exporter.write_index(table)
+
+
+CONSUL_RECORDS: Final = ConsulRecords({_ENTRY: _entry}, write=_write)

@@ -8,20 +8,29 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from registry.features.queries.definitions import PreparedQuery
-from registry.features.queries.state import CreateQuery, get_query
+from msgspec.structs import replace
+
+from registry.features.queries.definitions import Failover, PreparedQuery
+from registry.features.queries.state import QUERIES, CreateQuery, get_query
 from registry.features.queries.validation import query_error
+from registry.state.backup.consul.exporter import Exporter
 from registry.state.backup.consul.fields import Fields
 from registry.state.backup.consul.importer import ConsulRecords, Importer, refuse_on
 from registry.state.base import Refused
 from registry.values.uuids import strict_uuid_error
 
+_QUERY: Final = 7
+
+
+def _label(query_id: str, name: str) -> str:
+    """The whole id allows the use of the query's token."""
+    return name or f"{query_id[:8]}…"
+
 
 def _query(importer: Importer, record: Any) -> None:
     fields = Fields(record)
     query_id, name = fields.take("ID", str), fields.take("Name", str)
-    # The whole id allows the use of the query's token.
-    with importer.record("prepared queries", name or f"{query_id[:8]}…", fields, exact=True):
+    with importer.record("prepared queries", _label(query_id, name), fields, exact=True):
         dns = fields.inner("DNS")
         query = fields.build(PreparedQuery, id=query_id, name=name, dns_ttl=dns.take("TTL", str))
         dns.finish()
@@ -31,4 +40,21 @@ def _query(importer: Importer, record: Any) -> None:
             refuse_on(refused)
 
 
-CONSUL_RECORDS: Final = ConsulRecords({7: _query})
+def _write(exporter: Exporter) -> None:
+    for query in exporter.scan(QUERIES):
+        label, pattern, service = _label(query.id, query.name), query.template.regexp, query.service
+        # A restore compiles the pattern. Go lacks the first form, and got the second late.
+        if "\\C" in pattern or ("(?<" in pattern and exporter.is_before(1, 20)):
+            exporter.skip("prepared queries", label, "this Consul cannot compile their Regexp")
+            continue
+        with exporter.record("prepared queries", label):
+            if (old := service.failover).targets and exporter.is_before(1, 14):
+                exporter.warn("the Targets of their failover become Datacenters")
+                new = Failover(nearest_n=old.nearest_n, datacenters=tuple(old.named_datacenters()))
+                service = replace(service, failover=new)
+            fields = exporter.fields(replace(query, service=service), "dns_ttl")
+            exporter.write(_QUERY, fields | {"DNS": {"TTL": query.dns_ttl}})
+    exporter.write_index("prepared-queries")
+
+
+CONSUL_RECORDS: Final = ConsulRecords({_QUERY: _query}, write=_write)

@@ -46,6 +46,7 @@ from registry.state.retired.names import skipped_text
 routes = Routes()
 
 CONTENT_TYPE = "application/x-gzip"
+SAVED = indexed(BYTES, "The snapshot file", CONTENT_TYPE)
 
 _STALE_RESTORE = ErrorResponse(500, "stale not allowed for restore")
 _BAD_ROW = ErrorResponse(400, "the snapshot cannot be restored: …")
@@ -72,10 +73,14 @@ _RESTORED = SuccessResponse(NOTHING, "Restored", headers=(_SKIPPED,))
 _BUFFER_BYTES = 1 << 20
 
 
-@routes.get("/v1/snapshot", DATACENTER, STALE, indexed(BYTES, "The snapshot file", CONTENT_TYPE))
+@routes.get("/v1/snapshot", DATACENTER, STALE, SAVED)
 async def save(request: ApiRequest) -> ApiResponse:
     """Return a snapshot of the replicated state."""
-    file, index = await save_archive(request.agent.backend)
+    return file_response(*await save_archive(request.agent.backend))
+
+
+def file_response(file: IO[bytes], index: int) -> ApiResponse:
+    """The response that sends a snapshot file, and closes it."""
     headers = index_headers(ReadResult(index=index, value=None))
     return ApiResponse(200, content_type=CONTENT_TYPE, headers=headers, stream=_read_parts(file))
 

@@ -57,6 +57,16 @@ def test_save_and_restore(registry: RunCommand, agent: AgentProcess, tmp_path: P
     assert agent.client.kv_get("snap/a") == b"before"
 
 
+def test_save_for_consul(registry: RunCommand, agent: AgentProcess) -> None:
+    agent.client.kv_put("snap/odd ", b"")
+    status, _, err = registry("snapshot", "save", "-consul-version=1.8.4", "back.snap")
+    agent.client.kv_delete("snap/odd ")
+    assert (status, "may not take their names in a URL" in err) == (0, True)
+    assert "This is a snapshot of Consul" in registry("snapshot", "inspect", "back.snap")[1]
+    status, _, err = registry("snapshot", "save", "-consul-version=1.2", "back.snap")
+    assert (status, '"1.2" is not Consul 1.7 or later' in err) == (1, True)
+
+
 def test_inspect_a_snapshot_of_another_program(cli: RunCommand, tmp_path: Path) -> None:
     snapshot(tmp_path / "a.snap")
     status, out, err = cli("snapshot", "inspect", "a.snap")

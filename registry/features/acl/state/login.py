@@ -77,6 +77,14 @@ def find_rule(reader: Reader, rule_id: str) -> BindingRule | None:
     return None if owner is None else _RULES.get(reader, owner.method, rule_id.lower())
 
 
+def all_methods(reader: Reader) -> Iterator[AclAuthMethod]:
+    return _METHODS.scan(reader)
+
+
+def rules_of(reader: Reader, method: str) -> Iterator[BindingRule]:
+    return _RULES.scan(reader, method.lower())
+
+
 def all_rules(reader: Reader) -> Iterator[BindingRule]:
     """The binding rules, by auth method."""
     return _RULES.scan(reader)

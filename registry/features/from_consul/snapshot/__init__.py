@@ -9,5 +9,12 @@ their ids and indexes.
     consul_records  those for keys, sessions, the catalog and autopilot
     scratch         the temporary store
 
+The way back loads a dump into such a store, and writes Consul's records from there.
+
+    export          writes `state.bin` and the archive; start here
+    tables          what becomes of each table
+    consul_export   the reverse of `consul_records`
+    endpoints       `/v1/snapshot/consul`
+
 `registry.state.backup.consul` has the tools with which features convert their own records.
 """

@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from registry.errors import TooLarge
+from registry.features.from_consul.snapshot.consul_export import USUAL_VALUE_BYTES, write_records
 from registry.state import kv, sessions
 from registry.state.backup.consul.fields import Fields
 from registry.state.backup.consul.importer import (
@@ -35,9 +36,6 @@ from registry.values.uuids import strict_uuid_error
 from registry.values.value_room import HOW_TO_RAISE
 
 _DUPLICATE: Final = "another one has the same name, if case is ignored"
-
-#: The default of `limits.kv_max_value_size`, here as in Consul.
-_USUAL_VALUE_BYTES: Final = 512 << 10
 
 _KEY_FIELDS: Final = (
     b"Key",
@@ -66,7 +64,7 @@ def _key(importer: Importer, record: Any) -> None:
     created, modified = importer.indexes(created, modified)
     holder = session.decode("utf-8", "replace")
     kv.add_entry(importer.tx, key, kv.KvEntry(modified, created, flags, lock_index, holder, value))
-    is_usual = len(key) <= KEY.maximum and len(value) <= _USUAL_VALUE_BYTES
+    is_usual = len(key) <= KEY.maximum and len(value) <= USUAL_VALUE_BYTES
     if is_usual and len(record) == len(_KEY_FIELDS):
         importer.count("keys")
         return
@@ -76,7 +74,7 @@ def _key(importer: Importer, record: Any) -> None:
         fields.finish()
         if len(key) > KEY.maximum:
             importer.warn("keys", name, f"cannot be written again: {KEY.error()}")
-        if len(value) > _USUAL_VALUE_BYTES:
+        if len(value) > USUAL_VALUE_BYTES:
             importer.warn("keys", name, f"the value has over 512 KiB; {HOW_TO_RAISE}")
 
 
@@ -210,5 +208,6 @@ CONSUL_RECORDS: Final = ConsulRecords(
         3: _session,
         6: _coordinates,
         9: _autopilot,
-    }
+    },
+    write=write_records,
 )

@@ -8,4 +8,6 @@ limits rights is never skipped, and neither is any of its fields.
     importer     what the function that converts a record works with; start here
     fields       reads the fields of a record into our types
     stream       splits a file into records
+    exporter     the reverse: what the function that writes records for Consul works with
+    versions     the fields that each version of Consul lacks
 """

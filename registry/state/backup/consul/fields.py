@@ -19,7 +19,7 @@ from registry.state.bounds import NESTING_MAX
 from registry.values.absent_features import DEFAULT_SCOPE
 from registry.values.bounds import Unsigned
 from registry.values.proxy_settings import Setting
-from registry.values.times import unpack_go_time
+from registry.values.times import pack_go_time, unpack_go_time
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
@@ -34,6 +34,12 @@ class GoTime(NamedTuple):
     ms: int = 0  # since 1970; 0 only if the time is not set
     rest_ns: int = 0  # of the millisecond
     zone_s: int = 0
+
+    def packed(self) -> bytes | None:
+        """Go's binary form, or None if the time is not set."""
+        seconds, ms = divmod(self.ms, 1000)
+        nanoseconds = ms * 10**6 + self.rest_ns
+        return pack_go_time(seconds + _YEAR_1970_S, nanoseconds, self.zone_s) if self.ms else None
 
 
 class Fields:

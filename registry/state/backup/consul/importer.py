@@ -12,6 +12,7 @@ import msgspec
 from registry.errors import Rejected
 from registry.hooks import LoginType
 from registry.runtime.background import Throttle
+from registry.state.backup.consul.exporter import Exporter
 from registry.state.backup.consul.fields import Fields
 from registry.state.backup.consul.stream import BadRecord
 from registry.state.backup.rows import INDEX_MAX
@@ -129,5 +130,7 @@ class ConsulRecords:
 
     #: Type of a record -> the function that converts its decoded value. It may raise `BadRecord`.
     converters: Mapping[int, Callable[[Importer, Any], None]]
+    #: The reverse: writes these records from our state.
+    write: Callable[[Exporter], None]
     #: Runs after the last record of the snapshot.
     finish: Callable[[Importer, Throttle], None] = lambda importer, throttle: None

@@ -1,0 +1,198 @@
+"""Writes the tokens, policies, roles, auth methods and binding rules for Consul.
+
+No token may gain a right. To omit a source of rules is not safe, because it may deny something.
+So an identity, a template or a legacy text that the version lacks becomes an ordinary policy.
+"""
+
+from __future__ import annotations
+
+import re
+import uuid
+from functools import lru_cache
+from typing import Any, Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.acl.templates import RenderedPolicy, rendered_policies
+from registry.features.acl.consul_rules import has_capital_level, is_usual, rewritten
+from registry.features.acl.state import login
+from registry.features.acl.state.auth_methods import AclAuthMethod
+from registry.state.acl.grants import grant_of_token, permissions_of
+from registry.state.acl.setup import bootstrap_index
+from registry.state.acl.tables import POLICIES, ROLES, TOKENS, content_hash, with_current_links
+from registry.state.backup.consul.exporter import Exporter
+from registry.state.backup.consul.fields import GoTime
+from registry.storage.store import Reader
+from registry.values.acl import MANAGEMENT_POLICY_ID, AclLink, AclRole, Policy, TimeDetails, Token
+from registry.values.quote import quote
+
+_Holder = TypeVar("_Holder", Token, AclRole)
+
+_TOKEN, _POLICY, _ROLE, _RULE, _METHOD = 17, 19, 23, 25, 27
+
+#: The first version that has each. Some templates came in 1.17, and `oidc` is in the paid edition.
+_BIND_TYPES: Final = {"node": (1, 8, 1), "templated-policy": (1, 18), "policy": (1, 18)}
+_METHOD_TYPES: Final = {"kubernetes": (1, 5), "jwt": (1, 8), "aws-iam": (1, 12)}
+_MESH_RULES = _NO_LEGACY_TOKENS = (1, 11)
+
+_NO_OPERATOR: Final = RenderedPolicy("no operator", 'operator = "deny"\n', ())
+
+
+def write_records(exporter: Exporter) -> None:
+    holders = _Holders(exporter)
+    for policy in exporter.scan(POLICIES):
+        with exporter.record("policies", policy.name):
+            exporter.write(_POLICY, _fields(exporter, _readable(exporter, policy)))
+    for role in exporter.scan(ROLES):
+        with exporter.record("roles", role.name):
+            exporter.write(_ROLE, _fields(exporter, holders.with_known_identities(role)))
+    for token in exporter.scan(TOKENS):
+        with exporter.record("tokens", token.accessor_id):
+            exporter.write(_TOKEN, _token_fields(exporter, holders.token(token)))
+    for method in exporter.throttle.through(login.all_methods(exporter.reader)):
+        _method(exporter, method)
+    for table in "tokens", "policies", "roles", "auth-methods", "binding-rules":
+        exporter.write_index(f"acl-{table}")
+    if index := bootstrap_index(exporter.reader):
+        exporter.write_index("acl-token-bootstrap", index)
+
+
+def _is_from_consul(record: Policy | Token) -> bool:
+    """Whether the text is still that of Consul's snapshot, and ranks its levels as we do."""
+    return bool(record.consul_hash) and not has_capital_level(record.rules)
+
+
+def _readable(exporter: Exporter, policy: Policy) -> Policy:
+    if _is_from_consul(policy) or is_usual(policy.rules):
+        return policy
+    exporter.warn("the same rules are written in another form, which Consul reads as we do")
+    return replace(policy, rules=rewritten(policy.rules), consul_hash=b"")
+
+
+def _fields(exporter: Exporter, record: Policy | AclRole | Token, *without: str) -> dict[str, Any]:
+    fields = exporter.fields(record, "consul_hash", *without)
+    fields = {name: value for name, value in fields.items() if value}  # empty lists are nil
+    return fields | {"Hash": record.consul_hash or _shown_hash(exporter.reader, record)}
+
+
+def _shown_hash(reader: Reader, record: Policy | AclRole | Token) -> bytes:
+    """Consul only compares hashes, so a record keeps that of our API, which covers no secret."""
+    if isinstance(record, Token):
+        record = replace(with_current_links(reader, record), secret_id="")
+    elif isinstance(record, AclRole):
+        record = replace(record, policies=POLICIES.current(reader, record.policies))
+    return content_hash(record)
+
+
+def _token_fields(exporter: Exporter, token: Token) -> dict[str, Any]:
+    times = token.time_details or TimeDetails()
+    ours = "expires_ms", "expires_zone_s", "created_ms", "time_details", "legacy_type"
+    created = GoTime(token.created_ms, times.created_rest_ns, times.created_zone_s)
+    expires = GoTime(token.expires_ms, times.expires_rest_ns, token.expires_zone_s)
+    return _fields(exporter, token, *ours) | {
+        "Type": token.legacy_type,
+        "CreateTime": created.packed(),
+        "ExpirationTime": expires.packed(),
+    }
+
+
+class _Holders:
+    """Changes tokens and roles for the version, and writes the policies that they then need."""
+
+    def __init__(self, exporter: Exporter) -> None:
+        self._exporter = exporter
+        self._written: set[str] = set()
+        self._gains_mesh = lru_cache(1024)(self._would_gain_mesh)
+
+    def token(self, stored: Token) -> Token:
+        token = self.with_known_identities(stored)
+        sources = Token(  # many tokens have the same
+            policies=stored.policies,
+            roles=stored.roles,
+            templated_policies=stored.templated_policies,
+            legacy_type=stored.legacy_type,
+            rules=stored.rules,
+        )
+        if self._exporter.is_before(*_MESH_RULES) and self._gains_mesh(sources):
+            self._exporter.warn("denied operator, which in this Consul would undo their mesh rule")
+            token = self._linked(token, [_NO_OPERATOR])
+        if not (token.legacy_type or token.rules) or self._stays_legacy(token):
+            return token
+        if token.rules and token.legacy_type == "client":
+            self._exporter.warn("their legacy rules become a policy")
+            rules = rewritten(token.rules, legacy=True)
+            token = self._linked(token, [RenderedPolicy("legacy token", rules, ())])
+        return replace(token, legacy_type="", rules="")
+
+    def _stays_legacy(self, token: Token) -> bool:
+        """In Consul, type and rules count exactly if the token has no links and identities."""
+        if not self._exporter.is_before(*_NO_LEGACY_TOKENS):
+            return False
+        if token.legacy_type == "management":
+            return any(link.id == MANAGEMENT_POLICY_ID for link in token.policies)
+        if token.legacy_type != "client" or token.policies or token.roles:
+            return False
+        has_old_words = is_usual(token.rules) and not re.search(r"_prefix|acl\s*=", token.rules)
+        return (_is_from_consul(token) or has_old_words) and not rendered_policies(token)
+
+    def _would_gain_mesh(self, token: Token) -> bool:
+        """Whether `operator` allows more than `mesh`, with any default policy and datacenter."""
+        grant = grant_of_token(self._exporter.reader, token)
+        datacenters = {"", *(each.lower() for text in grant.texts for each in text.datacenters)}
+        return any(
+            each.allows("operator", "", access) and not each.allows("mesh", "", access)
+            for each in (permissions_of(grant, "allow", name) for name in datacenters)
+            for access in ("read", "write")
+        )
+
+    def with_known_identities(self, holder: _Holder) -> _Holder:
+        for field, kind in ("node_identities", "node"), ("templated_policies", "templated-policy"):
+            if (given := getattr(holder, field)) and self._exporter.is_before(*_BIND_TYPES[kind]):
+                self._exporter.warn(f"their {field.replace('_', ' ')} become ordinary policies")
+                texts = rendered_policies(AclRole(**{field: given}))
+                holder = self._linked(replace(holder, **{field: ()}), texts)
+        return holder
+
+    def _linked(self, holder: _Holder, texts: list[RenderedPolicy]) -> _Holder:
+        links = tuple(dict.fromkeys(map(self._policy, texts)))
+        return replace(holder, policies=holder.policies + links, consul_hash=b"")
+
+    def _policy(self, text: RenderedPolicy) -> AclLink:
+        # With the index, because a policy from an earlier snapshot may have been edited since.
+        index = self._exporter.index
+        policy_id = str(uuid.uuid5(uuid.NAMESPACE_OID, repr((index, *text))))
+        name = f"{re.sub('[^A-Za-z0-9_]', '-', text.title)[:100]}-{policy_id[-12:]}"
+        if policy_id not in self._written:
+            self._written.add(policy_id)
+            policy = Policy(
+                id=policy_id,
+                name=name,
+                rules=text.rules,
+                datacenters=text.datacenters,
+                create_index=index,
+                modify_index=index,
+            )
+            self._exporter.write(_POLICY, _fields(self._exporter, policy))
+            self._exporter.count("policies")
+        return AclLink(policy_id, name)
+
+
+def _method(exporter: Exporter, method: AclAuthMethod) -> None:
+    """Consul stores a type or a setting that it does not know, and then refuses the logins."""
+    if method.max_token_ttl_ns and exporter.is_before(1, 8):
+        reason = "their tokens would never expire; their binding rules are omitted too"
+        exporter.skip("auth methods", method.name, reason)
+        return
+    config = msgspec.json.decode(method.config)
+    with exporter.record("auth methods", method.name):
+        exporter.write(_METHOD, exporter.fields(method) | {"Config": config})
+        if method.type not in _METHOD_TYPES or exporter.is_before(*_METHOD_TYPES[method.type]):
+            exporter.warn(f"logins will fail: this Consul lacks the type {quote(method.type)}")
+        elif "audiences" in map(str.lower, config):
+            exporter.warn("logins will fail: Consul lacks the setting Audiences")
+    for rule in exporter.throttle.through(login.rules_of(exporter.reader, method.name)):
+        with exporter.record("binding rules", rule.id):
+            exporter.write(_RULE, exporter.fields(rule))
+            if exporter.is_before(*_BIND_TYPES.get(rule.bind_type, ())):
+                exporter.warn(f"logins will fail: this Consul cannot bind a {rule.bind_type}")

@@ -1,0 +1,46 @@
+"""`/v1/snapshot/consul`: saves the replicated state in Consul's format."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import IO, Any
+
+from registry.agent.snapshot_file import save_archive
+from registry.http.api import ApiRequest, ApiResponse, Routes
+from registry.http.endpoints.snapshot import SAVED, file_response
+from registry.http.operations import ErrorResponse, Parameter, QueryFlag
+from registry.http.params import DATACENTER, STALE
+from registry.state.backup.consul.exporter import Target, parse_version
+
+routes = Routes()
+
+_BAD_VERSION = ErrorResponse(400, "Invalid version: …")
+_VERSION = Parameter(
+    "version",
+    "The version of the Consul that will restore the file, such as 1.8.4.",
+    required=True,
+    errors=(_BAD_VERSION,),
+)
+_OMIT = QueryFlag(
+    "omit-serf-health",
+    "Omit passing gossip checks, so that Consul keeps the nodes that have not joined it yet.",
+)
+
+
+@routes.get("/v1/snapshot/consul", DATACENTER, STALE, _VERSION, _OMIT, SAVED)
+async def save_for_consul(request: ApiRequest) -> ApiResponse:
+    """Return a snapshot that Consul restores. `Report` in its `meta.json` says what it lacks."""
+    try:
+        target = Target(parse_version(_VERSION.of(request)), _OMIT.of(request))
+    except ValueError as error:
+        raise _BAD_VERSION.error(error) from error
+    # Urgent, because writes are paused for it in a switch.
+    saved = await save_archive(request.agent.backend, partial(_write, target), is_urgent=True)
+    return file_response(*saved)
+
+
+def _write(*arguments: Any) -> IO[bytes]:
+    # Few agents ever need SQLite.
+    from registry.features.from_consul.snapshot.export import write_consul_archive
+
+    return write_consul_archive(*arguments)

@@ -1,0 +1,58 @@
+"""What becomes of each of our tables in a snapshot for Consul. Each is in exactly one group."""
+
+from __future__ import annotations
+
+from typing import Final
+
+
+def _names(text: str) -> frozenset[str]:
+    return frozenset(text.split())
+
+
+#: The writers see only these. They write each record, or report it.
+READ: Final = _names(
+    """index applied restored-indexes kv kv-delays kv-releases sessions operator coordinates
+    catalog.nodes catalog.services catalog.checks catalog.definitions
+    acl-policies acl-roles acl-tokens acl-methods acl-bindings config-entries queries"""
+)
+
+#: Data of users for which Consul has no place: table -> the kind of its records, and the effect.
+LOST: Final = {
+    "overrides": (
+        "overrides",
+        "a drain or another change lasts only until the agent of its instance syncs",
+    ),
+    "leases": ("leases", "their instances stay as they are, until you deregister them"),
+    "config-current": ("releases", "only the keys come along, also their unreleased changes"),
+    "appconfig-current": ("releases", "only the keys come along, also their unreleased changes"),
+    "config-rollout-running": ("rollouts", "they end without a result"),
+    "appconfig-canary-running": ("rollouts", "they end without a result"),
+    "plugin-keys": ("data of plugins", "Consul has no plugins"),
+    "change-sinks": ("change sinks", "Consul sends them nothing"),
+    "authority": ("authorities of auto_encrypt", "Consul makes a new one for its clients"),
+}
+
+#: The past, which each cluster has and Consul does not keep. The report only counts it.
+HISTORY: Final = {
+    "versions": "earlier versions of keys",
+    "catalog.check-history": "histories of checks",
+    "timeline": "events of the timeline",
+    "orders": "actions of the web UI",
+}
+
+#: Copies, lookups and parts of the tables above, and what only our own servers need.
+BOOKKEEPING: Final = _names(
+    """feature-level cluster freeze restore-pieces restore-progress
+    catalog.node-ids catalog.instances catalog.connect catalog.node-checks catalog.instance-checks
+    catalog.checks-service catalog.checks-state
+    acl-secrets acl-expiry acl-logins acl-policies-names acl-roles-names acl-binding-ids
+    kv-tombstones kv-trees kv-expiry kv-locks session-nodes session-checks session-renewals
+    query-names query-templates query-sessions plugin-usage overrides.expiries lease-changes
+    appconfig-releases appconfig-trees appconfig-canaries appconfig-canary-changes
+    appconfig-reports appconfig-reporters
+    config-objects config-uses config-releases config-reports config-reporters config-rollouts
+    config-rollout-results config-rollout-taken config-trials
+    versions-status versions-gaps versions-counted versions-heads versions-values versions-live
+    versions-queue versions-trees versions-shares versions-share-members
+    sources times times-last timeline-lanes timeline-folds timeline-rates"""
+)

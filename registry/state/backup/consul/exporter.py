@@ -1,0 +1,142 @@
+"""What the function that writes records for Consul works with.
+
+Consul restores a snapshot in one transaction, so one record that it rejects fails all of it. It
+ignores a field that it does not know, even one that differs only in case.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from typing import IO, Any, Final, NamedTuple, TypeVar
+
+import msgpack  # type: ignore[import-untyped]
+import msgspec
+
+from registry.runtime.background import Throttle
+from registry.state.backup.consul.versions import Version, lacking_fields
+from registry.state.backup.consul.versions import parse_version as parse_version
+from registry.state.tables import Table
+from registry.storage.store import Reader
+from registry.values.api_names import api_name
+from registry.values.consul_report import ConsulReport, add_finding
+from registry.values.durations import parse_duration
+from registry.values.proxy_settings import Setting, Settings
+
+_Record = TypeVar("_Record", bound=msgspec.Struct)
+
+_INDEX_RECORD: Final = 16
+
+#: The fields whose names in Go do not follow from ours.
+_GO_NAMES: Final = {"h2ping": "H2PING"}
+
+
+class Target(NamedTuple):
+    """The Consul for which a snapshot is written."""
+
+    version: Version
+    #: Consul's leader removes a node with this check that is not in its pool, and ends its
+    #: sessions. It writes the check again when the node joins.
+    omits_serf_health: bool = False
+
+
+class Exporter:
+    """Writes one `state.bin` from the state in `reader`, whose index is `index`."""
+
+    def __init__(
+        self, reader: Reader, index: int, file: IO[bytes], target: Target, throttle: Throttle
+    ) -> None:
+        self.reader, self.index, self.target, self.throttle = reader, index, target, throttle
+        self.report = ConsulReport()
+        # `default` gets the integers beyond 64 bits, which JSON settings may have.
+        self.pack = msgpack.Packer(use_bin_type=False, default=float).pack
+        self._file = file
+        self._lacking = lacking_fields(target.version)
+        self._subject = "", ""
+        file.write(self.pack({"LastIndex": index}))
+
+    def is_before(self, *version: int) -> bool:
+        return self.target.version < version
+
+    def scan(self, table: Table[_Record], *parts: str) -> Iterator[_Record]:
+        return self.throttle.through(table.scan(self.reader, *parts), items_per_look=1)
+
+    def write(self, record_type: int, value: Any) -> None:
+        self._file.write(record_type.to_bytes() + self.pack(value))
+
+    def write_index(self, name: str, index: int = 0) -> None:
+        """Set the index of one of Consul's tables, by default to that of the snapshot.
+
+        Call it after the table's records, which would set a lower one.
+        """
+        self.write(_INDEX_RECORD, {"Key": name, "Value": index or self.index})
+
+    @contextmanager
+    def record(self, kind: str, name: str) -> Iterator[None]:
+        """Count the record that the block writes. `kind` is a plural, and `name` is no secret."""
+        self._subject = kind, name
+        yield
+        self.count(kind)
+
+    def count(self, kind: str) -> None:
+        self.report.taken[kind] = self.report.taken.get(kind, 0) + 1
+
+    def warn(self, reason: str) -> None:
+        """Report a change or a limitation of the current `record`."""
+        kind, name = self._subject
+        add_finding(self.report.warnings, kind, reason, name)
+
+    def skip(self, kind: str, name: str, reason: str) -> None:
+        add_finding(self.report.skipped, kind, reason, name)
+
+    def fields(self, record: msgspec.Struct, *without: str) -> dict[str, Any]:
+        """The fields of a record under Go's names. Warns of those that the version lacks."""
+        owner, found = type(record).__name__, {}
+        for name in record.__struct_fields__:
+            value = getattr(record, name)
+            if name in without or value is None or value == "":
+                continue
+            if self._has_field(owner, go_name := _go_name(name), value):
+                found[go_name] = self._value(value)
+        return found
+
+    def _value(self, value: Any) -> Any:
+        if isinstance(value, msgspec.Struct):
+            return self.fields(value)
+        if isinstance(value, tuple):
+            return list(map(self._value, value))
+        if isinstance(value, dict):
+            return {key: self._value(each) for key, each in value.items()}
+        return value
+
+    def settings(self, owner: str, table: tuple[Setting, ...], given: Settings) -> dict[str, Any]:
+        """Like `fields`, for mesh settings."""
+        return {
+            field.name: self._setting(field, value)
+            for field in table
+            if (value := given.get(field.name)) is not None
+            and self._has_field(owner, field.name, value)
+        }
+
+    def _setting(self, field: Setting, value: Any) -> Any:
+        def one(item: Any) -> Any:
+            if field.fields:
+                return self.settings(field.kind, field.fields, item or {})
+            is_duration = field.kind in ("duration", "nanoseconds") and isinstance(item, str)
+            return parse_duration(item) if is_duration else item
+
+        if field.many == "[":
+            return list(map(one, value))
+        return {key: one(item) for key, item in value.items()} if field.many else one(value)
+
+    def _has_field(self, owner: str, name: str, value: Any) -> bool:
+        is_lacking = f"{owner}.{name}" in self._lacking
+        if is_lacking and value:
+            self.warn(f"written without the field {name}, which this Consul lacks")
+        return not is_lacking
+
+
+@cache
+def _go_name(name: str) -> str:
+    return _GO_NAMES.get(name) or api_name(name)

@@ -1,0 +1,64 @@
+"""The versions of Consul for which a snapshot can be written, and the fields that they lack."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from registry.values.quote import quote
+
+Version = tuple[int, ...]
+
+OLDEST: Final = (1, 7)
+_NEVER: Final = (1000,)
+
+#: The owner of a field is our record, or an object of the mesh settings. If a patch release has
+#: added a field, it may be listed under the next minor version.
+_ADDED: Final = {
+    (1, 8): "AclAuthMethod.DisplayName AclAuthMethod.TokenLocality CheckSpec.Body",
+    (1, 8, 4): """service-defaults.Meta proxy-defaults.Meta service-router.Meta
+        service-splitter.Meta service-resolver.Meta ingress-gateway.Meta
+        terminating-gateway.Meta""",
+    (1, 9): "service-resolver.LoadBalancer",
+    (1, 10): """Service.SocketPath CheckSpec.TLSServerName CheckSpec.H2PING Proxy.Mode
+        Proxy.TransparentProxy Proxy.LocalServiceSocketPath service-defaults.Mode
+        service-defaults.TransparentProxy service-defaults.UpstreamConfig proxy-defaults.Mode
+        proxy-defaults.TransparentProxy""",
+    (1, 11): """CheckSpec.H2PingUseTLS Destination.RequestHeaders Destination.ResponseHeaders
+        Split.RequestHeaders Split.ResponseHeaders IngressService.RequestHeaders
+        IngressService.ResponseHeaders IngressService.TLS Listener.TLS TLS.SDS""",
+    (1, 12): "CheckSpec.DisableRedirects TLS.TLSMinVersion TLS.TLSMaxVersion TLS.CipherSuites",
+    (1, 13): "CheckSpec.UDP service-defaults.Destination service-defaults.MaxInboundConnections",
+    (1, 14): """CheckSpec.OSService Failover.Targets Destination.RetryOn ingress-gateway.Defaults
+        service-defaults.LocalConnectTimeoutMs service-defaults.LocalRequestTimeoutMs
+        service-defaults.BalanceInboundConnections UpstreamSettings.BalanceOutboundConnections
+        Outliers.EnforcingConsecutive5xx IngressService.MaxConnections
+        IngressService.MaxPendingRequests IngressService.MaxConcurrentRequests""",
+    (1, 15): """service-defaults.EnvoyExtensions proxy-defaults.EnvoyExtensions
+        proxy-defaults.AccessLogs Destination.IdleTimeout IngressService.PassiveHealthCheck
+        Limits.PassiveHealthCheck""",
+    (1, 16): """service-defaults.MutualTLSMode proxy-defaults.MutualTLSMode Failover.Policy
+        proxy-defaults.FailoverPolicy service-resolver.RequestTimeout Outliers.MaxEjectionPercent
+        Outliers.BaseEjectionTime Extension.ConsulVersion Extension.EnvoyVersion""",
+    (1, 17): """Node.Locality Service.Locality CheckSpec.TCPUseTLS BindingRule.BindVars
+        proxy-defaults.PrioritizeByLocality service-resolver.PrioritizeByLocality""",
+    (1, 18): "HTTPMatch.CaseInsensitive",
+    (1, 19): "LinkedService.DisableAutoHostRewrite",
+    (1, 22): "Service.Ports service-defaults.MaxRequestHeadersKB",
+    _NEVER: """CheckSpec.ExpectStatus CheckSpec.ExpectText Token.Name AclAuthMethod.TokenNameFormat
+        Connect.SidecarService""",
+}
+
+
+def lacking_fields(version: Version) -> frozenset[str]:
+    """Our fields that this version does not have, each as `Owner.Field`."""
+    later = (names for added, names in _ADDED.items() if added > version)
+    return frozenset(" ".join(later).split())
+
+
+def parse_version(text: str) -> Version:
+    """Read a version such as "1.8" or "v1.23.0-dev". Raises `ValueError`."""
+    found = re.fullmatch(r"v?([0-9]{1,3}(\.[0-9]{1,3}){1,2})([-+:a-z].*)?", text)
+    if found is None or (version := tuple(map(int, found[1].split(".")))) < OLDEST:
+        raise ValueError(f'{quote(text[:64])} is not Consul 1.7 or later, such as "1.8.4"')
+    return version
