@@ -65,7 +65,7 @@ def test_data_survives_a_stop_and_a_start(tmp_path: Path) -> None:
 
 
 def test_one_line_says_that_postgres_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(testing, "_programs", lambda: None)
+    monkeypatch.setattr(testing, "program_directory", lambda: None)
     monkeypatch.setattr(sys, "argv", [CLUSTER])
     with pytest.raises(SystemExit, match="PostgreSQL is not installed"):
         runpy.run_path(CLUSTER)["main"]()
