@@ -11,6 +11,7 @@ from registry.state.acl.declarations import has_permission, needs
 from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.findings import Finding
+from registry.values.server_profile import ServerProfile
 
 #: Stands for all hidden problems of the cluster, so that no token takes it for healthy.
 HIDDEN = Finding(
@@ -75,6 +76,26 @@ class AllFindingsCall(Call[Findings], frozen=True, array_like=True):
 
     def visible(self, permissions: Permissions, value: Findings) -> Findings:
         return Findings(value.visible_to(permissions))
+
+
+class OwnProfileCall(Call[ServerProfile], frozen=True, array_like=True):
+    """Like `OwnFindingsCall`, but it runs no check."""
+
+    method = "own-profile"
+    level = RELEASE_LEVEL
+    authorize = needs("operator", "read")
+    ignores_token = True  # it must work without a leader
+
+    server_id: str
+
+
+class AllProfilesCall(Call[list[ServerProfile]], frozen=True, array_like=True):
+    """Asks any server for the profiles of all."""
+
+    method = "profiles"
+    level = RELEASE_LEVEL
+    authorize = needs("operator", "read")
+    ignores_token = True  # it must work without a leader
 
 
 def _may_read(permissions: Permissions, resource: str, name: str = "") -> bool:

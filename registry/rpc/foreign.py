@@ -14,7 +14,7 @@ import socket
 import ssl
 import threading
 import time
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
@@ -43,6 +43,9 @@ T = TypeVar("T")
 
 #: The most that one step reads or writes.
 _CHUNK_BYTES = 64 << 10
+
+#: The addresses whose last call is remembered after their connection has ended.
+PAST_CALLERS_MAX = 8192
 
 
 class ForeignProtocol(Protocol):
@@ -87,6 +90,23 @@ class ForeignCallers:
         #: The established connections of each address. They do not count against the agents' own.
         self.established = Counter[str]()
         self._budgets: dict[str, _Budgets] = {}
+        self._past_calls = OrderedDict[str, float]()
+
+    def last_calls(self) -> dict[str, float]:
+        """Return the seconds since the last call of each address."""
+        times = dict(self._past_calls)
+        for session in self.sessions:
+            if (at := session.called_at) is not None:
+                times[session.host] = max(at, times.get(session.host, at))
+        now = time.monotonic()
+        return {host: round(now - at, 1) for host, at in times.items()}
+
+    def remove(self, session: ForeignSession) -> None:
+        del self.sessions[session]
+        if (at := session.called_at) is not None:
+            self._past_calls[session.host] = max(at, self._past_calls.pop(session.host, at))
+            if len(self._past_calls) > PAST_CALLERS_MAX:
+                self._past_calls.popitem(last=False)
 
     def budgets_of(self, owner: str) -> _Budgets:
         if owner not in self._budgets:
@@ -127,11 +147,17 @@ class ForeignSession:
             if refusal := await self._protocol.serve(self._connection):
                 self.warn(f"caller refused: {refusal}")
 
+    @property
+    def called_at(self) -> float | None:
+        """None for an applicant, which has not shown that it can make any other call."""
+        is_applicant, _ = self._tls_choice
+        return None if is_applicant else self._connection.called_at
+
     def warn(self, text: str) -> None:
         self._callers.log_refusal(self.host, text)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        del self._callers.sessions[self]
+        self._callers.remove(self)
         self._connection.close_unless_running()
         self._accepted.release()
         if self._is_established:
@@ -204,6 +230,7 @@ class ForeignConnection:
         self._plain = b""
         self._is_established = False
         self._calls_open = 0
+        self.called_at: float | None = None
         self._active_at = time.monotonic()
         self._writing = asyncio.Lock()
         self._ending = asyncio.Event()
@@ -329,6 +356,7 @@ class ForeignConnection:
         before = current_caller.set(self._session.path)
         urgency = Urgency.BLOCKING if blocks else Urgency.USUAL
         self._calls_open += 1
+        self.called_at = time.monotonic()
         try:
             return await self._session.budgets.calls.run(size, work, urgency)
         finally:

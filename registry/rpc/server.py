@@ -147,7 +147,7 @@ class RpcServer:
         #: Hosts that were already logged as refused, each with the reason.
         self._refusal_log_limiter = LogLimiter(REFUSAL_LINES_MAX, REFUSAL_PERIOD_S)
         self._find_protocol = find_protocol
-        self._foreign = ForeignCallers(self.settings, self.security, self.log_refusal)
+        self.foreign = ForeignCallers(self.settings, self.security, self.log_refusal)
         self.end_reason = ""
         self._has_ended = False
 
@@ -238,7 +238,7 @@ class RpcServer:
         for session in self._sessions:
             session.start_waiting()
         answering = [task for session in self._sessions for task in session.answering.values()]
-        if working := [*answering, *self._foreign.sessions.values()]:
+        if working := [*answering, *self.foreign.sessions.values()]:
             await asyncio.wait(working, timeout=limit_s)
 
     async def ping(
@@ -264,7 +264,7 @@ class RpcServer:
             session.end()
 
     def _all_sessions(self) -> list[_Session | ForeignSession]:
-        return [*self._sessions, *self._foreign.sessions]
+        return [*self._sessions, *self.foreign.sessions]
 
     @property
     def connections(self) -> int:
@@ -295,7 +295,7 @@ class RpcServer:
         except OSError:  # the caller has left, or the process has no file left
             return False
         sock.setblocking(False)
-        ForeignSession(self._foreign, protocol, accepted, sock, received, self._tasks)
+        ForeignSession(self.foreign, protocol, accepted, sock, received, self._tasks)
         return True
 
     def make_room(self, caller: Caller) -> bool:

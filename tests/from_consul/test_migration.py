@@ -33,6 +33,7 @@ STEPS = (
     "Stopping the last Consul server",
     "Joining the pool",
     "Removing the old servers",
+    "Waiting for calls",
 )
 
 PAUSE_S_MAX = 15

@@ -29,7 +29,12 @@ from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
-from registry.calls.findings import AllFindingsCall, OwnFindingsCall
+from registry.calls.findings import (
+    AllFindingsCall,
+    AllProfilesCall,
+    OwnFindingsCall,
+    OwnProfileCall,
+)
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Overloaded, RegistryError
 from registry.hooks import ExternalLog
@@ -138,6 +143,8 @@ class ServerRole(AgentRole):
                 **plugin_call_table(plugins),
                 AllFindingsCall: lambda _, call: self._self_checks.of_all(call),
                 OwnFindingsCall: lambda _, call: self._self_checks.own(call),
+                AllProfilesCall: lambda _, call: self._self_checks.profiles(),
+                OwnProfileCall: lambda _, call: self._self_checks.own_profile(call),
             }
             extensions = plugins.from_features(agent_hook, config)
             caches = [create(machine) for each in extensions for create in each.query_caches]

@@ -8,21 +8,32 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.core import core_checks
-from registry.agent.self_checks.settings import differences, shared_settings
-from registry.calls.findings import AllFindingsCall, Findings, OwnFindings, OwnFindingsCall
+from registry.agent.self_checks.settings import differences, secret_settings, shared_settings
+from registry.calls.base import Call
+from registry.calls.findings import (
+    AllFindingsCall,
+    Findings,
+    OwnFindings,
+    OwnFindingsCall,
+    OwnProfileCall,
+)
 from registry.errors import RegistryError, Rejected
 from registry.hooks import SelfCheck
 from registry.runtime.single_flight import SingleFlight
 from registry.server.server import Server
 from registry.values.certificate_expiry import expiry_findings
 from registry.values.findings import SERVERS, SEVERITIES, Finding
+from registry.values.server_profile import ServerProfile
 
 logger = logging.getLogger("registry.agent")
+
+T = TypeVar("T")
 
 #: Time limits of one check, and of the question to a server that runs all of its checks.
 CHECK_S, ANSWER_S = 2.0, 3.0
@@ -58,9 +69,20 @@ class SelfChecks:
         return await self._flights.join("kept", self._collect)
 
     async def own(self, call: OwnFindingsCall) -> OwnFindings:
-        if call.server_id != self._server.driver.server_id:
-            raise Rejected("another server has its address")
+        self._validate_own(call.server_id)
         return await self._flights.join("own", self._run_checks)
+
+    async def profiles(self) -> list[ServerProfile]:
+        return await asyncio.gather(*(self._ask_profile(*it) for it in self._names().items()))
+
+    async def own_profile(self, call: OwnProfileCall) -> ServerProfile:
+        self._validate_own(call.server_id)
+        agent, rpc = self._agent(), self._server.network.rpc
+        return ServerProfile(
+            name=agent.node_name,
+            settings=shared_settings(agent.config, rpc.security) | secret_settings(agent.config),
+            callers=rpc.foreign.last_calls(),
+        )
 
     async def set_gauges(self) -> None:
         found = (await self.of_all(AllFindingsCall())).found
@@ -71,10 +93,32 @@ class SelfChecks:
         for (check, severity), count in counts.items():
             metrics.gauge("findings", count, check=check, severity=severity)
 
-    async def _collect(self) -> Findings:
+    def _validate_own(self, server_id: str) -> None:
+        if server_id != self._server.driver.server_id:
+            raise Rejected("another server has its address")
+
+    def _names(self) -> dict[str, str]:
+        """Return the name of each server by its id."""
         driver, known = self._server.driver, self._server.members.server_names()
         ids = sorted({driver.server_id, *(each.id for each in driver.configuration.servers)})
-        names = tuple(known.get(each, each) for each in ids)
+        return {each: known.get(each, each) for each in ids}
+
+    async def _send(self, server_id: str, call: Call[T]) -> T:
+        peers = self._server.peers
+        async with asyncio.timeout(ANSWER_S):
+            return await peers.probe(peers.address_of(server_id), call, self._agent().server_token)
+
+    async def _ask_profile(self, server_id: str, name: str) -> ServerProfile:
+        call = OwnProfileCall(server_id)
+        if server_id == self._server.driver.server_id:
+            return await self.own_profile(call)
+        try:
+            return await self._send(server_id, call)
+        except (RegistryError, TimeoutError) as error:
+            return ServerProfile(name=name, error=_reason(error))
+
+    async def _collect(self) -> Findings:
+        ids, names = zip(*self._names().items(), strict=True)
         answers = await asyncio.gather(*map(self._ask, ids, names))
         found = [
             *(each for answer in answers for each in answer.found),
@@ -86,13 +130,11 @@ class SelfChecks:
         return self._kept
 
     async def _ask(self, server_id: str, name: str) -> OwnFindings:
-        call, peers = OwnFindingsCall(server_id), self._server.peers
+        call = OwnFindingsCall(server_id)
         if server_id == self._server.driver.server_id:
             return await self.own(call)
         try:
-            async with asyncio.timeout(ANSWER_S):
-                address = peers.address_of(server_id)
-                return await peers.probe(address, call, self._agent().server_token)
+            return await self._send(server_id, call)
         except (RegistryError, TimeoutError) as error:
             finding = Finding(
                 check=SERVERS,

@@ -7,6 +7,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from operator import attrgetter
 
+from msgspec.structs import asdict
+
 from registry.config.values import AgentConfig
 from registry.rpc.security import RpcSecurity
 from registry.values.findings import Finding
@@ -51,6 +53,19 @@ def shared_settings(config: AgentConfig, security: RpcSecurity) -> dict[str, str
         _AUTHORITIES: _digest(tls.get_ca_certs(binary_form=True) if tls else ()),
         _KEYS: _digest(keys),
         _PRIMARY: _digest(keys[:1]),
+    }
+
+
+def secret_settings(config: AgentConfig) -> dict[str, str]:
+    """Return which tokens and settings of plugins are set. Servers may differ in them."""
+    sections = {f"plugins.settings.{name}": it for name, it in config.plugins.settings.items()}
+    sections["acl.tokens"] = asdict(config.acl.tokens)
+    return {
+        f"{section}.{key}": "set"
+        for section, values in sections.items()
+        if isinstance(values, Mapping)
+        for key, value in values.items()
+        if value
     }
 
 

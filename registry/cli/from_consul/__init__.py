@@ -8,7 +8,9 @@ functions of what was read. Start with `steps.py`, which explains why the switch
     survey       reads what `check` needs      findings   what it means
     switch       performs the steps of `run`   steps      which step is next
     stopping     stops old servers             comparison compares the answers after the restore
-    fleet        which agents still run Consul
+    report       prints and accepts findings   reach      tries the new ports from the clients
+    fleet        which agents still run Consul callers    which clients have called since
+    standing     reads what `status` needs
     server_port  tries a server's port as Consul's clients do
 
 The manual is `registry/docs/from-consul.md`.

@@ -20,6 +20,7 @@ from registry.errors import RegistryError, RemoteProtocolError
 from registry.membership.addresses import format_address, parse_address
 from registry.membership.agent_tags import is_consul, read_any_server
 from registry.values.members import Member
+from registry.values.server_profile import ServerProfile
 
 T = TypeVar("T")
 
@@ -57,6 +58,19 @@ def members_of(client: Client, **parameters: Any) -> list[Member]:
     if not (members := read(client, "/v1/agent/members", **parameters)):
         raise CommandError(f"The token may read no node at {client.url}.")
     return msgspec.convert(members, list[Member])
+
+
+def profiles_of(client: Client) -> list[ServerProfile]:
+    """Return what each of our servers says about itself."""
+    if (profiles := read(client, "/v1/internal/servers")) is None:
+        raise CommandError(f"The agent at {client.url} is older than this command.")
+    return sorted(msgspec.convert(profiles, list[ServerProfile]), key=lambda each: each.name)
+
+
+def stale_plan_of(client: Client) -> Plan | None:
+    """Return the plan as one server has it, which needs no leader."""
+    answer = client.get(PLAN_PATH, {"stale": True}, accept=(200, 404), timeout=TIMEOUT_S)
+    return _read_plan(answer)[0]
 
 
 def peers_of(client: Client) -> tuple[OldServer, ...]:
@@ -191,7 +205,7 @@ class Source:
     def _as_leader(self, client: Client, facts: Mapping[str, Any]) -> Leader:
         raft = facts["Stats"]["raft"]
         is_idle = raft["fsm_pending"] == "0" and raft["applied_index"] == raft["commit_index"]
-        answer = client.get(PLAN_PATH, {"stale": True}, accept=(200, 404), timeout=TIMEOUT_S)
+        plan = stale_plan_of(client)
         self.direct = client
         return Leader(
             name=facts["Config"]["NodeName"],
@@ -201,7 +215,7 @@ class Source:
             applied_index=int(raft["applied_index"]) if is_idle else None,
             event_time=int(facts["Stats"]["serf_lan"]["event_time"]),
             peers=peers_of(client),
-            plan=_read_plan(answer)[0],
+            plan=plan,
         )
 
     def write_plan(self, plan: Plan) -> None:

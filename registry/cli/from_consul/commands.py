@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import tempfile
 import textwrap
@@ -10,25 +11,35 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from registry.cli.command import CLIENT_FLAGS, FORMAT, CommandError, Invocation, command, fails_as
+from registry.cli.command import (
+    CLIENT_FLAGS,
+    FORMAT,
+    CommandError,
+    Invocation,
+    command,
+    duration_flag,
+    fails_as,
+)
+from registry.cli.from_consul.callers import WAIT_S
 from registry.cli.from_consul.clusters import (
     AnotherRun,
     Source,
     Target,
     facts_of,
-    is_in_use,
-    members_of,
     runs_consul,
+    servers_in,
 )
 from registry.cli.from_consul.findings import Finding, findings_of
-from registry.cli.from_consul.fleet import ADVICE, Stage, agents_of, stage_of
+from registry.cli.from_consul.fleet import Agent, Stage
+from registry.cli.from_consul.reach import blocked_servers
 from registry.cli.from_consul.report import ACCEPT, WIDTH, report_findings, validate_findings
+from registry.cli.from_consul.standing import standing_of
 from registry.cli.from_consul.stopping import OldServers
 from registry.cli.from_consul.survey import survey_source, survey_target
 from registry.cli.from_consul.switch import WAY_BACK, Switch
 from registry.cli.output import print_json, say_now, say_outline, say_styled, table
 from registry.cli.processes import ended_by_signals, outliving_the_terminal
-from registry.client import Settings
+from registry.client import ApiError, Settings
 from registry.errors import RegistryError
 from registry.values.goflags import Flag, switch
 
@@ -51,11 +62,20 @@ SOURCE_FLAGS = tuple(
     if flag.name in _VARIABLES
 )
 
+_CLIENT = Flag(
+    "client",
+    "HTTP address of a Consul client that shall try the ports of the new servers. It receives "
+    "Consul's token. Can be repeated.",
+    repeat=True,
+    metavar="URL",
+)
+
 
 @command(
     "from-consul check [options] URL",
     FORMAT,
     ACCEPT,
+    _CLIENT,
     *SOURCE_FLAGS,
     http="client",
     flags_anywhere=True,
@@ -63,7 +83,7 @@ SOURCE_FLAGS = tuple(
 def check(call: Invocation) -> int:
     """Reads the Consul at URL, and reports what would not come along and what to do about it.
     It takes a snapshot and converts it, but changes nothing. If -http-addr names one of the
-    new servers, it also checks that they are ready.
+    new servers, it also checks that all of them are ready.
 
     The exit status is 0 if `from-consul run` can begin, 2 for warnings, 3 for blockers, and
     1 if the check itself failed.
@@ -75,7 +95,7 @@ def check(call: Invocation) -> int:
     if has_target := bool(call["http-addr"] or os.environ.get("REGISTRY_HTTP_ADDR")):
         _validate_target(target)
     with _scratch_file() as snapshot:
-        findings = _findings(source, target if has_target else None, snapshot)
+        findings = _findings(call, source, target if has_target else None, snapshot)
     return report_findings(call, findings)
 
 
@@ -89,16 +109,21 @@ def check(call: Invocation) -> int:
         metavar="command",
     ),
     ACCEPT,
+    _CLIENT,
+    duration_flag("wait", "How long to wait for a call of each client after the join.", WAIT_S),
     switch("ignore-differences", "Switch although the new servers answer differently."),
     switch("trust-copy", "Confirm that no old server was started since an earlier run's copy."),
     *SOURCE_FLAGS,
     http="client",
     flags_anywhere=True,
 )
-def run(call: Invocation) -> None:
+def run(call: Invocation) -> int:
     """Switches from the Consul servers at URL to the new servers at -http-addr. It stops the old
     servers, restores their snapshot, compares the answers, and joins the new servers to the
     pool of Consul's client agents. Writes pause for some seconds.
+
+    The exit status is 0 when all clients have called the new servers, and 2 if only some have.
+    The command goes on if its terminal dies.
 
     After an error or an interruption, run the same command again. Read `registry docs
     from-consul` first.
@@ -110,16 +135,16 @@ def run(call: Invocation) -> None:
     source, target = _clusters(call)
     _validate_target(target)
     with outliving_the_terminal(), ended_by_signals():
-        _switch(call, source, target)
+        return _switch(call, source, target)
 
 
-def _switch(call: Invocation, source: Source, target: Target) -> None:
+def _switch(call: Invocation, source: Source, target: Target) -> int:
     with OldServers(call["stop-command"]) as old, _scratch_file() as snapshot:
 
         @cache
         def validate() -> None:
             say_outline("Checking both clusters")
-            validate_findings(call, _findings(source, target, snapshot))
+            validate_findings(call, _findings(call, source, target, snapshot))
 
         switching = Switch(
             source,
@@ -129,14 +154,20 @@ def _switch(call: Invocation, source: Source, target: Target) -> None:
             ignores_differences=call["ignore-differences"],
             trusts_copy=call["trust-copy"],
             snapshot=snapshot,
+            wait_s=call["wait"] / 1e9,
         )
         try:
-            switching.run()
+            is_complete = switching.run()
         except (CommandError, RegistryError, OSError, KeyboardInterrupt) as error:
             if isinstance(error, AnotherRun) or not switching.has_way_back:
                 raise
             raise CommandError(f"{str(error) or 'Interrupted.'}\n{WAY_BACK}") from error
-    say_now("The switch is complete.\n")
+    say_now(
+        "The switch is complete.\n"
+        if is_complete
+        else "The new servers take the writes, but may not serve every client: see above.\n"
+        "To go back without losing those writes, use `registry to-consul`.\n"
+    )
     say_styled("Now make sure that Consul's servers never start again.", "1;33")
     say_now(
         "If they do, clients may write to them, and those writes are lost. On each old server:\n"
@@ -144,31 +175,50 @@ def _switch(call: Invocation, source: Source, target: Target) -> None:
         "  2. Rename the directory raft in Consul's data directory. Keep it for the way back.\n"
         "Next: registry from-consul status"
     )
+    return 0 if is_complete else 2
 
 
 @command("from-consul status [options]", FORMAT, http="client")
 def status(call: Invocation) -> int:
-    """Shows which agents of the pool still run Consul, and what to do next. The token needs to
-    read all nodes.
+    """Shows which agents of the pool still run Consul, when each has last called the new servers,
+    and what to do next. Use Consul's management token.
 
-    The exit status is 0 if no agent runs Consul, 2 if some do or the switch has not happened,
-    3 if a Consul server is alive beside the new servers, and 1 if the command itself failed.
+    The exit status is 0 if no agent runs Consul, and 2 if some do or the switch is not complete.
+    It is 3 if writes are frozen, a client does not call, or a Consul server is alive beside the
+    new servers, and 1 if the command itself failed.
     """
     call.validate_argument_count(0)
     with fails_as("Error retrieving members"):
-        members = members_of(call.client)
-        agents, stage = agents_of(members), stage_of(members, lambda: is_in_use(call.client))
+        try:
+            standing = standing_of(call.client)
+        except ApiError as error:
+            if error.status != 403:
+                raise
+            raise CommandError(
+                f"The token is denied ({error.text.strip()}). A switch replaces the tokens of the "
+                "new servers while writes are frozen: ask again with Consul's token."
+            ) from error
+    stage, agents = standing.stage, standing.agents
     if call.wants_json:
-        print_json(msgspec.to_builtins({"Stage": stage, "Next": ADVICE[stage], "Agents": agents}))
+        advice = " ".join(standing.lines)
+        print_json(msgspec.to_builtins({"Stage": stage, "Next": advice, "Agents": agents}))
     else:
-        old = [agent for agent in agents if agent.program == "consul"]
-        rows = [(each.name, each.address, each.role, each.version, each.status) for each in old]
-        if rows:
-            print(table([("Node", "Address", "Type", "Consul", "Status"), *rows]), end="\n\n")
-        if stage is not Stage.NOT_JOINED:
-            print(f"{len(old)} of {len(agents)} agents run Consul.")
-        print(textwrap.fill(ADVICE[stage], WIDTH))
-    return {Stage.DONE: 0, Stage.SPLIT: 3}.get(stage, 2)
+        if rows := [_row(each) for each in agents if each.program == "consul"]:
+            head = ("Node", "Address", "Type", "Consul", "Status", "Last call")
+            print(
+                table([head, *rows]), f"{len(rows)} of {len(agents)} agents run Consul.", sep="\n\n"
+            )
+        for line in standing.lines:
+            print(textwrap.fill(line, WIDTH, break_on_hyphens=False))
+    return {Stage.DONE: 0, Stage.SPLIT: 3, Stage.FROZEN: 3, Stage.UNREACHED: 3}.get(stage, 2)
+
+
+def _row(agent: Agent) -> tuple[str, ...]:
+    last = "-" if agent.last_calls is None else "none"
+    if agent.last_calls:
+        server, age_s = min(agent.last_calls.items(), key=lambda each: each[1])
+        last = f"{age_s:.0f} s ago, to {server}"
+    return agent.name, agent.address, agent.role, agent.version, agent.status, last
 
 
 def _clusters(call: Invocation) -> tuple[Source, Target]:
@@ -197,8 +247,16 @@ def _scratch_file() -> BinaryIO:
     return tempfile.TemporaryFile()
 
 
-def _findings(source: Source, target: Target | None, snapshot: BinaryIO) -> list[Finding]:
+def _findings(
+    call: Invocation, source: Source, target: Target | None, snapshot: BinaryIO
+) -> list[Finding]:
     with fails_as("Error reading Consul"):
         old = survey_source(source, snapshot)
     with fails_as("Error reading the new servers"):
-        return findings_of(old, survey_target(target) if target else None)
+        new = survey_target(target) if target else None
+    if new is not None:
+        servers = servers_in(new.members, of_consul=False)
+        with fails_as("Error asking Consul's clients"):
+            blocked = blocked_servers(source.client, call["client"], old.members, servers)
+        new = dataclasses.replace(new, blocked=blocked)
+    return findings_of(old, new)

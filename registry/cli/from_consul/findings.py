@@ -13,8 +13,10 @@ from registry.cli.from_consul.clusters import START_EMPTY
 from registry.cli.from_consul.server_port import Greeting
 from registry.cli.from_consul.steps import ONE_VOTER, SECOND_VOTER, OldServer
 from registry.membership.agent_tags import build_of, is_client, is_consul, is_server
+from registry.values import findings as self_checks
 from registry.values.consul_report import ConsulReport
 from registry.values.members import Member, MemberStatus
+from registry.values.server_profile import ServerProfile
 
 #: The oldest clients whose calls the bridge was tried with, the first that use streaming, and the
 #: first that may be Consul Dataplane instead of an agent.
@@ -60,6 +62,7 @@ class AgentSettings:
     primary_datacenter: str = "dc1"
     has_acls: bool = False
     default_policy: str = "allow"
+    has_key_list_policy: bool = False
     is_encrypted: bool = False
     has_tls: bool = False
     verifies_incoming: bool = False
@@ -112,15 +115,20 @@ class TargetSurvey:
     members: Sequence[Member]
     #: Server -> how its RPC port answers Consul's protocol.
     greetings: Mapping[str, Greeting]
-    #: Whether the bridge has a `client_ca_file`.
-    trusts_old_roots: bool = False
+    profiles: Sequence[ServerProfile]
+    #: What the servers find when they check and compare themselves.
+    own_findings: Sequence[self_checks.Finding] = ()
+    #: Each client that could be asked -> the servers that it cannot connect to.
+    blocked: Mapping[str, Sequence[str]] = field(default_factory=dict)
     token: Mapping[str, Any] | None = None
-    #: Which of the tokens "agent" and "default" its configuration has.
-    own_tokens: Collection[str] = ()
     has_leader: bool = True
     gossip_keys: frozenset[str] | None = field(default=frozenset(), repr=False)
     #: Something that the restore would destroy, or "".
     content: str = ""
+
+    def lacking(self, *keys: str) -> list[str]:
+        """Return the servers that say that they have none of these settings."""
+        return [it.name for it in self.profiles if not (it.error or it.settings.keys() & keys)]
 
 
 def findings_of(source: SourceSurvey, target: TargetSurvey | None) -> list[Finding]:
@@ -137,6 +145,7 @@ def findings_of(source: SourceSurvey, target: TargetSurvey | None) -> list[Findi
     else:
         found += [
             *_new_servers(source, target),
+            *_each_server(target),
             *_bridges(source, target),
             *_settings(source, target),
             *_own_tokens(source, target),
@@ -160,7 +169,7 @@ def _servers(source: SourceSurvey) -> Iterator[Finding]:
         yield Finding(
             Level.BLOCKER,
             "reach",
-            f"This machine cannot connect to the RPC port of {_some(hidden)}, so it could not "
+            f"This machine cannot connect to the RPC port of {some(hidden)}, so it could not "
             "verify a stop.",
             "Run this on a machine that has an agent, such as one of the servers.",
         )
@@ -168,7 +177,7 @@ def _servers(source: SourceSurvey) -> Iterator[Finding]:
         yield Finding(
             Level.BLOCKER,
             "peers",
-            f"These servers are in the pool, but not in Raft: {_some(outside)}.",
+            f"These servers are in the pool, but not in Raft: {some(outside)}.",
             "Wait until they have joined, or stop them.",
         )
     token = source.token
@@ -193,7 +202,7 @@ def _servers(source: SourceSurvey) -> Iterator[Finding]:
             yield Finding(
                 Level.WARNING,
                 "on-server",
-                f"These end with the server {name}: {_some(residents)}.",
+                f"These end with the server {name}: {some(residents)}.",
                 "Move them to a client agent first.",
             )
 
@@ -205,7 +214,7 @@ def _clients(source: SourceSurvey) -> Iterator[Finding]:
         yield Finding(
             Level.WARNING,
             "old-clients",
-            f"The bridge is not tested with clients before 1.7: {_some(old)}.",
+            f"The bridge is not tested with clients before 1.7: {some(old)}.",
             "Upgrade them first.",
         )
     if streaming := [name for name in clients if versions[name] >= STREAMING_SINCE]:
@@ -213,7 +222,7 @@ def _clients(source: SourceSurvey) -> Iterator[Finding]:
             Level.WARNING,
             "streaming",
             "Clients since 1.10 watch the health of services by gRPC streams, which the bridge "
-            f"does not serve: {_some(streaming)}.",
+            f"does not serve: {some(streaming)}.",
             "Set use_streaming_backend = false on each and restart it. Gossip does not show that "
             "setting, so this warning stays.",
         )
@@ -229,7 +238,7 @@ def _clients(source: SourceSurvey) -> Iterator[Finding]:
         yield Finding(
             Level.BLOCKER,
             "segments",
-            f"Network segments are not supported: {_some(segments)}.",
+            f"Network segments are not supported: {some(segments)}.",
             "Move their agents to the default segment.",
         )
     if source.settings.has_auto_config:
@@ -249,7 +258,7 @@ def _features(source: SourceSurvey) -> Iterator[Finding]:
             Level.WARNING,
             "mesh",
             f"The service mesh is in use (intentions: {source.intentions}; proxies and gateways: "
-            f"{_some(source.proxies) or 'none'}). The new servers keep the registrations, but give "
+            f"{some(source.proxies) or 'none'}). The new servers keep the registrations, but give "
             "proxies no certificates and no intentions.",
             "Move that traffic off Consul's mesh first.",
         )
@@ -257,14 +266,14 @@ def _features(source: SourceSurvey) -> Iterator[Finding]:
         yield Finding(
             Level.WARNING,
             "peering",
-            f"Cluster peerings end, with all imported services: {_some(source.peerings)}.",
+            f"Cluster peerings end, with all imported services: {some(source.peerings)}.",
             "Register those services here, or let their users ask the other cluster.",
         )
     if others := set(source.datacenters) - {own}:
         yield Finding(
             Level.WARNING,
             "federation",
-            f"Requests between {own} and {_some(others)} fail until both sides have moved: the new "
+            f"Requests between {own} and {some(others)} fail until both sides have moved: the new "
             "servers do not talk to Consul's.",
             "Move the datacenters in close succession, the primary first.",
         )
@@ -279,7 +288,7 @@ def _features(source: SourceSurvey) -> Iterator[Finding]:
         )
     for kind, names in (("namespaces", source.namespaces), ("partitions", source.partitions)):
         if used := set(names) - {"default"}:
-            text = f"There are no {kind} here: {_some(used)}."
+            text = f"There are no {kind} here: {some(used)}."
             yield Finding(
                 Level.BLOCKER, kind, text, 'Move their data to "default", and delete them.'
             )
@@ -317,7 +326,7 @@ def _new_servers(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding
         each.name for each in target.members if is_consul(each.tags) or not is_server(each.tags)
     ]
     if strangers:
-        text = f"The new servers are in a pool with other agents: {_some(strangers)}."
+        text = f"The new servers are in a pool with other agents: {some(strangers)}."
         yield Finding(Level.BLOCKER, "pool", text, START_EMPTY)
         return
     if not _is_management(target.token):
@@ -329,7 +338,7 @@ def _new_servers(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding
     failed = [each.name for each in target.members if each.status is MemberStatus.FAILED]
     if failed or not target.has_leader:
         text = (
-            f"These new servers have failed: {_some(failed)}."
+            f"These new servers have failed: {some(failed)}."
             if failed
             else "The new servers have no leader."
         )
@@ -344,43 +353,84 @@ def _new_servers(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding
         yield Finding(
             Level.BLOCKER,
             "names",
-            f"Consul's pool already has the name or the node id of {_some(twins)}.",
+            f"Consul's pool already has the name or the node id of {some(twins)}.",
             "Start those servers with another node_name and an empty data directory.",
         )
+
+
+#: The self-checks that count. The others are about data and tokens, which the restore brings.
+_SELF_CHECKS = {
+    "settings": Level.BLOCKER,
+    self_checks.SERVERS: Level.BLOCKER,
+    self_checks.LOG_ENGINE: Level.BLOCKER,
+    self_checks.RESTART: Level.WARNING,
+    "certificates": Level.NOTE,  # a short-lived one always expires soon
+    "disk": Level.WARNING,
+    "secrets-keys": Level.WARNING,
+}
+
+
+def _each_server(target: TargetSurvey) -> Iterator[Finding]:
+    """Any server may lead. If all agree, it is enough to compare one of them with Consul."""
+    for each in target.own_findings:
+        if level := _SELF_CHECKS.get(each.check):
+            level = Level.BLOCKER if each.severity == "critical" else level
+            yield Finding(level, each.check, each.text, each.remedy)
+    if unasked := target.greetings.keys() - {it.name for it in target.profiles if not it.error}:
+        text = f"The settings of {some(unasked)} cannot be read."
+        remedy = "Wait until `registry status` shows all new servers as healthy."
+        yield Finding(Level.BLOCKER, self_checks.SERVERS, text, remedy)
+
+
+def _firewalls(blocked: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
+    for servers in sorted({tuple(each) for each in blocked.values() if each}):
+        clients = [name for name, each in blocked.items() if tuple(each) == servers]
+        text = f"{some(clients)} cannot connect to the RPC port of {some(servers)}."
+        yield Finding(Level.BLOCKER, "firewall", text, "Open it to all client agents.")
+    yield Finding(
+        Level.NOTE,
+        "firewall",
+        f"The RPC ports of the new servers were tried from this machine, and from {some(blocked)}."
+        if blocked
+        else "No client could be asked whether it reaches the RPC ports of the new servers.",
+        "Name a client of each network with -client=URL, or try those ports there by hand.",
+    )
 
 
 def _bridges(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
     """Whether Consul's clients can use the new servers. After the join it is too late to learn."""
     if not any(is_client(each.tags) and not each.status.is_gone for each in source.members):
         return
+    yield from _firewalls(target.blocked)
     greetings, old = target.greetings.items(), source.greeting
     if off := [name for name, new in greetings if new.is_served is False]:
         remedy = "Install registry-consul-bridge, and set plugins.settings.consul-bridge.enabled."
-        yield Finding(Level.BLOCKER, "bridge", f"The bridge is off at {_some(off)}.", remedy)
+        yield Finding(Level.BLOCKER, "bridge", f"The bridge is off at {some(off)}.", remedy)
     if hidden := [name for name, new in greetings if new.is_served is None]:
-        text = f"This machine cannot connect to the RPC port of {_some(hidden)}."
+        text = f"This machine cannot connect to the RPC port of {some(hidden)}."
         remedy = "See that all client agents can, and that the bridge is on there."
         yield Finding(Level.WARNING, "bridge", text, remedy)
     if other := [
         name for name, new in greetings if old.issuer and new.issuer not in ("", old.issuer)
     ]:
-        text = f"The certificate of {_some(other)} is not signed by {old.issuer}, as Consul's is."
+        text = f"The certificate of {some(other)} is not signed by {old.issuer}, as Consul's is."
         remedy = "Use that authority, unless all clients trust the other one too."
-        yield Finding(Level.WARNING, "certificate", text, remedy)
+        yield Finding(Level.WARNING, "certificate-issuer", text, remedy)
     wanted = {
         name for name in old.names if name.startswith(f"server.{source.settings.datacenter}.")
     }
     if lacking := [
         name for name, new in greetings if wanted and new.issuer and not wanted & new.names
     ]:
-        text = f"The certificate of {_some(lacking)} lacks the name {_some(wanted)}."
+        text = f"The certificate of {some(lacking)} lacks the name {some(wanted)}."
         remedy = "Clients with verify_server_hostname need it: `registry tls cert create -server`."
-        yield Finding(Level.WARNING, "certificate", text, remedy)
-    if source.settings.signs_certificates and not target.trusts_old_roots:
+        yield Finding(Level.WARNING, "certificate-name", text, remedy)
+    distrusting = target.lacking("plugins.settings.consul-bridge.client_ca_file")
+    if source.settings.signs_certificates and distrusting:
         yield Finding(
             Level.BLOCKER,
             "auto-encrypt",
-            "With auto_encrypt, the clients have certificates that the new servers do not trust.",
+            f"The clients' certificates from auto_encrypt are not trusted by {some(distrusting)}.",
             "Save each RootCert of Consul's /v1/connect/ca/roots in a file, and name it in "
             "plugins.settings.consul-bridge.client_ca_file.",
         )
@@ -396,15 +446,23 @@ _EQUAL = {
     "verifies_incoming": "verify_incoming",
     "signs_certificates": "auto_encrypt.allow_tls",
 }
+_EQUAL_WITH_ACLS = {
+    "default_policy": "acl.default_policy",
+    "has_key_list_policy": "acl.enable_key_list_policy",
+}
 
 
 def _settings(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
-    keys = _EQUAL | ({"default_policy": "acl.default_policy"} if source.settings.has_acls else {})
+    keys = _EQUAL | (_EQUAL_WITH_ACLS if source.settings.has_acls else {})
     for name, key in keys.items():
         old, new = (str(getattr(each.settings, name)).lower() for each in (source, target))
         if old != new:
             text = f"{key} is {old} in Consul, but {new} at {target.settings.name}."
             yield Finding(Level.BLOCKER, "settings", text, "Give all new servers Consul's setting.")
+    observing = [it.name for it in target.profiles if it.settings.get("acl.mode") == "observe"]
+    if source.settings.has_acls and observing:
+        text = f"Consul enforces its ACLs, but acl.mode is observe at {some(observing)}."
+        yield Finding(Level.BLOCKER, "settings", text, "Remove that setting.")
     if source.gossip_keys is None or target.gossip_keys is None:
         yield Finding(
             Level.NOTE,
@@ -429,12 +487,13 @@ def _own_tokens(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]
     }
     for kind, effect in effects.items():
         # The default token also serves as the agent token.
-        if kind in source.own_tokens and {kind, "default"}.isdisjoint(target.own_tokens):
+        lacking = target.lacking(f"acl.tokens.{kind}", "acl.tokens.default")
+        if kind in source.own_tokens and lacking:
             yield Finding(
                 Level.WARNING,
                 f"{kind}-token",
                 f"{source.settings.name} has the token acl.tokens.{kind}, but the configuration "
-                f"of {target.settings.name} does not, so {effect}.",
+                f"of {some(lacking)} does not, so {effect}.",
                 "Set it on all new servers. After `consul acl set-agent-token` with persistence, "
                 "it is in acl-tokens.json in Consul's data directory.",
             )
@@ -458,6 +517,6 @@ def _version(member: Member) -> tuple[int, ...]:
         return (0,)
 
 
-def _some(names: Collection[str]) -> str:
+def some(names: Collection[str]) -> str:
     more = len(names) - NAMES_SHOWN
     return ", ".join(sorted(names)[:NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")

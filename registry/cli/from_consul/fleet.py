@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from registry.cli.from_consul.steps import LOST_WRITES
+from registry.cli.from_consul.steps import LOST_WRITES, Plan, has_quorum
 from registry.membership.agent_tags import is_consul, is_server
 from registry.values.members import Member, MemberStatus
 
@@ -20,11 +20,16 @@ class Agent(msgspec.Struct, frozen=True, rename="pascal"):
     version: str
     role: str  # "server" or "client"
     status: str
+    #: Of a live Consul client: new server -> seconds since its last call there. None if unknown.
+    last_calls: Mapping[str, float] | None = None
 
 
 class Stage(enum.Enum):
     BEFORE = "before-switch"
     NOT_JOINED = "not-joined"
+    FROZEN = "frozen"
+    UNFINISHED = "unfinished"
+    UNREACHED = "silent-clients"
     SPLIT = "both-servers"
     CLIENTS = "clients"
     DONE = "done"
@@ -36,6 +41,16 @@ ADVICE = {
         "These servers have not taken over from Consul: they are alone in their pool, and have no "
         "data of a complete switch. Next: registry from-consul run URL"
     ),
+    Stage.FROZEN: (
+        "Writes are frozen: Consul has no quorum that can be reached from here, and the new "
+        "servers have not taken over. Unless `registry from-consul run` still runs, run it again "
+        "now. Or start all old servers: nothing is lost."
+    ),
+    Stage.UNFINISHED: (
+        "A switch has begun, and is not complete. Unless `registry from-consul run` still runs, "
+        "run it again."
+    ),
+    Stage.UNREACHED: "Requests fail at each client that cannot call the new servers.",
     Stage.SPLIT: (
         f"A Consul server is alive in this pool. {LOST_WRITES} Then run: registry force-leave NAME"
     ),
@@ -47,7 +62,7 @@ ADVICE = {
 }
 
 
-def agents_of(members: Sequence[Member]) -> list[Agent]:
+def agents_of(members: Sequence[Member], calls: Mapping[str, Mapping[str, float]]) -> list[Agent]:
     """Return the members that have not left: Consul's first, and servers before clients."""
     agents = [
         Agent(
@@ -59,6 +74,7 @@ def agents_of(members: Sequence[Member]) -> list[Agent]:
             else "",
             role="server" if is_server(member.tags) else "client",
             status=member.status.name.lower(),
+            last_calls=calls.get(member.name),
         )
         for member in members
         if not member.status.is_gone
@@ -73,10 +89,19 @@ def stage_of(members: Sequence[Member], is_in_use: Callable[[], bool]) -> Stage:
     if not any(is_server(member.tags) for member in new):
         return Stage.BEFORE
     if any(is_server(member.tags) and member.status is MemberStatus.ALIVE for member in old):
-        return Stage.SPLIT
+        is_ours_alive = any(is_server(it.tags) and it.status is MemberStatus.ALIVE for it in new)
+        return Stage.SPLIT if is_ours_alive else Stage.BEFORE
     # A failed client may return, and then needs the bridge.
     if any(not is_server(member.tags) and not member.status.is_gone for member in old):
         return Stage.CLIENTS
     if not old and all(is_server(member.tags) for member in new) and not is_in_use():
         return Stage.NOT_JOINED
     return Stage.DONE
+
+
+def stage_during(plan: Plan, stage: Stage, running: frozenset[str]) -> Stage:
+    """Correct the stage of a pool whose cluster has a plan. `running` names old servers."""
+    if stage in (Stage.BEFORE, Stage.NOT_JOINED):
+        return Stage.UNFINISHED if has_quorum(plan.servers, running) else Stage.FROZEN
+    # Gossip needs some seconds to notice that a server has stopped.
+    return Stage.SPLIT if running else Stage.UNFINISHED

@@ -11,7 +11,7 @@ applied every write that it acknowledged, and still gives a stale snapshot. So t
     STOP_LEADER     stop the last old server
     DISCARD         only if an old server is back: remove that mark
     JOIN            join the pool of the client agents; writes go on
-    FINISH          remove the old servers from the pool, and delete the plan
+    FINISH          remove the old servers from the pool, await the clients' calls, delete the plan
 
 **The snapshot has every acknowledged write.** The plan names the leader and its term, and is itself
 a write of that term. A server is copied only if its own state has a plan with its name, and its log
@@ -194,11 +194,11 @@ def next_step(seen: Observation) -> Step:
         return Step(Action.DISCARD)
     if leader is not None and leader.name not in seen.running:
         return Step(Action.WAIT, reason=f"The RPC port of {leader.name} cannot be reached.")
-    if leader is not None and leader.is_leading and _has_quorum(leader.peers, seen.running):
+    if leader is not None and leader.is_leading and has_quorum(leader.peers, seen.running):
         return _while_consul_works(seen, leader)
     if seen.plan is None and (leader is None or leader.plan is None):
         return Step(Action.WAIT, reason="Consul has no leader.")
-    if leader is not None and _has_quorum(leader.peers, seen.running):
+    if leader is not None and has_quorum(leader.peers, seen.running):
         return Step(Action.WAIT, reason="A quorum of Consul's servers runs, but has no leader.")
     if leader is not None and leader.is_last_leader:
         return _while_frozen(seen, leader)
@@ -290,7 +290,7 @@ def _after_join(seen: Observation) -> Step:
     return Step(Action.FINISH)
 
 
-def _has_quorum(peers: Iterable[OldServer], running: frozenset[str]) -> bool:
+def has_quorum(peers: Iterable[OldServer], running: frozenset[str]) -> bool:
     voters = [peer.name in running for peer in peers if peer.is_voter]
     return 2 * sum(voters) > len(voters)
 

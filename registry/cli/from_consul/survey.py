@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, BinaryIO
 
+import msgspec
+
 from registry.cli.command import CommandError
 from registry.cli.from_consul.clusters import (
     TIMEOUT_S,
@@ -15,6 +17,7 @@ from registry.cli.from_consul.clusters import (
     gossip_keys_of,
     members_of,
     peers_of,
+    profiles_of,
     read,
     runs_consul,
 )
@@ -25,12 +28,8 @@ from registry.client import AgentUnreachable, ApiError, Client
 from registry.membership.addresses import parse_address
 from registry.membership.agent_tags import read_server
 from registry.values.acl import ANONYMOUS_ACCESSOR
+from registry.values.findings import Finding
 from registry.values.members import MemberStatus
-
-BRIDGE = "consul-bridge"
-
-#: The tokens of an agent, and their names in `DebugConfig`. Ours show "" for one that is not set.
-_OWN_TOKENS = {"agent": "ACLAgentToken", "default": "ACLToken"}
 
 
 def survey_source(source: Source, snapshot: BinaryIO) -> SourceSurvey:
@@ -145,6 +144,7 @@ def settings_of(facts: Mapping[str, Any]) -> AgentSettings:
         primary_datacenter=config.get("PrimaryDatacenter") or facts["Config"]["Datacenter"],
         has_acls=config["ACLsEnabled"],
         default_policy=acl.get("ACLDefaultPolicy", ""),
+        has_key_list_policy=config.get("ACLEnableKeyListPolicy", False),
         is_encrypted=facts["Stats"]["serf_lan"]["encrypted"] == "true",
         has_tls="use_tls" in facts["Member"]["Tags"],
         verifies_incoming=any(
@@ -166,7 +166,6 @@ def survey_target(target: Target) -> TargetSurvey:
     facts, members = facts_of(target), members_of(target)
     settings = settings_of(facts)
     has_leader = bool(read(target, "/v1/status/leader"))
-    plugins = {each["Name"]: each["Settings"] for each in read(target, "/v1/agent/plugins")}
     return TargetSurvey(
         settings=settings,
         members=members,
@@ -176,8 +175,8 @@ def survey_target(target: Target) -> TargetSurvey:
             for member in members
             if member.status is MemberStatus.ALIVE and (server := read_server(member.tags))
         },
-        own_tokens={kind for kind, name in _OWN_TOKENS.items() if facts["DebugConfig"][name]},
-        trusts_old_roots=bool((plugins.get(BRIDGE) or {}).get("client_ca_file")),
+        profiles=profiles_of(target),
+        own_findings=msgspec.convert(read(target, "/v1/operator/findings"), list[Finding]),
         token=read(target, "/v1/acl/token/self") if settings.has_acls and has_leader else None,
         gossip_keys=gossip_keys_of(target) if settings.is_encrypted else frozenset(),
         content=_content(target) if has_leader else "",

@@ -12,6 +12,7 @@ import msgspec
 
 from registry.cli.command import CommandError
 from registry.cli.from_consul import comparison
+from registry.cli.from_consul.callers import FREE_WAY_BACK, WAIT_S, Calls, await_calls
 from registry.cli.from_consul.clusters import (
     PLAN_PATH,
     TIMEOUT_S,
@@ -84,19 +85,23 @@ class Switch:
         ignores_differences: bool,
         trusts_copy: bool,
         snapshot: BinaryIO,
+        wait_s: float = WAIT_S,
     ) -> None:
         """`validate` raises `CommandError` if the switch must not begin. `snapshot` is scratch."""
         self._source, self._target, self._validate = source, target, validate
         self._old, self._ignores_differences = old, ignores_differences
-        self._snapshot, self._trusts_copy = snapshot, trusts_copy
+        self._snapshot, self._trusts_copy, self._wait_s = snapshot, trusts_copy, wait_s
         #: The plan with which this run has seen the frozen leader stop.
         self._witnessed: Plan | None = None
         self._paused_at: float | None = None
         #: Whether an error leaves stopped Consul servers, and a target that no client has used.
         self.has_way_back = False
 
-    def run(self) -> None:
-        """Take steps until the switch is complete. Raises `CommandError` and `RegistryError`."""
+    def run(self) -> bool:
+        """Take all steps, and return whether all clients have called the new servers.
+
+        Raises `CommandError`, also if none has, and `RegistryError`.
+        """
         if self._target.plan()[0] is None and not any(
             is_consul(member.tags) for member in members_of(self._target)
         ):
@@ -127,9 +132,9 @@ class Switch:
                 case Action.JOIN:
                     assert seen.plan is not None
                     if self._join(seen.plan):
-                        return self._finish()
+                        return self._finish(seen.plan)
                 case Action.FINISH:
-                    return self._finish()
+                    return self._finish(seen.plan)
                 case _:
                     raise CommandError(step.reason)
 
@@ -353,19 +358,40 @@ class Switch:
                 break
         return error
 
-    def _finish(self) -> None:
+    def _finish(self, plan: Plan | None) -> bool:
         self.has_way_back = False
-        if self._paused_at is not None:
-            say_now(f"    Writes were paused for {time.monotonic() - self._paused_at:.1f} s.")
+        joined_at = time.monotonic()
         members = members_of(self._target)
-        if running := self._old.running(servers_in(members, of_consul=True)):
-            raise CommandError(split_text(running))
+        old_servers = servers_in(members, of_consul=True)
+        self._validate_stopped(old_servers)
         say_outline("Removing the old servers from the pool")
         for member in members:
             if is_consul_server(member.tags) and not member.status.is_gone:
                 self._target.put(key_path("/v1/agent/force-leave", member.name), timeout=TIMEOUT_S)
+        say_outline("Waiting for calls of the clients")
+        seeds = plan.seeds if plan else ()
+        calls = _patiently(lambda: await_calls(self._target, seeds, self._wait_s))
         self._old.await_commands()
+        self._validate_stopped(old_servers)
+        if calls.silent and not any(each.callers for each in calls.servers):
+            raise CommandError(self._unreached_text(calls, plan))
+        if self._paused_at is not None:
+            say_now(f"    Writes were paused for {joined_at - self._paused_at:.1f} s.")
+        for line in calls.lines():
+            say_now(f"    {line}")
         self._target.delete(PLAN_PATH, timeout=TIMEOUT_S)
+        return not calls.has_problems
+
+    def _validate_stopped(self, servers: Sequence[OldServer]) -> None:
+        if running := self._old.running(servers):
+            raise CommandError(split_text(running))
+
+    def _unreached_text(self, calls: Calls, plan: Plan | None) -> str:
+        """A server forgets its callers when it restarts, and applications may use its HTTP API."""
+        is_free = plan is not None and calls.is_unused and not self._target.written_key()
+        way_back = "The new servers may have taken writes. To go back, use `registry to-consul`."
+        lines = ["The switch is not complete.", *calls.lines(), "Then run this again."]
+        return "\n".join([*lines, FREE_WAY_BACK if is_free else way_back])
 
 
 def _patiently(request: Callable[[], T]) -> T:

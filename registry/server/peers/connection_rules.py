@@ -8,7 +8,7 @@ from registry.calls.base import WITH_TOKEN, Call, LeaderCall, TokenEnvelope, dec
 from registry.calls.cluster import HealthCall, LeavingCall, PeersCall, RemoveCall
 from registry.calls.credentials import CertificateCall, KeysCall, ServerTokenCall
 from registry.calls.datacenters import RelayCall
-from registry.calls.findings import OwnFindingsCall
+from registry.calls.findings import OwnFindingsCall, OwnProfileCall
 from registry.calls.log_engines import MovedCall, SealCall
 from registry.errors import Rejected
 from registry.rpc.caller import Caller
@@ -24,7 +24,9 @@ def validate_caller(caller: Caller, call: Call[Any], rules: SecurityRules) -> No
     match call:
         case PeersCall() | LeavingCall() | RemoveCall(comes_back=True):
             caller.validate_server()
-        case SealCall() | MovedCall() | HealthCall() | ServerTokenCall() | OwnFindingsCall():
+        case SealCall() | MovedCall() | HealthCall() | ServerTokenCall():
+            caller.validate_server()
+        case OwnFindingsCall() | OwnProfileCall():
             caller.validate_server()
         case LeaderCall(hop=hop) if hop:
             caller.validate_server()

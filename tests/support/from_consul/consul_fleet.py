@@ -150,7 +150,7 @@ class Fleet:
             yield load, lock
 
     @contextmanager
-    def switching(self) -> Iterator[subprocess.Popen[str]]:
+    def switching(self, *flags: str) -> Iterator[subprocess.Popen[str]]:
         """Start `registry from-consul run`. Both of its outputs are in `stdout`."""
         pids = self._root / "pids"
         pids.mkdir(exist_ok=True)
@@ -169,7 +169,7 @@ class Fleet:
         command += [f"-http-addr={self.new.servers[0].http_address}", f"-token={MASTER_TOKEN}"]
         command += [f"-source-token={MASTER_TOKEN}", f"-stop-command={stop}"]
         with subprocess.Popen(
-            [*command, f"http://{self.old.clients[0].http_address}"],
+            [*command, *flags, f"http://{self.old.clients[0].http_address}"],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

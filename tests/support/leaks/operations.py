@@ -135,7 +135,7 @@ _CATALOG = [
     *_gets(f"{KEY} {SESSION}", "timeline?prefix=<key>", shows="<session_name>"),
     *_gets(KEY, "stream?topic=timeline", shows="<key>"),
     *_gets("acl::read", "timeline?kind=acl&limit=1000", shows="<description>"),
-    *_gets("", "operator/findings internal/ui/leader internal/ui/absent-nodes"),
+    *_gets("", "operator/findings internal/servers internal/ui/leader internal/ui/absent-nodes"),
     *_gets("", "internal/ui/blocked-records"),
     *_gets("", "internal/ui/external-checks"),
     *_gets("", "internal/ui/times?index=1 internal/ui/overview"),

@@ -189,7 +189,7 @@ CAMPAIGNS = {
     ),
     "from-consul": Campaign(
         "a Consul fleet moves under load, with `from-consul run` killed at each of its steps",
-        _tests("tests/from_consul/test_migration.py -s"),
+        _tests("tests/from_consul/test_migration.py tests/from_consul/test_clients_side.py -s"),
     ),
     "fuzz": Campaign(
         "20,000 requests made out of the API's document, most of them nonsense",

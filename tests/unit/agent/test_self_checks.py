@@ -18,7 +18,12 @@ import pytest
 from registry.agent.self_checks import core, runner, tokens
 from registry.agent.self_checks.settings import differences, shared_settings
 from registry.agent.telemetry import server_gauges
-from registry.calls.findings import AllFindingsCall, OwnFindingsCall
+from registry.calls.findings import (
+    AllFindingsCall,
+    AllProfilesCall,
+    OwnFindingsCall,
+    OwnProfileCall,
+)
 from registry.config.values import AgentConfig
 from registry.errors import PermissionDenied
 from registry.hooks import Finding, PluginContext, SelfCheck, hookimpl
@@ -138,6 +143,8 @@ async def test_weak_tokens_see_no_details_and_cause_no_run(
         assert not (await AllFindingsCall().send(stranger)).servers
         for call in (
             AllFindingsCall(is_fresh=True),
+            AllProfilesCall(),
+            OwnProfileCall(agent.agent.node.resources.node_id),
             OwnFindingsCall(agent.agent.node.resources.node_id),
         ):
             with pytest.raises(PermissionDenied):

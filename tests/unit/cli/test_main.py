@@ -162,9 +162,9 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "event": ("name node service tag", CLIENT_FLAGS),
     "exec": ("node prefix service shell tag verbose wait wait-repl", SERVER_FLAGS),
     "force-leave": ("partition prune wan", CLIENT_FLAGS),
-    "from-consul check": (f"accept format {SOURCE_FLAGS}", CLIENT_FLAGS),
+    "from-consul check": (f"accept client format {SOURCE_FLAGS}", CLIENT_FLAGS),
     "from-consul run": (
-        f"accept ignore-differences trust-copy stop-command {SOURCE_FLAGS}",
+        f"accept client wait ignore-differences trust-copy stop-command {SOURCE_FLAGS}",
         CLIENT_FLAGS,
     ),
     "from-consul status": ("format", CLIENT_FLAGS),

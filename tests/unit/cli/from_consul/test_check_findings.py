@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from registry.cli.from_consul.callers import calls_of
 from registry.cli.from_consul.findings import (
     MANAGEMENT_POLICY,
     AgentSettings,
@@ -22,7 +23,9 @@ from registry.cli.from_consul.steps import OldServer
 from registry.cli.from_consul.survey import settings_of
 from registry.values.consul_report import ConsulReport
 from registry.values.consul_report import Finding as Records
+from registry.values.findings import Finding as OwnFinding
 from registry.values.members import Member, MemberStatus
+from registry.values.server_profile import ServerProfile
 
 FAILED, LEFT = MemberStatus.FAILED, MemberStatus.LEFT
 
@@ -62,8 +65,17 @@ TARGET = TargetSurvey(
     settings=SETTINGS,
     members=[new("s9")],
     greetings={"s9": GREETING},
+    profiles=[ServerProfile(name="s8"), ServerProfile(name="s9")],
     gossip_keys=frozenset({"secret"}),
 )
+
+
+def having(*keys: str, name: str = "s9", value: str = "set") -> ServerProfile:
+    return ServerProfile(name=name, settings=dict.fromkeys(keys, value))
+
+
+def finding_by(check: str) -> dict[str, Any]:
+    return {"own_findings": [OwnFinding(check=check, severity="warning", text="", remedy="")]}
 
 
 def problems(source: SourceSurvey, target: TargetSurvey | None) -> list[str]:
@@ -118,6 +130,13 @@ def test_what_would_not_come_along(change: dict[str, Any], expected: str) -> Non
         ({"members": [new("s9"), old("c1")]}, "blocker pool"),
         ({"members": [new("s9"), new("c9")]}, "blocker pool"),
         ({"members": [new("s9"), new("s8", FAILED)]}, "blocker health"),
+        (finding_by("settings"), "blocker settings"),
+        (finding_by("servers"), "blocker servers"),
+        (finding_by("disk"), "warning disk"),
+        ({"profiles": [having(name="s8")]}, "blocker servers"),
+        ({"profiles": [having("acl.mode", value="observe")]}, "blocker settings"),
+        ({"settings": replace(SETTINGS, has_key_list_policy=True)}, "blocker settings"),
+        ({"blocked": {"c1": [], "c2": ["s9"], "c3": ["s9"]}}, "blocker firewall"),
         ({"has_leader": False}, "blocker health"),
         ({"members": [new("s1")]}, "blocker names"),
         ({"members": [new("s9", id="7")]}, "blocker names"),
@@ -125,8 +144,8 @@ def test_what_would_not_come_along(change: dict[str, Any], expected: str) -> Non
         ({"token": {"Policies": None}}, "blocker token"),
         ({"greetings": {"s9": GREETING, "s8": Greeting(False)}}, "blocker bridge"),
         ({"greetings": {"s9": Greeting(None)}}, "warning bridge"),
-        ({"greetings": {"s9": replace(GREETING, issuer="CN=other")}}, "warning certificate"),
-        ({"greetings": {"s9": replace(GREETING, names=frozenset())}}, "warning certificate"),
+        ({"greetings": {"s9": replace(GREETING, issuer="CN=other")}}, "warning certificate-issuer"),
+        ({"greetings": {"s9": replace(GREETING, names=frozenset())}}, "warning certificate-name"),
         ({"gossip_keys": frozenset({"other secret"})}, "blocker gossip-key"),
         ({"settings": replace(SETTINGS, datacenter="dc2")}, "blocker settings"),
         ({"settings": replace(SETTINGS, has_acls=False)}, "blocker settings"),
@@ -142,9 +161,11 @@ def test_new_servers_that_are_not_ready(change: dict[str, Any], expected: str) -
 def test_clients_of_auto_encrypt_need_their_old_roots() -> None:
     settings = replace(SETTINGS, signs_certificates=True)
     source, target = replace(SOURCE, settings=settings), replace(TARGET, settings=settings)
+    trusting = having("plugins.settings.consul-bridge.client_ca_file")
+    target = replace(target, profiles=[trusting, having(name="s8")])
     assert problems(source, target) == ["blocker auto-encrypt"]
-    assert problems(source, replace(target, trusts_old_roots=True)) == []
-    for ready, has_note in ((None, True), (replace(target, trusts_old_roots=True), False)):
+    assert problems(source, replace(target, profiles=[trusting])) == []
+    for ready, has_note in ((None, True), (replace(target, profiles=[trusting]), False)):
         assert any(each.topic == "auto-encrypt" for each in findings_of(source, ready)) is has_note
 
 
@@ -160,7 +181,9 @@ def test_clients_of_auto_encrypt_need_their_old_roots() -> None:
 def test_the_new_servers_need_the_tokens_of_the_old_ones(
     theirs: set[str], ours: set[str], expected: list[str]
 ) -> None:
-    source, target = replace(SOURCE, own_tokens=theirs), replace(TARGET, own_tokens=ours)
+    other = having(*(f"acl.tokens.{kind}" for kind in ours), name="s8")
+    source = replace(SOURCE, own_tokens=theirs)
+    target = replace(TARGET, profiles=[having("acl.tokens.default"), other])
     assert problems(source, target) == expected
 
 
@@ -191,6 +214,7 @@ def test_settings_are_found_where_each_version_has_them(config: dict[str, Any]) 
     ("members", "stage"),
     [
         ([old("s1"), old("c1"), new("c2")], Stage.BEFORE),
+        ([new("s9", FAILED), old("s1"), old("c1")], Stage.BEFORE),
         ([new("s9")], Stage.NOT_JOINED),
         ([new("s9"), old("s1"), old("c1")], Stage.SPLIT),
         ([new("s9"), old("s1", status=LEFT), old("c1")], Stage.CLIENTS),
@@ -208,8 +232,29 @@ def test_servers_without_clients_are_done_when_they_are_in_use() -> None:
 
 
 def test_agents_are_listed_with_their_program_and_version() -> None:
-    agents = agents_of([new("s9"), old("c1", "1.16.2"), old("s1", status=LEFT)])
+    agents = agents_of([new("s9"), old("c1", "1.16.2"), old("s1", status=LEFT)], {})
     assert [(each.name, each.program, each.version) for each in agents] == [
         ("c1", "consul", "1.16.2"),
         ("s9", "registry", ""),
     ]
+
+
+@pytest.mark.parametrize(
+    ("said", "text", "has_problems", "is_unused"),
+    [
+        ({"callers": {"10.0.0.1": 3.0}}, "No client has called s9", False, False),
+        ({}, "0 of 1 Consul clients", True, True),
+        ({"callers": {"10.0.0.1": 301.0}}, "No recent call has come from c1.", True, False),
+        ({"callers": {"10.9.9.9": 3.0}}, "from 10.9.9.9, where no member is", True, False),
+        ({"error": "late"}, "s8 does not answer: late.", True, False),
+    ],
+)
+def test_the_calls_of_clients(said: Any, text: str, has_problems: bool, is_unused: bool) -> None:
+    servers = [ServerProfile(name="s8", **said), ServerProfile(name="s9")]
+    calls = calls_of([old("c1"), old("c2", status=FAILED), old("s1"), new("c3")], servers)
+    assert text in " ".join(calls.lines())
+    assert (calls.has_problems, calls.is_unused) == (has_problems, is_unused)
+
+
+def test_a_client_that_has_failed_since_the_switch_is_silent() -> None:
+    assert calls_of([old("c1", status=FAILED)], [], ["10.0.0.1:8301"]).silent == ["c1"]

@@ -1,0 +1,57 @@
+"""Reads where a switch stands, for `from-consul status`, at an agent of either program."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from registry.cli.command import CommandError
+from registry.cli.from_consul.callers import calls_of
+from registry.cli.from_consul.clusters import (
+    is_in_use,
+    members_of,
+    profiles_of,
+    read,
+    stale_plan_of,
+)
+from registry.cli.from_consul.fleet import ADVICE, Agent, Stage, agents_of, stage_during, stage_of
+from registry.cli.from_consul.stopping import OldServers
+from registry.client import ApiError, Client
+
+
+@dataclass(frozen=True)
+class Standing:
+    stage: Stage
+    agents: Sequence[Agent]
+    #: What was observed, and at last what to do next.
+    lines: Sequence[str]
+
+
+def standing_of(client: Client) -> Standing:
+    members, plan, calls, lines = members_of(client), None, None, []
+    try:
+        plan = stale_plan_of(client)
+    except ApiError as error:
+        lines.append(f"Whether a switch is under way is unknown: {error}")
+    stage = stage_of(members, lambda: plan is None and is_in_use(client))
+    if stage in (Stage.CLIENTS, Stage.SPLIT):
+        try:
+            calls = calls_of(members, profiles_of(client), plan.seeds if plan else ())
+            lines += calls.lines()
+        except (ApiError, CommandError):
+            lines.append("To see the clients' calls, ask a new server, with operator:read.")
+    if plan is not None:
+        stage = stage_during(plan, stage, OldServers().running(plan.servers))
+    elif stage is Stage.BEFORE and not _has_leader(client):
+        stage = Stage.FROZEN
+    if calls and calls.silent and stage is not Stage.SPLIT:
+        stage = Stage.UNREACHED
+    agents = agents_of(members, calls.by_client if calls else {})
+    return Standing(stage, agents, [*lines, ADVICE[stage]])
+
+
+def _has_leader(client: Client) -> bool:
+    with suppress(ApiError):
+        return bool(read(client, "/v1/status/leader"))
+    return False
