@@ -14,8 +14,8 @@ SEVERITIES: tuple[Severity, ...] = get_args(Severity)
 #: The checks of whether a server answers, and can use its log engine.
 SERVERS, LOG_ENGINE = "servers", "log-engine"
 
-#: The check of whether a server could start again.
-RESTART = "restart"
+#: The checks of whether a server could start again, and connect again.
+RESTART, TLS = "restart", "tls"
 
 #: `registry rotate KIND` has the key KIND below this until it finishes. Several keys or authorities
 #: would be no sign: they may be intended. The flags are the end of a pause, in ms since 1970.

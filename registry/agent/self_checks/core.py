@@ -8,6 +8,7 @@ import shutil
 from functools import partial
 
 from registry.agent.facade import AgentFacade
+from registry.agent.self_checks.tls import rejected_certificate
 from registry.agent.self_checks.tokens import TokenCheck
 from registry.errors import ConfigError, Rejected
 from registry.hooks import SelfCheck
@@ -18,7 +19,7 @@ from registry.server.server import Server
 from registry.state.indexes import last_indexes
 from registry.state.kv import get_entry
 from registry.state.plugin_store import plugins_with_key
-from registry.values.findings import LOG_ENGINE, RESTART, ROTATIONS_PREFIX, Finding
+from registry.values.findings import LOG_ENGINE, RESTART, ROTATIONS_PREFIX, TLS, Finding
 from registry.values.times import time_text
 
 DISK_VARIABLE, DISK_PERCENT_MAX = "REGISTRY_DISK_WARNING_PERCENT", 90
@@ -42,6 +43,7 @@ def core_checks(server: Server) -> list[SelfCheck]:
         SelfCheck(
             name="secrets-keys", run=lambda _: unshared_keys(server.key_trials), where="leader"
         ),
+        SelfCheck(name=TLS, run=partial(rejected_certificate, server)),
         SelfCheck(name="tokens", run=TokenCheck(server).run, where="leader"),
     ]
 

@@ -15,7 +15,7 @@ from registry.http.targets import validate_datacenter
 from registry.server.cluster.readiness import Verdict, judge
 from registry.server.peers.members import server_of
 from registry.values.certificate_expiry import expiry_findings
-from registry.values.findings import LOG_ENGINE, RESTART, SERVERS, Finding
+from registry.values.findings import LOG_ENGINE, RESTART, SERVERS, TLS, Finding
 from registry.values.members import Member
 
 routes = Routes()
@@ -92,12 +92,13 @@ def _verdict(
 def _with_findings(
     verdict: Verdict, findings: list[Finding], members: list[Member], node: str
 ) -> Verdict:
-    """With an expired certificate, open connections may still work, but new ones fail."""
+    """With an invalid certificate, open connections may still work, but new ones fail."""
     needed = [each for each in members if server_of(each) or _is_named(each, node)]
     expired = [it for it in expiry_findings(needed, time.time()) if it.severity == "critical"]
     names = {node.lower(), *(each.name.lower() for each in needed if _is_named(each, node))}
     own = (each for each in findings if each.node.lower() in names)
-    against = expired + [it for it in own if (it.check, it.severity) == (RESTART, "warning")]
+    invalid = expired or [it for it in findings if (it.check, it.severity) == (TLS, "critical")]
+    against = invalid + [x for x in own if x.check in (RESTART, TLS) and x.severity == "warning"]
     reasons = [f"{each.text} {each.remedy}" for each in against]
     told = (SERVERS, LOG_ENGINE)  # the verdict names these servers already
     warnings = [each.text for each in findings if each.check not in told and each not in against]

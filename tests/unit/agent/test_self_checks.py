@@ -8,6 +8,7 @@ import re
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
+from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -359,3 +360,33 @@ async def test_a_server_that_could_not_start_again_must_not_stop(tmp_path: Path)
             [reason] = (each for each in verdict["Reasons"] if "could not start" in each)
             assert (verdict["OK"], reason[:2], key in reason) == (False, "b ", True)
             away.rename(path)
+
+
+async def test_a_certificate_that_peers_would_reject(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authority, minutes = FileAuthority(tmp_path, days=900), 99 * 24 * 60
+    used, good = authority.issue(minutes=minutes), authority.issue(minutes=minutes)
+    bad = {"is not for server.dc1": authority.issue("other", minutes)}
+    bad["issuer"] = FileAuthority(tmp_path / "foreign").issue(minutes=minutes)
+    monkeypatch.setattr("registry.runtime.certificates.CLOCK_SKEW", timedelta(hours=-2))
+    bad["not yet valid"] = authority.issue(minutes=minutes)
+
+    def install(files: dict[str, str]) -> None:
+        for key in ("cert_file", "key_file"):
+            shutil.copy(files[key], used[key])
+
+    keys = {"server": True, "bootstrap": True, **used, **VERIFY}
+    async with member(tmp_path / "a", keys, None) as running:
+        agent = Guarded(running)
+        await agent.until("status/leader", bool)
+        for reason, files in bad.items():
+            install(files)
+            for severity in ("warning", "critical"):  # before and after the reload
+                assert await found(agent) == [f"tls {severity}"]
+                verdict = (await agent.send("GET operator/ok-to-stop?node=a")).json()
+                assert reason in verdict["Reasons"][0]
+                await agent.ok("PUT agent/reload")
+            install(good)
+            await agent.ok("PUT agent/reload")
+            assert await found(agent) == []

@@ -1,0 +1,50 @@
+"""Whether other servers would accept a server's certificate. Open connections hide a bad one.
+
+The server makes a handshake with itself, in memory. The check `settings` shows that the others have
+the same authorities and rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from registry.agent.encryption.rules import security_rules
+from registry.agent.facade import AgentFacade
+from registry.errors import ConfigError, RemoteProtocolError
+from registry.rpc.encryption.tls_layer import TlsLayer
+from registry.rpc.security import SecurityRules
+from registry.server.server import Server
+from registry.values.certificate_names import server_name
+from registry.values.findings import Finding
+
+_REMEDY = "Keep it running. Correct its clock, or replace the certificate and reload."
+_ROUND_TRIPS_MAX = 3
+
+
+async def rejected_certificate(server: Server, agent: AgentFacade) -> list[Finding]:
+    rules, name = server.network.rpc.security.rules, agent.node_name
+    if not rules.dials_only_tls:
+        return []
+    if error := await asyncio.to_thread(_handshake_error, rules):
+        text = f"New connections with {name} fail: {error}."
+        return [Finding(severity="critical", text=text, remedy=_REMEDY)]
+    with suppress(ConfigError):  # the check `restart` reports it
+        if error := await asyncio.to_thread(lambda: _handshake_error(security_rules(agent.config))):
+            text = f"Connections with {name} will fail after a reload or restart: {error}."
+            return [Finding(severity="warning", text=text, remedy=_REMEDY)]
+    return []
+
+
+def _handshake_error(rules: SecurityRules) -> str | None:
+    if not (rules.dialling and rules.accepting):
+        return None
+    name = server_name(rules.datacenter, rules.domain) if rules.verifies_server_name else ""
+    try:
+        dialler, acceptor = TlsLayer(rules.dialling, name), TlsLayer(rules.accepting)
+        for _ in range(_ROUND_TRIPS_MAX):
+            acceptor.receive(dialler.send(b""))
+            dialler.receive(acceptor.send(b""))
+    except RemoteProtocolError as error:
+        return str(error)
+    return None
