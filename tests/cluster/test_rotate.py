@@ -21,6 +21,7 @@ from registry.cli.rotate.agents import Agents
 from registry.cli.rotate.rotation import Rotation
 from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.errors import RegistryError
+from registry.http.asgi import http_date
 from registry.runtime.certificates import new_authority, new_key
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
@@ -347,3 +348,30 @@ def test_an_abandoned_rotation_is_a_finding(site: Site, monkeypatch: pytest.Monk
     monkeypatch.setattr("registry.agent.self_checks.core.now_ms", lambda: 1 << 50)
     assert unfinished() == ["ca"]
     assert (site.rotate("ca"), unfinished()) == (0, [])
+def test_two_copies_of_the_directory_do_not_rotate_at_once(
+    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Output
+) -> None:
+    shutil.copytree(site.files.path, copy := site.root / "copy", ignore=lambda *_: ["data"])
+
+    def overtaken(_: Rotation, folder: Path) -> None:
+        monkeypatch.setattr(Rotation, "_run_deploy", site.deploy)
+        for kind in KINDS:
+            assert main(["rotate", kind, f"-dir={copy}", "-wait=0s"]) == 1
+            assert f":{site.files.path}. " in capsys.readouterr().err
+        site.deploy(folder)
+
+    monkeypatch.setattr(Rotation, "_run_deploy", overtaken)
+    assert site.rotate("secrets") == 0
+    assert not list(copy.glob("admin/rotation*"))
+    assert site.admin().get("/v1/kv/", {"keys": True}).json() == ["pw"]
+
+
+@pytest.mark.parametrize("hours", [-2, 2])
+def test_a_wrong_clock_signs_nothing(
+    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Output, hours: int
+) -> None:
+    before = (site.files.hosts / "a/ca.pem").read_text()
+    monkeypatch.setattr("registry.http.protocol.http_date", lambda s: http_date(s + hours * 3600))
+    assert site.rotate("ca", "-wait=0s") == 1
+    assert "a differs from this machine's clock by 120 minutes" in capsys.readouterr().err
+    assert (site.files.hosts / "a/ca.pem").read_text() == before

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import timedelta
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from email.utils import parsedate_to_datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from registry.cli.command import PROGRAM, CommandError, Invocation, command, fails_as
-from registry.cli.init.directory import SECRET_FILES
+from registry.cli.init.directory import SECRET_FILES, ClusterDirectory
 from registry.cli.rotate.agents import Behind
 from registry.cli.rotate.rotation import FLAGS, Rotation, open_rotation
 from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME, CERTIFICATE_DAYS
+from registry.client import AgentUnreachable, Client
 from registry.runtime.certificates import (
+    CLOCK_SKEW,
     by_fingerprint,
     new_authority,
     new_key,
@@ -41,6 +45,8 @@ def rotate_ca(call: Invocation) -> None:
     """
     call.validate_argument_count(0)
     with open_rotation(call, "ca", _BY_HAND) as rotation:
+        if rotation.progress.step < 2:
+            rotation.agents.until("the clocks agree", partial(_wrong_clocks, rotation.directory))
         if not rotation.progress.step:
             _begin(rotation)
         if rotation.progress.step == 1:
@@ -58,6 +64,18 @@ def rotate_ca(call: Invocation) -> None:
         _deploy(rotation, "no agent trusts the old authority")
         rotation.finish()
     print(f"The authority is replaced. Back up {rotation.directory.admin} again.")
+
+
+def _wrong_clocks(directory: ClusterDirectory) -> Behind:
+    """Certificates from a wrong clock would lock out the servers, and this command too."""
+    behind = {}
+    for server in directory.cluster().servers:
+        with suppress(AgentUnreachable):  # the next check names it
+            date = Client(directory.client_settings(server)).get("/v1/agent/self").headers["date"]
+            if (skew := abs(parsedate_to_datetime(date) - datetime.now(UTC))) > CLOCK_SKEW / 2:
+                minutes = skew / timedelta(minutes=1)
+                behind[server.name] = f"differs from this machine's clock by {minutes:.0f} minutes"
+    return behind
 
 
 def _begin(rotation: Rotation) -> None:

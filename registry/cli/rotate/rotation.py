@@ -20,6 +20,7 @@ from registry.cli.init.directory import DNS_TOKEN, ClusterDirectory, read_json
 from registry.cli.output import warn
 from registry.cli.processes import exit_text
 from registry.cli.rotate.agents import ABSENT, ANSWER_S, FINGERPRINTS, SILENT, WAIT, Agents, Behind
+from registry.cli.rotate.lock import cluster_lock
 from registry.cli.rotate.staleness import (
     agent_config,
     validate_gossip_and_authority,
@@ -198,8 +199,9 @@ def open_rotation(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotat
             rotation.validate_files(with_secrets=kind != "secrets")  # that one writes them anew
             return {}
 
-        rotation.agents.until("the directory is current", is_current)
-        yield rotation
+        with cluster_lock(rotation.agents, directory.path):
+            rotation.agents.until("the directory is current", is_current)
+            yield rotation
 
 
 def addressed_agents(call: Invocation) -> Agents:

@@ -106,8 +106,9 @@ class _Keys:
             used += [each["Fingerprint"] for each in report["Needed"]]
             if unknown := ", ".join(sorted(set(used) - self._known.keys())):
                 raise CommandError(
-                    f"The cluster uses a key that {self._path} lacks: {unknown}. Add it there, or "
-                    "delete its secrets. With a key service, use -reencrypt"
+                    f"The cluster uses a key that {self._path} lacks: {unknown}. Add it from a "
+                    "server or another copy of the directory. Only if it is lost, delete its "
+                    "secrets. With a key service, use -reencrypt"
                 )
             self._used = used
             return self._absent(report) | _behind(report, lambda server: True, "")

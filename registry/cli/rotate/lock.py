@@ -1,0 +1,54 @@
+"""Keeps two copies of the directory from rotating at once: each would erase the other's new key.
+
+The lock is a key that names the directory, so the same command continues after it was killed. It
+has no session, because `-deploy` may still copy files after any TTL.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from registry.cli.command import PROGRAM, CommandError
+from registry.cli.output import warn
+from registry.cli.rotate.agents import Agents, Behind
+from registry.client import AgentUnreachable, ApiError
+from registry.values.findings import ROTATIONS_PREFIX
+
+_KEY = f"{ROTATIONS_PREFIX}lock"
+_PATH = f"/v1/kv/{_KEY}"
+_RELEASE_S = 5.0
+
+
+@contextmanager
+def cluster_lock(agents: Agents, directory: Path) -> Iterator[None]:
+    """Raises `CommandError` if another directory has the lock. Lock the directory itself first."""
+    own, holder = f"{socket.gethostname()}:{directory.resolve()}", ""
+
+    def acquire() -> Behind:
+        nonlocal holder
+        try:
+            is_new = agents.ask("PUT", _PATH, parameters={"cas": 0}, json_body=own)
+        except ApiError as error:
+            if not error.is_transient:
+                raise
+            # A rotation may be what ends an outage.
+            warn(f"Warning! Make sure that no other rotation runs. The lock has failed: {error}")
+            return {}
+        holder = own if is_new else agents.ask("GET", _PATH, parameters={"raw": True})
+        if holder != own:
+            raise CommandError(
+                f"Another rotation is running in {holder}. If it was killed, repeat it there, or "
+                f"run `{PROGRAM} kv delete {_KEY}`"
+            )
+        return {}
+
+    try:
+        agents.until("no other rotation is known", acquire)
+        yield
+    finally:
+        if holder == own:
+            with suppress(AgentUnreachable, ApiError):
+                agents.ask("DELETE", _PATH, timeout=_RELEASE_S)
