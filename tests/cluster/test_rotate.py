@@ -348,6 +348,8 @@ def test_an_abandoned_rotation_is_a_finding(site: Site, monkeypatch: pytest.Monk
     monkeypatch.setattr("registry.agent.self_checks.core.now_ms", lambda: 1 << 50)
     assert unfinished() == ["ca"]
     assert (site.rotate("ca"), unfinished()) == (0, [])
+
+
 def test_two_copies_of_the_directory_do_not_rotate_at_once(
     site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
@@ -375,3 +377,12 @@ def test_a_wrong_clock_signs_nothing(
     assert site.rotate("ca", "-wait=0s") == 1
     assert "a differs from this machine's clock by 120 minutes" in capsys.readouterr().err
     assert (site.files.hosts / "a/ca.pem").read_text() == before
+
+
+@pytest.mark.parametrize("name", ["admin/cli.pem", "hosts/a/server.pem"])
+def test_an_expired_certificate_is_named(tmp_path: Path, capsys: Output, name: str) -> None:
+    site = Site(tmp_path)
+    assert site.run("init", f"-server=a={site.address('a')}") == 0
+    (site.files.path / name).write_text(new_authority(new_key(), "old", timedelta(minutes=-1)))
+    assert site.rotate("ca", "-wait=0s") == 1
+    assert f"{name} is valid only from" in capsys.readouterr().err

@@ -24,6 +24,7 @@ from registry.cli.rotate.lock import cluster_lock
 from registry.cli.rotate.staleness import (
     agent_config,
     validate_gossip_and_authority,
+    validate_lifetimes,
     validate_secrets_keys,
 )
 from registry.client import AgentUnreachable, ApiError, Client, Settings
@@ -194,6 +195,8 @@ def open_rotation(call: Invocation, kind: str, otherwise: str) -> Iterator[Rotat
         except BlockingIOError:
             raise CommandError(f"Another rotation is running in {directory.path}") from None
         rotation = Rotation(directory, kind, call["deploy"], call["wait"] / SECOND)
+        servers = rotation.hosts(only_servers=True).values()
+        validate_lifetimes([directory.admin / "cli.pem", *(it / "server.pem" for it in servers)])
 
         def is_current() -> Behind:
             rotation.validate_files(with_secrets=kind != "secrets")  # that one writes them anew

@@ -13,13 +13,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from registry.cli.command import CommandError
+from registry.cli.command import PROGRAM, CommandError
 from registry.cli.commands.keyring import PATH
 from registry.cli.init.directory import read_json
 from registry.cli.rotate.agents import FINGERPRINTS, SECRETS_KEYS, Agents
-from registry.runtime.certificates import by_fingerprint
+from registry.runtime.certificates import by_fingerprint, lifetime_of, read_certificate_files
 from registry.runtime.key_files import read_keys
+from registry.runtime.wall_clock import now_ms
 from registry.values.fingerprints import fingerprint
+from registry.values.times import time_text
 
 
 def validate_secrets_keys(agents: Agents, servers: Iterable[Path]) -> None:
@@ -55,6 +57,16 @@ def validate_gossip_and_authority(agents: Agents, hosts: Iterable[Path]) -> None
         for key, path in changing.items():
             if not any(key in pool["Keys"] for pool in pools):
                 raise _stale(path, "the gossip key")
+
+
+def validate_lifetimes(files: Iterable[Path]) -> None:
+    for certificate, path in read_certificate_files(files).items():
+        from_ms, until_ms = (1000 * each for each in lifetime_of(certificate))
+        if not from_ms <= now_ms() < until_ms:
+            raise CommandError(
+                f"{path} is valid only from {time_text(from_ms)} to {time_text(until_ms)}. If this "
+                f"machine's clock is right, first renew it by hand: see `{PROGRAM} docs install`"
+            )
 
 
 def agent_config(folder: Path) -> dict[str, Any]:
