@@ -386,3 +386,16 @@ def test_an_expired_certificate_is_named(tmp_path: Path, capsys: Output, name: s
     (site.files.path / name).write_text(new_authority(new_key(), "old", timedelta(minutes=-1)))
     assert site.rotate("ca", "-wait=0s") == 1
     assert f"{name} is valid only from" in capsys.readouterr().err
+
+
+def test_a_key_from_an_earlier_run_does_not_pass_for_a_new_one(site: Site, capsys: Output) -> None:
+    flag, site.unreachable = f"-key-file={site.root}/key", "a"
+    assert site.rotate("gossip", flag, "-wait=0s") == 1
+    site.unreachable = ""
+    assert site.rotate("secrets") == 0
+    assert "break-in" not in capsys.readouterr().err
+    assert site.rotate("gossip", flag) == 0
+    said = capsys.readouterr().err
+    assert ("key exists" in said, "finished an earlier rotation" in said) == (True, True)
+    assert site.rotate("gossip", flag) == 1
+    assert "has the present key" in capsys.readouterr().err

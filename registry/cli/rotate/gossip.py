@@ -86,6 +86,8 @@ def _rotate(rotation: Rotation, given: str) -> None:
         return "has the old key in `encrypt`" if is_stale else None
 
     if not rotation.progress.step:
+        if given and given == directory.cluster().gossip_key:
+            raise CommandError("-key-file has the present key. To replace it, name a new file")
         agents.until("all agents run", is_ready)
     rotation.advance(1, key=given or new_gossip_key())
     key = rotation.progress.key
@@ -102,7 +104,9 @@ def _rotate(rotation: Rotation, given: str) -> None:
 
 
 def _key_in(path: Path) -> str:
-    if not path.exists():
+    if path.exists():
+        warn(f"{path} exists, so its key is used. It must be newer than any break-in.")
+    else:
         replace_private_file(path, f"{new_gossip_key()}\n".encode())
         sync_directory(path.parent)
     with suppress(ValueError):

@@ -63,6 +63,7 @@ class Rotation:
         self.progress = Progress()
         with directory.locked(), suppress(FileNotFoundError):
             self.progress = read_json(self._file, Progress)
+        self._is_continued = self.progress.step > 0
 
     def advance(self, step: int, files: Callable[[], dict[Path, str]] = dict, **new: str) -> None:
         """Store the files of a step together with the progress, unless an earlier run has."""
@@ -89,6 +90,8 @@ class Rotation:
 
         self.agents.until("the servers know of the end", remove_note)
         self._file.unlink()
+        if self._is_continued:
+            warn("Warning! This finished an earlier rotation. After a break-in, rotate once more.")
 
     def hosts(self, *, only_servers: bool = False) -> dict[str, Path]:
         """The directory of each host by its name. `init -add` may add one at any time."""
