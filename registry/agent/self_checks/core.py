@@ -10,10 +10,12 @@ from functools import partial
 from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.tls import rejected_certificate
 from registry.agent.self_checks.tokens import TokenCheck
-from registry.errors import ConfigError, Rejected
+from registry.calls.cluster import FactsCall
+from registry.errors import ConfigError, RegistryError, Rejected
 from registry.hooks import SelfCheck
 from registry.plugin_api import EXPECTED_KEY
 from registry.runtime.wall_clock import now_ms
+from registry.server.datacenters import RemoteBackend
 from registry.server.secrets.findings import undecryptable, unshared_keys
 from registry.server.server import Server
 from registry.state.indexes import last_indexes
@@ -24,6 +26,9 @@ from registry.values.times import time_text
 
 DISK_VARIABLE, DISK_PERCENT_MAX = "REGISTRY_DISK_WARNING_PERCENT", 90
 
+#: The time limit for another datacenter, which is within that of the check.
+DATACENTER_S = 1.5
+
 #: An operator may have no snapshot, so the notice of lost data must end by itself.
 LOST_DATA_NOTICE_MS = 3_600_000
 
@@ -32,6 +37,7 @@ def core_checks(server: Server) -> list[SelfCheck]:
     """Each `run` receives the `AgentFacade`."""
     return [
         SelfCheck(name="agents", run=partial(silent_agents, server), where="leader"),
+        SelfCheck(name="datacenters", run=partial(datacenters, server)),
         SelfCheck(name="disk", run=disk),
         SelfCheck(name="freeze", run=partial(frozen, server)),
         SelfCheck(name=LOG_ENGINE, run=log_engine),
@@ -45,6 +51,28 @@ def core_checks(server: Server) -> list[SelfCheck]:
         ),
         SelfCheck(name=TLS, run=partial(rejected_certificate, server)),
         SelfCheck(name="tokens", run=TokenCheck(server).run, where="leader"),
+    ]
+
+
+async def datacenters(server: Server, agent: AgentFacade) -> list[Finding]:
+    async def error_of(name: str) -> str | None:
+        try:
+            async with asyncio.timeout(DATACENTER_S):
+                facts = await RemoteBackend(name, server.datacenters.relay).ask(FactsCall())
+        except (RegistryError, TimeoutError) as error:
+            return str(error) or "no answer in time"
+        return None if facts.leader_address else "it has no leader"
+
+    names = [it.name for it in await server.datacenters.known() if it.name != agent.datacenter]
+    return [
+        Finding(
+            severity="warning",
+            text=f"{agent.node_name} cannot use the datacenter {name}: {error}.",
+            remedy="Run `registry status` there. Both need the other's authority and RPC port. "
+            "If it is gone for good, run `registry force-leave NODE.DATACENTER` for its servers.",
+        )
+        for name, error in zip(names, await asyncio.gather(*map(error_of, names)), strict=True)
+        if error
     ]
 
 

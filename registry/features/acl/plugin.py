@@ -42,9 +42,12 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
 
 @hookimpl
 def registry_self_checks() -> list[SelfCheck]:
-    from registry.features.acl.self_check import LoginCheck
+    from registry.features.acl.self_check import LoginCheck, replication
 
-    return [SelfCheck(name="logins", run=LoginCheck().run, where="leader")]
+    return [
+        SelfCheck(name="acl-replication", run=replication, where="leader"),
+        SelfCheck(name="logins", run=LoginCheck().run, where="leader"),
+    ]
 
 
 @http_hook

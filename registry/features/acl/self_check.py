@@ -1,4 +1,4 @@
-"""Finds the auth methods with which no login can work."""
+"""Finds the auth methods with which no login can work, and a replication that fails."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import msgspec
 
 from registry.agent.facade import AgentFacade
 from registry.errors import RegistryError
+from registry.features.acl.calls import AclReplicationCall
 from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import GetAuthMethod, ListAuthMethods
 from registry.hooks import Finding, LoginRefused
@@ -20,6 +21,19 @@ METHODS_MAX = 32
 
 #: The time limit of a probe, which is within that of the check, and how long a success counts.
 PROBE_S, PASSED_S = 1.5, 60.0
+
+
+async def replication(agent: AgentFacade) -> list[Finding]:
+    if not agent.config.acl.enabled or agent.config.primary_datacenter == agent.datacenter:
+        return []
+    error = (await agent.backend.ask(AclReplicationCall())).last_error_message
+    finding = Finding(
+        severity="warning",
+        text=f"ACL replication fails, so grants and revocations do not arrive: {error}.",
+        remedy="It needs a path to the primary datacenter, and acl.tokens.replication with "
+        "acl write on each server.",
+    )
+    return [finding] if error else []
 
 
 class LoginCheck:

@@ -26,11 +26,12 @@ from registry.calls.findings import (
     OwnProfileCall,
 )
 from registry.config.values import AgentConfig
-from registry.errors import PermissionDenied
+from registry.errors import PermissionDenied, Unavailable
 from registry.hooks import Finding, PluginContext, SelfCheck, hookimpl
 from registry.runtime.wall_clock import now_ms
 from registry.server.acl.authorizer import ResolvedToken
 from registry.server.cluster import agent_syncs
+from registry.server.datacenters import DatacenterClients
 from registry.state.acl.grants import permissions_of
 from registry.state.cluster import RaiseIndexes
 from registry.testing.command_line import Stub
@@ -390,3 +391,21 @@ async def test_a_certificate_that_peers_would_reject(
             install(good)
             await agent.ok("PUT agent/reload")
             assert await found(agent) == []
+
+
+@pytest.mark.slow
+async def test_datacenters_that_cannot_replicate_or_call(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(core, "DATACENTER_S", 15)
+    [member_of_wan] = await agent.ok("GET agent/members?wan=1")
+    join = [f"{member_of_wan['Addr']}:{member_of_wan['Port']}"]
+    keys: dict[str, Any] = {"datacenter": "dc2", "primary_datacenter": "dc1"}
+    async with guarded_agent(retry_join_wan=join, **keys) as second:
+        await second.until(PATH, lambda it: [each["Check"] for each in it] == ["acl-replication"])
+        await second.ok("PUT agent/token/replication", body={"Token": ROOT})
+        await second.until(PATH, lambda it: it == [])
+        assert await found(agent) == []
+        monkeypatch.setattr(DatacenterClients, "relay", Mock(side_effect=Unavailable("TLS failed")))
+        [finding] = await agent.ok(f"GET {PATH}")
+        assert finding["Text"].endswith("cannot use the datacenter dc2: TLS failed.")
