@@ -377,7 +377,8 @@ class AgentParts:
             self._events.receive_gossip(name, payload)
 
     def _tell_fingerprints(self, query: QueryEvent) -> None:
-        answer = self._files.answer(self.reloader.loaded.config.encrypt)
+        encrypt = self.reloader.loaded.config.encrypt
+        answer = self._files.answer(encrypt, was_federated=self._role.pools.was_federated)
         with suppress(RegistryError):  # too late or too long: the asker reports the silence
             self._role.pools.lan.respond(query, answer)
 

@@ -23,3 +23,5 @@ class Fingerprints(msgspec.Struct, frozen=True, kw_only=True):
     authorities: tuple[str, ...] = ()
     #: The end of the chain of `cert_file`; "" without that file.
     issuer: str = ""
+    #: Whether this server has ever met another datacenter, which may share its keys.
+    was_federated: bool = False

@@ -399,3 +399,17 @@ def test_a_key_from_an_earlier_run_does_not_pass_for_a_new_one(site: Site, capsy
     assert ("key exists" in said, "finished an earlier rotation" in said) == (True, True)
     assert site.rotate("gossip", flag) == 1
     assert "has the present key" in capsys.readouterr().err
+
+
+def test_a_datacenter_that_is_down_is_not_forgotten(site: Site, capsys: Output) -> None:
+    config: dict[str, Any] = {"datacenter": "dc2", "encrypt": key_of(site, "gossip")}
+    with agent_thread(config=config | {"retry_join_wan": [f"{site.address('a')}:8302"]}):
+        wait_until((site.files.data / "a/serf/federated").exists, "the other datacenter")
+    site.stop()
+    site.start("a")
+    site.works()
+    assert site.admin().get("/v1/catalog/datacenters").json() == ["dc1"]
+    for kind in ("gossip", "ca"):
+        assert site.rotate(kind) == 1
+        assert "-only-datacenter" in capsys.readouterr().err
+        assert site.rotate(kind, "-only-datacenter") == 0

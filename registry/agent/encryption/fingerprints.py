@@ -26,12 +26,13 @@ class LoadedFiles:
             files = authority_files(settings.ca_file) + authority_files(settings.ca_path)
             self._trusted = b"".join(map(Path.read_bytes, files))
 
-    def answer(self, encrypt: str) -> bytes:
+    def answer(self, encrypt: str, *, was_federated: bool) -> bytes:
         """The payload for the query. `encrypt` is the gossip key in the configuration files."""
         if self._found is None:
             self._found = self._parse() if self._trusted else Fingerprints()
         key = encrypt and fingerprint(b64decode(encrypt))
-        return msgspec.msgpack.encode(msgspec.structs.replace(self._found, gossip_key=key))
+        found = msgspec.structs.replace(self._found, gossip_key=key, was_federated=was_federated)
+        return msgspec.msgpack.encode(found)
 
     def _parse(self) -> Fingerprints:
         from registry.runtime.certificates import certificates_in, chain_of, fingerprint_of

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import random
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -74,7 +75,7 @@ class Pools:
         self.fingerprint_queries = Publisher[QueryEvent]()
         #: The name of each restarting member that an operator has forced to leave.
         self.forced_leaves = Publisher[str]()
-        self.has_started = self._is_leaving = False
+        self.has_started = self._is_leaving = self.was_federated = False
         self.lan = lan
         self.wan = wan
         self.missing_servers = MissingServers(lan.settings.name, is_served)
@@ -97,6 +98,7 @@ class Pools:
             if self.wan is not None:
                 group.create_task(self.wan.run())
                 others.append(group.create_task(self._flood(self.wan)))
+                others.append(group.create_task(self._remember_federation(self.wan)))
             await self.lan.run()
             for task in others:
                 task.cancel()
@@ -216,6 +218,29 @@ class Pools:
                         async for event in events:
                             if isinstance(event, MemberEvent):
                                 await self._join_missing(wan, event.member)
+
+    async def _remember_federation(self, wan: GossipPool) -> None:
+        """The pool forgets a datacenter that is down, but a rotation must not cut that one off."""
+
+        def is_foreign(member: Member) -> bool:
+            return member.tags.get("dc", self._datacenter) != self._datacenter
+
+        snapshot = wan.settings.snapshot_file
+        marker = snapshot.with_name("federated") if snapshot else None
+        is_known = marker is not None and await asyncio.to_thread(os.path.exists, marker)
+        with wan.listen() as events:
+            if not (is_known or any(map(is_foreign, wan.members()))):
+                async for event in events:
+                    if isinstance(event, MemberEvent) and is_foreign(event.member):
+                        break
+                else:
+                    return
+        self.was_federated = True
+        try:
+            if marker:
+                await asyncio.to_thread(marker.touch, 0o600)
+        except OSError as error:
+            logger.warning("could not note that other datacenters exist: error=%s", error)
 
     async def _join_missing(self, wan: GossipPool, member: Member) -> None:
         server = read_server(member.tags) if member.status is MemberStatus.ALIVE else None

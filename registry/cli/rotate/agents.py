@@ -10,8 +10,10 @@ from typing import Any
 from registry.cli.command import PROGRAM, CommandError, duration_flag
 from registry.cli.output import warn
 from registry.client import AgentUnreachable, ApiError, Client, Settings
+from registry.values.goflags import switch
 
 WAIT = duration_flag("wait", "How long each step waits for the agents; default 5m.", 300)
+ONLY_DATACENTER = switch("only-datacenter", "All former other datacenters are gone for good.")
 
 #: Why each agent has not confirmed a step, by its name.
 Behind = dict[str, str]
@@ -43,8 +45,12 @@ class Agents:
             raise CommandError(f"{response.incomplete}: use the management token")
         return response.json()
 
-    def is_federated(self) -> bool:
-        return len(self.ask("GET", "/v1/catalog/datacenters")) > 1
+    def validate_alone(self, refusal: str, *, others_are_gone: bool) -> None:
+        """Raise `CommandError` if there is another datacenter, which may be down."""
+        if len(self.ask("GET", "/v1/catalog/datacenters")) > 1:
+            raise CommandError(refusal)
+        if not others_are_gone and any(it["WasFederated"] for it in self.ask("GET", FINGERPRINTS)):
+            raise CommandError(f"{refusal}. If the others are gone for good, add -only-datacenter")
 
     def until(self, goal: str, check: Callable[[], Behind]) -> None:
         """Repeat `check` until no agent is behind. Raises `CommandError` after `wait_s`."""

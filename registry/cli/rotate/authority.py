@@ -10,9 +10,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from registry.cli.command import PROGRAM, CommandError, Invocation, command, fails_as
+from registry.cli.command import PROGRAM, Invocation, command, fails_as
 from registry.cli.init.directory import SECRET_FILES, ClusterDirectory
-from registry.cli.rotate.agents import Behind
+from registry.cli.rotate.agents import ONLY_DATACENTER, Behind
 from registry.cli.rotate.rotation import FLAGS, Rotation, open_rotation
 from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME, CERTIFICATE_DAYS
 from registry.client import AgentUnreachable, Client
@@ -34,6 +34,7 @@ _BY_HAND = f'follow "Rotations" in `{PROGRAM} docs security`'
 @command(
     "rotate ca [options]",
     *FLAGS,
+    ONLY_DATACENTER,
     switch("keep-old", "Stop while both authorities are trusted, to renew other certificates."),
     http="",
 )
@@ -48,7 +49,7 @@ def rotate_ca(call: Invocation) -> None:
         if rotation.progress.step < 2:
             rotation.agents.until("the clocks agree", partial(_wrong_clocks, rotation.directory))
         if not rotation.progress.step:
-            _begin(rotation)
+            _begin(rotation, others_are_gone=call["only-datacenter"])
         if rotation.progress.step == 1:
             _deploy(rotation, "all agents trust the new authority")
         rotation.advance(2, partial(_signed_files, rotation))
@@ -78,7 +79,7 @@ def _wrong_clocks(directory: ClusterDirectory) -> Behind:
     return behind
 
 
-def _begin(rotation: Rotation) -> None:
+def _begin(rotation: Rotation, *, others_are_gone: bool) -> None:
     path = rotation.directory.admin / SECRET_FILES.authority
     old = next(iter(by_fingerprint(path.read_text())), "")
     running = rotation.by_fingerprints(
@@ -86,8 +87,8 @@ def _begin(rotation: Rotation) -> None:
     )
 
     def is_ready() -> Behind:
-        if rotation.agents.is_federated():
-            raise CommandError(f"Other datacenters depend on this authority: {_BY_HAND}")
+        refusal = f"Other datacenters depend on this authority: {_BY_HAND}"
+        rotation.agents.validate_alone(refusal, others_are_gone=others_are_gone)
         return running()
 
     rotation.agents.until("all agents run", is_ready)

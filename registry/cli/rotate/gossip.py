@@ -16,7 +16,7 @@ from registry.cli.command import PROGRAM, CommandError, Invocation, command
 from registry.cli.commands.keyring import PATH
 from registry.cli.commands.local import new_gossip_key
 from registry.cli.output import warn
-from registry.cli.rotate.agents import ABSENT, Agents, Behind
+from registry.cli.rotate.agents import ABSENT, ONLY_DATACENTER, Agents, Behind
 from registry.cli.rotate.rotation import (
     FLAGS,
     Rotation,
@@ -34,6 +34,7 @@ from registry.values.members import MemberStatus
 @command(
     "rotate gossip [options]",
     *FLAGS,
+    ONLY_DATACENTER,
     Flag(
         "key-file",
         "File of the new key; created if missing. For several datacenters, or without `init`.",
@@ -60,18 +61,19 @@ def rotate_gossip(call: Invocation) -> None:
         print(f"Now set `encrypt` of all agents to the key in {call['key-file']}.")
         return
     with open_rotation(call, "gossip", "name a file for the new key with -key-file") as rotation:
-        _rotate(rotation, given)
+        _rotate(rotation, given, others_are_gone=call["only-datacenter"])
     print(f"The gossip key is replaced. Back up {rotation.directory.admin} again.")
 
 
-def _rotate(rotation: Rotation, given: str) -> None:
+def _rotate(rotation: Rotation, given: str, *, others_are_gone: bool) -> None:
     directory, agents = rotation.directory, rotation.agents
     running = rotation.by_fingerprints(lambda agent: None)
 
     def is_ready() -> Behind:
-        if not given and agents.is_federated():
-            raise CommandError(
-                "All datacenters share the WAN pool's key: rotate each with the same -key-file"
+        if not given:
+            agents.validate_alone(
+                "All datacenters share the WAN pool's key: rotate each with the same -key-file",
+                others_are_gone=others_are_gone,
             )
         return running()
 

@@ -90,6 +90,7 @@ class FingerprintsObject(ApiObject, frozen=True):
     gossip_key: str
     authorities: tuple[str, ...]
     issuer: str
+    was_federated: bool
 
 
 @routes.get("/v1/operator/keyring/fingerprints", Requires("acl", "", "write"))
