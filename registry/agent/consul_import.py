@@ -14,7 +14,7 @@ from typing import IO, TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 
-from registry.config.data_dir import IMPORTED_FILE, MEMBERS_FILE, own_directory
+from registry.config.data_dir import IMPORTED_FILE, MEMBERS_FILE, awaits_move, own_directory
 from registry.config.findings import Finding
 from registry.config.loading import LoadedConfig
 from registry.config.values import AgentConfig
@@ -37,12 +37,15 @@ class SnapshotRefused(Rejected):
 
 
 class ConsulImport:
-    # The data directory of a Consul client, in the order of an agent's start
+    # The data directory of a Consul agent, in the order of an agent's start
 
     def directory_error(self, config: AgentConfig) -> ConfigError | None:
         """Return why no agent can start in `data_dir`. After an import, it needs no feature."""
         if config.dev_mode or not config.data_dir:
             return None
+        if awaits_move(config.data_dir):
+            text = f"{config.data_dir} belongs to a Consul server, and {_REMEDY}"
+            return ConfigError(text, field="data_dir")
         own = own_directory(config.data_dir)
         if own == Path(config.data_dir) or _is_imported(Path(config.data_dir), own):
             return None
@@ -58,6 +61,12 @@ class ConsulImport:
 
     def validate_stopped(self, data_dir: str) -> None:
         """Raise `StorageError` if Consul still runs in the directory."""
+
+    def move_server(self, loaded: LoadedConfig, plugins: Plugins) -> None:
+        """Create the store in a directory that `awaits_move`. Blocks until the other servers agree.
+
+        The process may end at any moment. Raises `RegistryError`.
+        """
 
     def import_directory(
         self, source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]

@@ -19,7 +19,8 @@ from registry.agent.consul_import import consul_import
 from registry.agent.process.collector import collect_new_objects_only
 from registry.agent.process.listening import early_sockets
 from registry.agent.process.signals import EarlySignals, ignore_reloads
-from registry.agent.process.startup import read_startup
+from registry.agent.process.startup import AgentStartup, read_startup
+from registry.config.data_dir import awaits_move
 from registry.config.files import wait_for_watching_threads
 
 
@@ -35,6 +36,8 @@ def run(arguments: Sequence[str]) -> int:
         startup = read_startup(arguments, builtins.load())
         if not startup.loaded.config.dev_mode:  # before the sockets, which Consul would still have
             consul_import(startup.plugins).validate_stopped(startup.loaded.config.data_dir)
+            if awaits_move(startup.loaded.config.data_dir):
+                _move_server(startup)
         with early_sockets(startup.loaded.config) as sockets:
             # Clients can connect while the rest of the program loads.
             from registry.agent.process.main import run_agent
@@ -44,6 +47,18 @@ def run(arguments: Sequence[str]) -> int:
             status = run_agent(startup, front_ends(sockets), signals)
         status_of_run.append(status)
         return status
+
+
+def _move_server(startup: AgentStartup) -> None:
+    """This may wait for long. On open sockets, writes would queue up and take effect too late."""
+    # All servers load the program now, and not one after the other when they have agreed.
+    import registry.agent.process.main
+    import registry.http.front_ends  # noqa: F401
+    from registry.agent.process import logs
+
+    logs.configure(startup.loaded.config, logs.LogTap())
+    builtins.register_state()
+    consul_import(startup.plugins).move_server(startup.loaded, startup.plugins)
 
 
 def _end_quickly(status_of_run: list[int]) -> None:

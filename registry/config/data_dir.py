@@ -1,4 +1,4 @@
-"""Where an agent keeps its files: in `data_dir`, or below it if a Consul client has used that."""
+"""Where an agent keeps its files: in `data_dir`, or below it if Consul has used that."""
 
 from __future__ import annotations
 
@@ -7,12 +7,35 @@ from pathlib import Path
 
 #: An empty file that says that a directory is ours, and has the present layout.
 LAYOUT_FILE = "layout-1"
-#: Our directory inside that of a Consul client.
+#: Our directory inside that of a Consul agent.
 SUBDIRECTORY = "registry"
 #: In that directory: what was imported from Consul. An import writes it last.
 IMPORTED_FILE = "taken-over"
 #: The members that gossip knew. Consul appends to it in every run, and keeps it open.
 MEMBERS_FILE = "serf/local.snapshot"
+#: In a Consul server's directory. It begins with `MOVED` once our store has replaced Consul's log.
+FENCE_FILE, MOVED = "raft/peers.json", b"Moved to the registry."
+
+
+def has_consul_log(data_dir: str | Path) -> bool:
+    """Whether a Consul server has run in the directory, with either of its log stores."""
+    raft = Path(data_dir, "raft")
+    return os.path.isfile(raft / "raft.db") or os.path.isdir(raft / "wal")
+
+
+def fence_text(data_dir: str | Path) -> bytes:
+    """Return the content of `FENCE_FILE`, or nothing if it cannot be read."""
+    try:
+        return Path(data_dir, FENCE_FILE).read_bytes()
+    except OSError:
+        return b""
+
+
+def awaits_move(data_dir: str) -> bool:
+    """Whether the state in the directory is that of a Consul server, and not ours."""
+    if not data_dir or not has_consul_log(data_dir) or own_directory(data_dir) == Path(data_dir):
+        return False
+    return not fence_text(data_dir).startswith(MOVED)
 
 
 def own_directory(data_dir: str | Path) -> Path:
@@ -26,5 +49,6 @@ def own_directory(data_dir: str | Path) -> Path:
         return os.path.exists(Path(data_dir, name))
 
     of_a_client = has("services") or has("checks") or (has(MEMBERS_FILE) and not has("raft"))
-    is_below = not has(LAYOUT_FILE) and (of_a_client or has(f"{SUBDIRECTORY}/{LAYOUT_FILE}"))
+    of_consul = of_a_client or (has_consul_log(data_dir) and not has("store"))
+    is_below = not has(LAYOUT_FILE) and (of_consul or has(f"{SUBDIRECTORY}/{LAYOUT_FILE}"))
     return Path(data_dir, SUBDIRECTORY) if is_below else Path(data_dir)

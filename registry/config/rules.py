@@ -20,6 +20,7 @@ from typing import Any
 from msgspec.structs import asdict
 
 from registry.config.audit import audit_errors
+from registry.config.data_dir import awaits_move, has_consul_log, own_directory
 from registry.config.definition_rules import dns_warnings
 from registry.config.encryption import (
     auto_encrypt_errors,
@@ -54,8 +55,6 @@ RECONNECT_TIMEOUT_NS_MIN = 8 * HOUR
 RAFT_MULTIPLIER_MAX = 10
 #: Lowest and highest supported version of the RPC protocol.
 PROTOCOLS = (2, 3)
-#: Where a server of HashiCorp Consul keeps its log, by version.
-FOREIGN_LOGS = ("raft/raft.db", "raft/wal")
 _KEYS_OF_FILES = [
     f"tls.{listener}.{name}"
     for listener in LISTENERS
@@ -138,21 +137,19 @@ def _data_dir(config: AgentConfig) -> _Errors:
 
 
 def _foreign_data(config: AgentConfig) -> _Errors:
-    """Reject the data directory of a Consul server: our state beside it would start empty.
-
-    The directory of a Consul client holds no cluster state, so it is accepted.
-    """
-    if config.dev_mode or not config.data_dir:
+    """Reject the data directory of a Consul server, if this agent would ignore its state."""
+    if config.dev_mode or not config.data_dir or not has_consul_log(config.data_dir):
         return
     data_dir = Path(config.data_dir)
-    found = [name for name in FOREIGN_LOGS if (data_dir / name).exists()]
+    text = f"data_dir {data_dir} belongs to a Consul server"
+    if awaits_move(config.data_dir) and not config.server:
+        yield "data_dir", f"{text}: add -server to move it in place, or choose an empty directory"
     # An agent that has its own store there has already been running beside the old data.
-    if found and not (data_dir / "store").exists():
+    elif own_directory(data_dir) == data_dir and not (data_dir / "store").exists():
         yield (
             "data_dir",
-            f"data_dir {data_dir} belongs to a Consul server: it holds {found[0]}, which this"
-            " program does not read. Choose an empty directory, and move the cluster's state"
-            " with `registry from-consul`",
+            f"{text}, and has files of this program: to move the server in place, copy raft, serf,"
+            " services, checks, node-id and acl-tokens.json into an empty directory",
         )
 
 

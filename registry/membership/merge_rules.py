@@ -105,6 +105,11 @@ class ForeignServers(msgspec.Struct, frozen=True, kw_only=True):
     def alive_in(self, members: Iterable[Member]) -> list[Member]:
         return [m for m in members if m.status is MemberStatus.ALIVE and self.has_tags(m.tags)]
 
+    def was_one(self, own_tags: Mapping[str, str], pool: Iterable[Member]) -> bool:
+        """Whether the pool still lists this agent as a foreign server: it has moved in place."""
+        own_id = own_tags.get("id", "")
+        return any(self.has_tags(m.tags) and m.tags.get("id") == own_id for m in pool)
+
     def pool_error(self, pool: Sequence[Member]) -> str | None:
         """Return why the servers of this program must stay out of a pool, or None.
 

@@ -254,7 +254,8 @@ class LocalState:
         for check_id, state in self._stored_states.items():
             self._states.note(check_id)  # removes it if the check is gone
             check = self.checks.get(check_id)
-            if state.status != CRITICAL and (check is None or check.status == CRITICAL):
+            is_lost = check is None or (check.status == CRITICAL and not check.awaits_state)
+            if state.status != CRITICAL and is_lost:
                 self.has_lost_states = True
         self._stored_states = {}
         self.needs_catalog_states = any(each.awaits_state for each in self.checks.values())

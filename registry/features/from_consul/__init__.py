@@ -1,7 +1,8 @@
-"""Imports Consul's data: the data directory of a client agent, and snapshots.
+"""Imports Consul's data: the data directory of an agent, and snapshots.
 
     plugin     implements `registry.agent.consul_import.ConsulImport`; start here
     client/    the data directory of a Consul client
+    server/    the log of a Consul server that moves in place
     snapshot/  the `state.bin` of a Consul snapshot
 
 The move from Consul has two more parts: the commands in `registry.cli.from_consul`, and the plugin

@@ -1,4 +1,4 @@
-"""Imports the data directory of a Consul client, and reads and writes snapshots of Consul."""
+"""Imports the data directory of a Consul agent, and reads and writes snapshots of Consul."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from types import ModuleType
 from typing import IO, TYPE_CHECKING, Any
 
 from registry.agent.consul_import import ConsulImport, import_hook
+from registry.config.data_dir import awaits_move
 from registry.config.findings import Finding
 from registry.config.loading import LoadedConfig
 from registry.config.values import AgentConfig
+from registry.errors import StorageError
 from registry.hooks import CheckType, LoginType
 from registry.http.extensions import HttpExtension, http_hook
 from registry.plugins import Plugins
@@ -58,17 +60,29 @@ class _Import(ConsulImport):
 
         validate_consul_stopped(data_dir)
 
+    def move_server(self, loaded: LoadedConfig, plugins: Plugins) -> None:
+        from registry.features.from_consul.server.move import move_server
+
+        move_server(loaded, plugins)
+
     def import_directory(
         self, source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]
     ) -> None:
         from registry.features.from_consul.client.directory import import_directory
 
+        if awaits_move(str(source)):
+            raise StorageError(f"{source} belongs to a Consul server: start `registry agent` on it")
         import_directory(source, own, loaded, types)
 
     def preview(self, loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
         from registry.features.from_consul.client.directory import preview
 
-        return preview(loaded, plugins)
+        findings, config = preview(loaded, plugins), loaded.config
+        if config.server and not config.dev_mode and awaits_move(config.data_dir):
+            from registry.features.from_consul.server.move import preview_move
+
+            findings += preview_move(config, plugins)
+        return findings
 
     def converter_of(self, agent: AgentFacade) -> ConvertState:
         from registry.features.from_consul.snapshot.dump import converter_of

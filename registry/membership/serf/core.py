@@ -201,7 +201,10 @@ class SerfCore:
         if foreign is None:
             return None
         # Only servers matter, so the tags of the other nodes are not decoded.
-        reason = foreign.pool_error([member_of(node) for node in nodes if role in node.meta])
+        servers = [member_of(node) for node in nodes if role in node.meta]
+        if foreign.was_one(self._context.settings.tags, servers):
+            return None
+        reason = foreign.pool_error(servers)
         return reason if reason and has_server(self._context.members) else None
 
     def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:

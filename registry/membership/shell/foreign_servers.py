@@ -49,7 +49,7 @@ class ForeignServerGuard:
             return ()
         nodes = await self._streams.read_nodes(address)
         members = [member_of(node) for node in nodes]
-        if has_server(members):
+        if has_server(members) or rule.was_one(self._live.settings.tags, members):
             return ()
         servers = rule.alive_in(members)
         async with asyncio.TaskGroup() as group:

@@ -37,6 +37,7 @@ from registry.calls.cluster import PeersAnswer
 from registry.errors import RegistryError, Rejected, Unavailable
 from registry.raft.messages import Configuration, Peer, Segment, VotingRole
 from registry.runtime.tasks import is_set_within
+from registry.server.cluster.seeding import SEED_TERM, is_seeded
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import ServerMember
 from registry.values.members import MemberStatus
@@ -54,6 +55,9 @@ STAGGER_S = 0.3
 
 #: How many times a server of a new cluster campaigns before its election timeout is over.
 CAMPAIGNS = 4
+
+#: The same for the founder of a seeded cluster, whose other servers start after it.
+SEEDED_CAMPAIGNS = 30
 
 
 class Wait(msgspec.Struct, frozen=True):
@@ -264,6 +268,10 @@ class Bootstrap(Inquiry):
                 self.expect,
             )
         await self._repeat_rounds(until=lambda: not self.consensus.is_blank)
+        for _ in range(SEEDED_CAMPAIGNS if is_seeded(self.consensus.cluster_id) else 0):
+            if self.consensus.term == SEED_TERM:  # in a later term, votes may be on their way
+                self.consensus.campaign()
+            await asyncio.sleep(STAGGER_S)
 
     async def round(self) -> bool:
         others = self._live_others()

@@ -474,6 +474,7 @@ class Reconciler:
 
         # In the background, because it reads every node of the catalog.
         unknown, servers, old_servers = await read_on_snapshot(self.machine.snapshot(), read)
+        old_servers = [node for node in old_servers if not self._is_peer(node.id)]
         has_switched = any(is_client(member.tags) for member in members)
         self._awaits_switch = not has_switched and 0 < len(old_servers) < len(unknown)
         if self._awaits_switch:
@@ -487,6 +488,10 @@ class Reconciler:
         at_once = {node.node for node in old_servers if has_switched}
         self.liveness.set_orphans([member for member in missing if member.name not in at_once])
         return await self._handle_all(missing)
+
+    def _is_peer(self, node_id: str) -> bool:
+        """A foreign server that has moved in place is one before gossip and catalog show that."""
+        return find_server(self.consensus.configuration, node_id) is not None
 
     def _awaits_first_client(self, missing: int, now: float) -> bool:
         """`missing` is the number of clients in the catalog if the pool has none, else 0."""
@@ -523,6 +528,8 @@ class Reconciler:
             return await self._handle(member)
 
     async def _handle(self, member: Member) -> bool:
+        if self.foreign_servers.has_tags(member.tags) and self._is_peer(member.tags.get("id", "")):
+            return True
         try:
             verdict = self.liveness.verdict(member)
             # A server that has left loses its vote at once, even if its services have a grace.

@@ -383,7 +383,8 @@ class Reads:
         if options.mode == "stale":
             if options.min_position and self._machine.index < options.min_position:
                 return False
-            if self._machine.is_restoring:
+            is_blank = not (self._machine.applied_index or self._consensus.is_leader)
+            if is_blank or self._machine.is_restoring:
                 return False  # this is not an older version of the data, but other data
             return is_fresh_enough(self._consensus.last_contact_ms(), options)
         return self._consensus.try_lease_read()

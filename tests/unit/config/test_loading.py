@@ -521,17 +521,20 @@ def test_an_agent_finds_its_only_address(addresses: list[str], expected: str) ->
 
 
 @pytest.mark.parametrize("log", ["raft/raft.db", "raft/wal/wal-meta.db"])
-@pytest.mark.parametrize("role", [["-server"], []])
-def test_the_data_of_a_consul_server_is_rejected(tmp_path: Path, log: str, role: list[str]) -> None:
-    arguments = [*role, f"-data-dir={tmp_path}"]
+def test_the_data_of_a_consul_server_is_never_ignored(tmp_path: Path, log: str) -> None:
+    arguments = [f"-data-dir={tmp_path}"]
     for name in ("node-id", "checkpoint-signature", "serf/local.snapshot", "services/0a1b"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).touch()
     load(*arguments)  # the data of a Consul client is accepted
     (tmp_path / log).parent.mkdir(parents=True)
     (tmp_path / log).touch()
-    with pytest.raises(ConfigError, match=f"{tmp_path} belongs to a Consul server.*raft/"):
+    with pytest.raises(ConfigError, match=f"{tmp_path} belongs to a Consul server: add -server"):
         load(*arguments)
+    load("-server", *arguments)  # moves it
+    (tmp_path / "layout-1").touch()
+    with pytest.raises(ConfigError, match="Consul server, and has files of this program"):
+        load("-server", *arguments)
     load("-dev", f"-data-dir={tmp_path}")  # stores nothing there
     (tmp_path / "store").mkdir()
     load(*arguments)  # has already been running beside the old data

@@ -97,7 +97,7 @@ def import_directory(
             store_states(own, [_first_state(each, reports.get(each.id)) for each in running])
         write_checksummed(own / IMPORTED_FILE, msgspec.json.encode(pending.digests))
     except OSError as error:
-        raise StorageError(_error_text(error, own)) from error
+        raise StorageError(error_text(error, own)) from error
     for each in changed.findings + consul.findings:
         logger.warning("%s: %s", each.place, each.reason)
     text = "took over from Consul, whose files stay as they are: services=%d checks=%d into=%s"
@@ -118,7 +118,7 @@ def preview(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
         changed = ConsulFiles(source, pending.changed, plugins.check_types())
         changed.copies(loaded.config)
     except OSError as error:
-        return [Finding(Verdict.FAILS_HERE, "data_dir", _error_text(error, own), str(source))]
+        return [Finding(Verdict.FAILS_HERE, "data_dir", error_text(error, own), str(source))]
     except (ConfigError, StorageError) as error:
         return [Finding(Verdict.FAILS, "data_dir", str(error), str(source))]
     consul = ConsulFiles(source, pending.files, plugins.check_types())
@@ -148,8 +148,9 @@ def _refused_checks(
             yield Finding(Verdict.FAILS, f"check {key}", text, config.data_dir)
 
 
-def _error_text(error: OSError, own: Path) -> str:
-    text = f"cannot take over Consul's data directory: {error.filename or own}: {error.strerror}"
+def error_text(error: OSError, own: Path) -> str:
+    reason = error.strerror or error
+    text = f"cannot take over Consul's data directory: {error.filename or own}: {reason}"
     if isinstance(error, PermissionError):
         return f"{text}; run this as the user that runs Consul"
     return text

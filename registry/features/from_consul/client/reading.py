@@ -33,12 +33,12 @@ from registry.membership.shell.files import parse_keyring
 
 T = TypeVar("T")
 
-_KEYRING = "serf/local.keyring"
+_KEYRING, _WAN_KEYRING = "serf/local.keyring", "serf/remote.keyring"
 
 
 def read_files(source: Path) -> dict[str, bytes]:
     """Return the contents of Consul's files, by their path in `source`. Raises `OSError`."""
-    names = [identity.FILE_NAME, tokens.FILE_NAME, _KEYRING, MEMBERS_FILE]
+    names = [identity.FILE_NAME, tokens.FILE_NAME, _KEYRING, _WAN_KEYRING, MEMBERS_FILE]
     for folder in (SERVICES, CHECKS, STATES, PROXIES):
         if (source / folder).is_dir():
             names += (f"{folder}/{name}" for name in sorted(os.listdir(source / folder)))
@@ -66,6 +66,7 @@ class ConsulFiles:
             identity.FILE_NAME: lambda raw: uuid.UUID(raw.decode().strip()),
             tokens.FILE_NAME: tokens.parse_tokens,
             _KEYRING: lambda raw: parse_keyring(raw, self._source / _KEYRING),
+            _WAN_KEYRING: lambda raw: parse_keyring(raw, self._source / _WAN_KEYRING),
         }
         files, valid = self._files, {}
         if _KEYRING in files and not config.encrypt and not config.disable_keyring_file:

@@ -87,14 +87,16 @@ def converter_of(agent: AgentFacade) -> ConvertState:
         if refusal := report.refusal():
             dump.close()
             raise SnapshotRefused(refusal)
-        for verdict, findings in ("skips", report.skipped), ("warns of", report.warnings):
-            for each in findings:
-                logger.warning(
-                    "the restore of a Consul snapshot %s %d %s", verdict, each.count, each
-                )
+        log_losses(report)
         return dump
 
     return convert_for_agent
+
+
+def log_losses(report: ConsulReport) -> None:
+    for verdict, findings in ("skips", report.skipped), ("warns of", report.warnings):
+        for each in findings:
+            logger.warning("the restore of a Consul snapshot %s %d %s", verdict, each.count, each)
 
 
 def _authority_rows(dump: StateDump, throttle: Throttle) -> list[Pair]:

@@ -1,0 +1,142 @@
+"""Reads the log of a stopped Consul server with the user's own Consul program.
+
+Only Consul can apply its log. It is started twice on a copy. The first time it reports the servers
+in the log. The second time a `peers.json` makes it write the whole log into a snapshot, as for a
+recovery. It has a new id, so it calls no other server. Both times it ends by itself before it
+serves anything, because its directory `serf` is a file.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import shutil
+import socket
+import subprocess
+import uuid
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from registry.config.data_dir import FENCE_FILE
+from registry.errors import StorageError
+from registry.raft.messages import LogPosition, Peer, VotingRole
+
+PROGRAM_VARIABLE = "REGISTRY_CONSUL_PROGRAM"
+#: In the data directory, which a container keeps when its image changes.
+PROGRAM_FILE = "consul-program"
+
+#: Consul reads a state of some gigabytes in this time.
+_RUN_LIMIT_S = 600
+
+_CONFIGURATION = re.compile(r"[Ii]nitial configuration\b.*?\[((?:\{Suffrage:.*\})?)\]")
+_SERVER = re.compile(r"\{Suffrage:(\w+) ID:(\S+) Address:([^\s}]+)")
+_FAILURE = re.compile(r"^(?:panic: |==> (?!Starting|Log data)|\s*\* |.*\[ERROR\]).*", re.MULTILINE)
+
+
+class ConsulLog(NamedTuple):
+    position: LogPosition
+    servers: tuple[Peer, ...]
+    #: The `state.bin` after all entries, committed or not.
+    state: Path
+
+
+def find_program(data_dir: Path) -> str:
+    """Return the path of Consul. Raises `StorageError` with the commands that provide it."""
+    kept = data_dir.absolute() / PROGRAM_FILE
+    if named := os.environ.get(PROGRAM_VARIABLE) or (str(kept) if kept.exists() else ""):
+        if found := shutil.which(named):
+            return os.path.abspath(found)
+        raise StorageError(f"{named} cannot be run; name Consul's program in {PROGRAM_VARIABLE}")
+    for folder in os.get_exec_path():
+        if (found := shutil.which("consul", path=folder)) and not _is_script(found):
+            return os.path.abspath(found)
+    raise StorageError(
+        f"{data_dir} belongs to a Consul server, and moving it needs the program that ran there. "
+        f"Nothing was changed. Name it in {PROGRAM_VARIABLE}, or copy it to {kept}, and start "
+        "again. With Docker, this container's name and the former image: "
+        "docker run --rm --volumes-from CONTAINER --entrypoint cp hashicorp/consul:VERSION "
+        f"/bin/consul {shlex.quote(str(kept))}"
+    )
+
+
+def _is_script(path: str) -> bool:
+    """A script named `consul` may be this program, as in our image."""
+    with open(path, "rb") as file:
+        return file.read(2) == b"#!"
+
+
+def read_log(program: str, data_dir: Path, scratch: Path) -> ConsulLog | None:
+    """Return None if the server never was part of a cluster. `scratch` is an empty directory.
+
+    Raises `StorageError` and `OSError`.
+    """
+    raft, peers = scratch / "raft", scratch / FENCE_FILE
+    shutil.copytree(data_dir / "raft", raft, ignore=shutil.ignore_patterns("peers.*", "lost+found"))
+    (raft / "peers.info").touch()
+    (scratch / "serf").touch()
+    output = _run(program, scratch)
+    if (servers := servers_in(output)) is None:
+        raise _failure(program, output)
+    if not servers:
+        return None
+    before = set(raft.glob("snapshots/*"))
+    peers.write_text(json.dumps([{"id": str(uuid.uuid4()), "address": "127.0.0.1:1"}]))
+    output = _run(program, scratch)
+    written = set(raft.glob("snapshots/*")) - before
+    if peers.exists() or len(written) != 1:
+        raise _failure(program, output)
+    snapshot = written.pop()
+    meta = json.loads((snapshot / "meta.json").read_bytes())
+    return ConsulLog(LogPosition(meta["Term"], meta["Index"]), servers, snapshot / "state.bin")
+
+
+def servers_in(output: str) -> tuple[Peer, ...] | None:
+    """Return the Raft configuration that Consul logs at its start, or None if it has not."""
+    if (line := _CONFIGURATION.search(output)) is None:
+        return None
+    servers = tuple(
+        Peer(server_id, address, VotingRole.VOTER if suffrage == "Voter" else VotingRole.LEARNER)
+        for suffrage, server_id, address in _SERVER.findall(line[1])
+    )
+    return servers if len(servers) == line[1].count("{") else None
+
+
+def _run(program: str, scratch: Path) -> str:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    config: dict[str, Any] = {
+        "server": True,
+        "node_name": "copy",
+        "data_dir": str(scratch),
+        "bind_addr": "127.0.0.1",
+        "ports": {"server": port, "serf_wan": -1, "http": -1, "dns": -1},
+        "disable_update_check": True,
+    }
+    if not (scratch / "raft/raft.db").exists():
+        # A version that does not know this store must fail, and not begin an empty log.
+        config["raft_logstore"] = {"backend": "wal"}
+    (file := scratch / "config.json").write_text(json.dumps(config))
+    try:
+        return subprocess.run(
+            [program, "agent", f"-config-file={file}"],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            # If the program is ours after all, it must not start itself in turn.
+            env=os.environ | {PROGRAM_VARIABLE: os.devnull},
+            timeout=_RUN_LIMIT_S,
+            check=False,
+        ).stdout.decode(errors="replace")
+    except subprocess.TimeoutExpired:
+        return f"==> it has not ended after {_RUN_LIMIT_S} s"
+
+
+def _failure(program: str, output: str) -> StorageError:
+    reason = " ".join(" ".join(_FAILURE.findall(output)[:3]).split())[:400] or "it gave no reason"
+    return StorageError(
+        f"{program} cannot read a copy of Consul's log ({reason}). Consul's data is unchanged. "
+        f"Name the version that ran here in {PROGRAM_VARIABLE}. If it is that one, start Consul, "
+        "run `consul snapshot save -stale FILE` at each server to compact its log, and move again"
+    )

@@ -1,0 +1,223 @@
+"""The steps of one server's move. `rules` explains their order.
+
+Only the fence records progress. Until it says `MOVED` the new store has never run, so the start
+after a crash does everything again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import tempfile
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import IO
+
+from msgspec.structs import replace
+
+from registry.agent import identity
+from registry.agent.data_directory import prepare_data_directory
+from registry.agent.roles.server import open_store
+from registry.config.data_dir import MOVED
+from registry.config.findings import Finding, Verdict
+from registry.config.loading import LoadedConfig
+from registry.config.values import AgentConfig
+from registry.errors import StorageError
+from registry.features.from_consul.client.directory import error_text, import_directory
+from registry.features.from_consul.server import rules
+from registry.features.from_consul.server.consul_log import ConsulLog, find_program, read_log
+from registry.features.from_consul.server.fence import (
+    MOVING,
+    is_fenced,
+    locked_log,
+    set_aside,
+    write_fence,
+)
+from registry.features.from_consul.server.meeting import Meeting
+from registry.features.from_consul.snapshot.dump import convert, log_losses
+from registry.membership.addresses import format_address
+from registry.plugins import Plugins
+from registry.raft.shell.disk import ServerIdentity, stored_identity
+from registry.runtime.background import Unthrottled
+from registry.runtime.private_files import remove_tree
+from registry.server.cluster.bootstrap import Wait
+from registry.server.cluster.seeding import seed_follower, seed_founder
+from registry.state.backup.consul.importer import Destination
+
+logger = logging.getLogger("registry.agent")
+
+#: With a server's id, the name of an empty file in our directory: do not wait for that server.
+_WITHOUT = "move-without-"
+_SCRATCH = "consul-copy-"
+
+#: The pause between rounds of questions is a tenth of the time without news, within these bounds.
+_PAUSE_MIN_S, _PAUSE_MAX_S = 0.05, 1.0
+#: After this time without news, servers are also sought at other addresses than those in the log.
+_SEARCH_AFTER_S = 1.0
+
+
+def move_server(loaded: LoadedConfig, plugins: Plugins) -> None:
+    """See `ConsulImport.move_server`."""
+    config, source = loaded.config, Path(loaded.config.data_dir)
+    try:
+        program = _validated_program(config, plugins)
+        with locked_log(source), ExitStack() as stack:
+            own = prepare_data_directory(source)
+            for abandoned in own.glob(f"{_SCRATCH}*"):
+                remove_tree(abandoned)
+            # A new name, because the Consul of a killed start may still work on its copy.
+            scratch = stack.enter_context(tempfile.TemporaryDirectory(prefix=_SCRATCH, dir=own))
+            log = read_log(program, source, Path(scratch))
+            import_directory(source, own, loaded, plugins.check_types())
+            for each in _warnings(plugins):
+                logger.warning("%s", each.reason)
+            if log is None:
+                logger.warning("Consul's log is empty, so there is no state to move")
+            else:
+                _Move(config, plugins, own, log, stack).run()
+            write_fence(source, MOVED)
+    except OSError as error:
+        raise StorageError(error_text(error, source)) from error
+    logger.info("moved from Consul; the way back is `registry to-consul`")
+
+
+def preview_move(config: AgentConfig, plugins: Plugins) -> list[Finding]:
+    """Return what `move_server` needs on this host. Consul may still run."""
+    try:
+        program = _validated_program(config, plugins)
+    except (StorageError, OSError) as error:
+        return [Finding(Verdict.FAILS, "data_dir", str(error), config.data_dir)]
+    found = Finding(Verdict.WORKS, f"move of a Consul server in place, with {program}")
+    return [each._replace(place=config.data_dir) for each in (found, *_warnings(plugins))]
+
+
+def _validated_program(config: AgentConfig, plugins: Plugins) -> str:
+    if not plugins.storage_engine(config.engine_name).durable:
+        raise StorageError(f"the storage engine {config.engine_name} would lose Consul's state")
+    return find_program(Path(config.data_dir))
+
+
+def _warnings(plugins: Plugins) -> Iterator[Finding]:
+    if not any(each.for_connection() for each in plugins.server_protocols()):
+        reason = (
+            "if any client agent still runs Consul, it needs the plugin registry-consul-bridge "
+            "here, with plugins.settings.consul-bridge.enabled = true"
+        )
+        yield Finding(Verdict.WARNING, "Consul's client agents", reason)
+
+
+class _Move:
+    def __init__(
+        self, config: AgentConfig, plugins: Plugins, own: Path, log: ConsulLog, stack: ExitStack
+    ) -> None:
+        self._config, self._plugins, self._own, self._log = config, plugins, own, log
+        self._source, self._stack = Path(config.data_dir), stack
+        self._dump: IO[bytes] | None = None
+        self._offer = rules.Offer(
+            server_id=identity.node_id(own, config.node_id),
+            address=format_address((config.advertise_addr, config.ports.server)),
+            position=log.position,
+            servers=log.servers,
+            is_fenced=is_fenced(self._source),
+        )
+
+    def run(self) -> None:
+        """Wait for the other servers, and create this server's store."""
+        position, server_id = self._log.position, self._offer.server_id
+        text = "read Consul's log: term=%d index=%d servers=%d"
+        logger.info(text, position.term, position.index, len(self._log.servers))
+        self._validate_id()
+        step = asyncio.run(self._agree(self._former_cluster()))
+        self._fence()
+        for name in ("store", "raft"):
+            set_aside(self._own / name)
+        with closing(open_store(self._config, self._own, self._plugins)) as store:
+            if isinstance(step, rules.Found):
+                seed_founder(store, server_id, step.servers, self._converted())
+            else:
+                seed_follower(store, ServerIdentity(server_id, step.cluster_id), step.servers)
+
+    def _validate_id(self) -> None:
+        own = self._offer
+        listed = [each.id for each in own.servers if each.address == own.address]
+        if listed and all(each.id != own.server_id for each in own.servers):
+            raise StorageError(
+                f"Consul's log has the id {listed[0]} for {own.address}, but this server has "
+                f"{own.server_id}; start it with -node-id={listed[0]}"
+            )
+
+    def _former_cluster(self) -> str:
+        if self._offer.is_fenced or not (self._own / "store").exists():
+            return ""
+        with closing(open_store(self._config, self._own, self._plugins)) as store:
+            found = stored_identity(store)
+        return found.cluster_id if found else ""
+
+    async def _agree(self, former_cluster: str) -> rules.Found | rules.Follow:
+        meeting = Meeting(self._config, self._own, lambda: self._offer)
+        answers: Mapping[str, rules.Answer] = {}
+        sought: set[str] = set()
+        logged, news_at = "", time.monotonic()
+        async with meeting.answering():
+            while True:
+                lost = {p.name.removeprefix(_WITHOUT) for p in self._own.glob(f"{_WITHOUT}*")}
+                answers = await meeting.ask(self._addresses(answers, sought))
+                step = rules.next_step(self._offer, answers, lost, former_cluster)
+                if isinstance(step, rules.Found | rules.Follow):
+                    return step
+                if isinstance(step, rules.Fence):
+                    if step.is_founder:
+                        await asyncio.to_thread(self._converted)
+                    await asyncio.to_thread(self._fence)
+                    continue
+                if (reason := self._reason(step)) != logged:
+                    logger.info("waiting to move: %s", reason)
+                    logged, news_at = reason, time.monotonic()
+                quiet_s = time.monotonic() - news_at
+                if isinstance(step, rules.Missing) and quiet_s > _SEARCH_AFTER_S:
+                    sought = await meeting.configured_addresses()
+                await asyncio.sleep(min(_PAUSE_MAX_S, max(_PAUSE_MIN_S, quiet_s / 10)))
+
+    def _addresses(self, answers: Mapping[str, rules.Answer], sought: set[str]) -> set[str]:
+        offers = rules.related_offers(self._offer, answers)
+        listed = (each for offer in offers.values() for each in offer.servers)
+        addresses = {offers.get(each.id, each).address for each in listed}
+        return (addresses | sought) - {self._offer.address}
+
+    def _reason(self, step: Wait | rules.Missing) -> str:
+        if isinstance(step, Wait):
+            return step.reason
+        servers = ", ".join(f"{each.address} ({why})" for each, why in step.servers.items())
+        if self._offer.is_fenced:
+            text = f"the registry must start on {servers}"
+        else:
+            text = f"replace Consul also on {servers}, or stop this agent and start Consul again"
+        files = " or ".join(f"{self._own / _WITHOUT}{each.id}" for each in step.servers)
+        return f"{text}. If a server is lost for good, create its file on all others: {files}"
+
+    def _fence(self) -> None:
+        if not self._offer.is_fenced:
+            write_fence(self._source, MOVING)
+            self._offer = replace(self._offer, is_fenced=True)
+            logger.info("Consul can no longer start in this directory")
+
+    def _converted(self) -> IO[bytes]:
+        """Return the dump of Consul's state. Raises `StorageError` if a record is refused."""
+        if self._dump is None:
+            to = Destination(self._config.datacenter, self._plugins.login_types, asyncio.run)
+            with self._log.state.open("rb") as state:
+                dump, report = convert(
+                    state, {"Index": self._log.position.index}, to, Unthrottled()
+                )
+            self._stack.enter_context(dump)
+            if report.refused:
+                raise StorageError(
+                    f"Consul's state cannot be moved: {report.refused[0]}. Its data is unchanged: "
+                    "start Consul again on all servers, and change or delete the records that "
+                    "`registry from-consul check` lists"
+                )
+            log_losses(report)
+            self._dump = dump
+        return self._dump

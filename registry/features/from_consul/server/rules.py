@@ -1,0 +1,124 @@
+"""Which of the stopped servers brings the state, and when. Each server decides for itself.
+
+It is an election by Raft's rule: a log that is at least as new as those of a majority of its voters
+has every acknowledged write. That holds only while no log grows, so all first fence Consul:
+
+    all servers of the newest log are here    its server, the *founder*, converts it and fences
+    the founder has fenced                    the others fence
+    all have fenced                           the founder starts the cluster
+    the cluster exists                        the others join, and get the state through Raft
+
+So Consul can start everywhere until all servers are here and the state is known to convert. The
+cluster has Consul's voters, and each server joins only once, so only one cluster can get a leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.calls.cluster import PeersAnswer
+from registry.raft.messages import LogPosition, Peer, VotingRole
+from registry.server.cluster.bootstrap import Wait
+from registry.server.cluster.seeding import is_seeded
+
+
+class Offer(msgspec.Struct, frozen=True, kw_only=True):
+    """What one server has found in Consul's log."""
+
+    server_id: str
+    address: str
+    position: LogPosition
+    servers: tuple[Peer, ...]
+    is_fenced: bool = False
+
+    @property
+    def voters(self) -> set[str]:
+        return {each.id for each in self.servers if each.role is VotingRole.VOTER}
+
+
+#: Of a server that moves, of one that runs, or why there is none.
+Answer = Offer | PeersAnswer | str
+
+
+class Fence(msgspec.Struct, frozen=True):
+    is_founder: bool
+
+
+class Found(msgspec.Struct, frozen=True):
+    servers: tuple[Peer, ...]
+
+
+class Follow(msgspec.Struct, frozen=True):
+    cluster_id: str
+    servers: tuple[Peer, ...]
+
+
+class Missing(msgspec.Struct, frozen=True):
+    """Wait for these servers, each with what is at its address."""
+
+    servers: dict[Peer, str]
+
+
+def related_offers(own: Offer, answers: Mapping[str, Answer]) -> dict[str, Offer]:
+    """Return the offers of this cluster by id, also `own`. An address may have a new owner."""
+    known = {own.server_id, *(each.id for each in own.servers)}
+    return {
+        each.server_id: each
+        for each in (*answers.values(), own)
+        if isinstance(each, Offer) and known & {each.server_id, *(s.id for s in each.servers)}
+    }
+
+
+def next_step(
+    own: Offer, answers: Mapping[str, Answer], lost: Collection[str] = (), former_cluster: str = ""
+) -> Wait | Missing | Fence | Found | Follow:
+    """`answers` are by address. `lost` has the ids of the servers that an operator has given up.
+
+    This server belonged to `former_cluster` before it went back to Consul.
+    """
+    offers = related_offers(own, answers)
+    known = {server.id for offer in offers.values() for server in offer.servers}
+    for address, answer in answers.items():
+        if isinstance(answer, PeersAnswer) and known & {each.id for each in answer.peers}:
+            if answer.cluster_id == former_cluster:
+                return Wait(
+                    f"{address} still runs the cluster that this server had before Consul ran "
+                    "here; stop it, or, to return to it, rename `raft` in data_dir and restart"
+                )
+            if is_seeded(answer.cluster_id):
+                return Follow(answer.cluster_id, answer.peers)
+    founder = max(offers.values(), key=lambda o: (o.server_id in o.voters, o.position, o.server_id))
+    missing = {
+        each: reason
+        for each in founder.servers
+        if each.id not in offers and each.id not in lost
+        if (reason := _absence(answers.get(each.address, "not asked yet")))
+    }
+    if missing:
+        return Missing(missing)
+    here = [offers[each.id] for each in founder.servers if each.id in offers]
+    votes = sum(o.server_id in founder.voters and o.position <= founder.position for o in here)
+    if founder.server_id not in founder.voters or 2 * votes <= len(founder.voters):
+        return Wait(
+            f"only {votes} of {len(founder.voters)} voters have their data, so writes may be "
+            "missing; recover Consul with its peers.json first, and move then"
+        )
+    if not own.is_fenced and (founder is own or founder.is_fenced):
+        return Fence(is_founder=founder is own)
+    if founder is not own:
+        return Wait(f"{founder.address} has the newest log, and brings the state")
+    if unfenced := [each.address for each in here if not each.is_fenced]:
+        return Wait(f"Consul can still start on {', '.join(unfenced)}")
+    return Found(tuple(replace(s, address=offers.get(s.id, s).address) for s in own.servers))
+
+
+def _absence(answer: Answer) -> str | None:
+    """Return None for a blank server: it replaces one whose disk was lost."""
+    if isinstance(answer, str):
+        return answer
+    if isinstance(answer, Offer):
+        return "another server has this address"
+    return "it has another cluster; start it empty and without -bootstrap" if answer.peers else None

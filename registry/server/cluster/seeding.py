@@ -1,0 +1,74 @@
+"""Starts a cluster that has a state before its first election, so that it is never seen blank.
+
+One server, the founder, gets the state as if it had compacted its log. The others get only the list
+of voters, and vote for no log without the state. So the founder leads first, and sends them a
+snapshot. Both functions need an empty store on which no driver runs, and sync it.
+"""
+
+from __future__ import annotations
+
+import uuid
+from functools import partial
+from typing import IO
+
+from registry.errors import StorageError
+from registry.raft.messages import (
+    Configuration,
+    Entry,
+    EntryKind,
+    HardState,
+    LogPosition,
+    Peer,
+    SnapshotMeta,
+)
+from registry.raft.shell.disk import RECOVERED, DiskLog, ServerIdentity, TrustedStart, bootstrap
+from registry.runtime.background import Unthrottled
+from registry.runtime.wall_clock import now_ms
+from registry.server.skipping import log_failure
+from registry.state.backup.restore import PIECE_BYTES, StagePiece, SwitchState, chained
+from registry.state.backup.rows import RowReader
+from registry.state.base import Command
+from registry.state.machine import SCHEMA, StateMachine, encode_command
+from registry.storage.store import Store
+
+#: The term of the founder's state. The only entry of the others has term 1.
+SEED_TERM = 2
+
+_PREFIX = "seeded-"
+
+
+def is_seeded(cluster_id: str) -> bool:
+    return cluster_id.startswith(_PREFIX)
+
+
+def seed_founder(store: Store, server_id: str, servers: tuple[Peer, ...], dump: IO[bytes]) -> None:
+    """Apply the commands of a restore, so indexes rise as they do there. Raises `StorageError`."""
+    machine = StateMachine(store, report=log_failure)
+    digest, rows = b"", RowReader(SCHEMA.modules)
+
+    def apply(command: Command) -> None:
+        data = encode_command(command.stamped(now_ms()))
+        entry = Entry(machine.applied_index + 1, SEED_TERM, EntryKind.COMMAND, data)
+        if (refused := machine.apply([entry])[0]) is not None:
+            raise StorageError(f"the first state cannot be stored: {refused.reason}")
+
+    for number, piece in enumerate(iter(partial(dump.read, PIECE_BYTES), b"")):
+        apply(StagePiece(number=number, data=piece))
+        digest = chained(digest, piece)
+    read_all = machine.restores.preparation(digest, rows)
+    assert read_all is not None, "no other restore can come in between"
+    read_all(Unthrottled())
+    apply(SwitchState(digest=digest, highest_index=rows.highest_index))
+    index = machine.applied_index
+    first = Configuration(tuple(sorted(servers, key=lambda server: server.id)), index)
+    identity = ServerIdentity(server_id, _PREFIX + uuid.uuid4().hex[:16])
+    meta = SnapshotMeta(RECOVERED, index, SEED_TERM, first)
+    DiskLog(store).recover(meta, HardState(SEED_TERM), identity, "")
+    store.sync()
+
+
+def seed_follower(store: Store, identity: ServerIdentity, servers: tuple[Peer, ...]) -> None:
+    """A server that is not among `servers` waits until the leader adds it."""
+    bootstrap(store, Configuration(servers), identity)
+    DiskLog(store).trust(TrustedStart(vote_floor=LogPosition(SEED_TERM)))
+    store.sync()
