@@ -179,17 +179,21 @@ def say_progress(text: str) -> None:
 def verify(path: Path) -> dict[str, Any]:
     """Verify the hashes of a snapshot and return its metadata. Raises `Corrupt` or `OSError`."""
     with path.open("rb") as file:
-        head = file.read(_GZIP_HEAD_BYTES)
-        if len(head) < _GZIP_HEAD_BYTES:
-            raise Corrupt(f"failed to decompress snapshot: {'unexpected ' if head else ''}EOF")
-        if not head.startswith(b"\x1f\x8b"):
-            raise Corrupt("failed to decompress snapshot: gzip: invalid header")
-        file.seek(0)
-        try:
-            with open_tar(file) as archive:
-                texts, sums = _read(archive)
-        except TAR_ERRORS as error:
-            raise Corrupt(f"failed to decompress snapshot: gzip: {error}") from error
+        return verify_file(file)
+
+
+def verify_file(file: BinaryIO) -> dict[str, Any]:
+    head = file.read(_GZIP_HEAD_BYTES)
+    if len(head) < _GZIP_HEAD_BYTES:
+        raise Corrupt(f"failed to decompress snapshot: {'unexpected ' if head else ''}EOF")
+    if not head.startswith(b"\x1f\x8b"):
+        raise Corrupt("failed to decompress snapshot: gzip: invalid header")
+    file.seek(0)
+    try:
+        with open_tar(file) as archive:
+            texts, sums = _read(archive)
+    except TAR_ERRORS as error:
+        raise Corrupt(f"failed to decompress snapshot: gzip: {error}") from error
     for name in _HASHED:
         listed = f"{sums.get(name)}  {name}"
         if name not in sums or listed not in texts.get("SHA256SUMS", "").splitlines():

@@ -134,6 +134,35 @@ def facts_of(client: Client, timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
     return facts
 
 
+def guesses(entry: Client, host: str, tls_name: str) -> list[Client]:
+    """Return clients for the agent at `host`, if it has the HTTP port of `entry`.
+
+    Certificates seldom name an address, so each name that the agent may have gets a client.
+    """
+    url = urlsplit(entry.url)
+    if url.port is None:  # a unix socket
+        return []
+    names = [entry.settings.tls_server_name]
+    if url.scheme == "https":
+        names += [tls_name, url.hostname or ""]
+    settings = entry.settings._replace(address=f"{url.scheme}://{format_address((host, url.port))}")
+    return [Client(settings._replace(tls_server_name=name)) for name in dict.fromkeys(names)]
+
+
+def key_written_since(client: Client, since: int) -> str:
+    """Return a key that an application has written after this index, or ""."""
+    top = client.get(
+        "/v1/kv/", {"keys": True, "separator": "/"}, accept=(200, 404), timeout=TIMEOUT_S
+    )
+    if top.index <= since:
+        return ""
+    for entry in client.kv_list(""):
+        is_released = since and entry["LockIndex"] and not entry.get("Session")  # by a TTL
+        if entry["ModifyIndex"] > since and not is_released and entry["Key"] != PLAN_KEY:
+            return str(entry["Key"])
+    return ""
+
+
 def _leads(facts: Mapping[str, Any]) -> bool:
     return bool(facts["Stats"].get("raft", {}).get("state") == "Leader")
 
@@ -182,25 +211,12 @@ class Source:
             named = plan or leader.plan
             return leader if leader.is_leading or (named and named.leader == leader.name) else None
         if address := client.get("/v1/status/leader", timeout=timeout_s).json():
-            for guess in self._guesses(parse_address(address)[0], facts["Config"]["Datacenter"]):
+            tls_name = f"server.{facts['Config']['Datacenter']}.consul"
+            for guess in guesses(self.client, parse_address(address)[0], tls_name):
                 with suppress(AgentUnreachable):
                     if _leads(other := facts_of(guess, timeout_s)) and runs_consul(other):
                         return self._as_leader(guess, other)
         return None
-
-    def _guesses(self, host: str, datacenter: str) -> list[Client]:
-        """Return clients for the server at `host`, if it has the HTTP port of the given URL.
-
-        Certificates seldom name an address, so each name that the server may have gets a client.
-        """
-        url = urlsplit(self.client.url)
-        if url.port is None:  # a unix socket
-            return []
-        names = [self.client.settings.tls_server_name]
-        if url.scheme == "https":
-            names += [f"server.{datacenter}.consul", url.hostname or ""]
-        address = f"{url.scheme}://{format_address((host, url.port))}"
-        return [self._client_for(address, name) for name in dict.fromkeys(names)]
 
     def _as_leader(self, client: Client, facts: Mapping[str, Any]) -> Leader:
         raft = facts["Stats"]["raft"]
@@ -231,7 +247,7 @@ class Source:
 
 
 class Target(Client):
-    """Our cluster. The restore replaces its tokens, so a denied request tries the source's."""
+    """The new cluster. The restore replaces its tokens, so a denied request tries the source's."""
 
     def __init__(self, settings: Settings, source: Settings) -> None:
         super().__init__(settings)
@@ -249,6 +265,7 @@ class Target(Client):
             body.seek(0)
         answer = second.request(*arguments, **more)
         self._clients = (second, first)
+        self.settings = second.settings
         return answer
 
     def plan(self) -> tuple[Plan | None, int]:
@@ -260,16 +277,7 @@ class Target(Client):
         """Return a key that a client has written since the plan or the restore, or ""."""
         plan = self.get(PLAN_PATH, accept=(200, 404), timeout=TIMEOUT_S)
         since = plan.index if plan.status == 200 else 0  # no answer is older than the last restore
-        top = self.get(
-            "/v1/kv/", {"keys": True, "separator": "/"}, accept=(200, 404), timeout=TIMEOUT_S
-        )
-        if top.index <= since:
-            return ""
-        for entry in self.kv_list(""):
-            is_released = since and entry["LockIndex"] and not entry.get("Session")  # by a TTL
-            if entry["ModifyIndex"] > since and not is_released and entry["Key"] != PLAN_KEY:
-                return str(entry["Key"])
-        return ""
+        return key_written_since(self, since)
 
     def replace_plan(self, plan: Plan, index: int) -> int:
         """Write the plan if the key has this modify index, and return the new one.

@@ -53,19 +53,25 @@ _VARIABLES = {
     "client-key": "CONSUL_CLIENT_KEY",
     "tls-server-name": "CONSUL_TLS_SERVER_NAME",
 }
-SOURCE_FLAGS = tuple(
-    flag._replace(
-        name=f"source-{flag.name}",
-        help=f"Like -{flag.name}, for Consul. Also from {_VARIABLES[flag.name]}.",
-    )
-    for flag in CLIENT_FLAGS
-    if flag.name in _VARIABLES
-)
 
-_CLIENT = Flag(
+
+def consul_flags(prefix: str) -> tuple[Flag, ...]:
+    return tuple(
+        flag._replace(
+            name=f"{prefix}-{flag.name}",
+            help=f"Like -{flag.name}, for Consul. Also from {_VARIABLES[flag.name]}.",
+        )
+        for flag in CLIENT_FLAGS
+        if flag.name in _VARIABLES
+    )
+
+
+SOURCE_FLAGS = consul_flags("source")
+
+CLIENT = Flag(
     "client",
     "HTTP address of a Consul client that shall try the ports of the new servers. It receives "
-    "Consul's token. Can be repeated.",
+    "the token of its cluster. Can be repeated.",
     repeat=True,
     metavar="URL",
 )
@@ -75,7 +81,7 @@ _CLIENT = Flag(
     "from-consul check [options] URL",
     FORMAT,
     ACCEPT,
-    _CLIENT,
+    CLIENT,
     *SOURCE_FLAGS,
     http="client",
     flags_anywhere=True,
@@ -109,7 +115,7 @@ def check(call: Invocation) -> int:
         metavar="command",
     ),
     ACCEPT,
-    _CLIENT,
+    CLIENT,
     duration_flag("wait", "How long to wait for a call of each client after the join.", WAIT_S),
     switch("ignore-differences", "Switch although the new servers answer differently."),
     switch("trust-copy", "Confirm that no old server was started since an earlier run's copy."),
@@ -172,7 +178,7 @@ def _switch(call: Invocation, source: Source, target: Target) -> int:
     say_now(
         "If they do, clients may write to them, and those writes are lost. On each old server:\n"
         "  1. systemctl disable --now consul\n"
-        "  2. Rename the directory raft in Consul's data directory. Keep it for the way back.\n"
+        "  2. Rename the directory raft in Consul's data directory.\n"
         "Next: registry from-consul status"
     )
     return 0 if is_complete else 2
@@ -221,15 +227,20 @@ def _row(agent: Agent) -> tuple[str, ...]:
     return agent.name, agent.address, agent.role, agent.version, agent.status, last
 
 
-def _clusters(call: Invocation) -> tuple[Source, Target]:
+def consul_settings(call: Invocation, prefix: str) -> Settings:
+    """Read the argument URL and the `consul_flags`."""
     given: dict[str, Any] = {
-        name.replace("-", "_"): call[f"source-{name}"] or os.environ.get(variable, "")
+        name.replace("-", "_"): call[f"{prefix}-{name}"] or os.environ.get(variable, "")
         for name, variable in _VARIABLES.items()
     }
-    if given["token"] and (call["source-token"] or not given["token_file"]):
+    if given["token"] and (call[f"{prefix}-token"] or not given["token_file"]):
         # A client prefers a file to a token, even the file that the environment names.
-        given["token_file"] = call["source-token-file"] or os.devnull
-    settings = Settings(call.only_argument("URL"), **given)
+        given["token_file"] = call[f"{prefix}-token-file"] or os.devnull
+    return Settings(call.only_argument("URL"), **given)
+
+
+def _clusters(call: Invocation) -> tuple[Source, Target]:
+    settings = consul_settings(call, "source")
     with fails_as("Error connecting to Consul"):
         source = Source(settings)
     return source, Target(call.client.settings, settings)

@@ -12,12 +12,16 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
+from registry.cli.command import CommandError
 from registry.cli.from_consul.clusters import read
+from registry.cli.output import warn
 from registry.client import Client, key_path
 
 #: A longer list is compared only by its sample.
 ROWS_MAX = 5000
 SAMPLE_SIZE = 20
+
+DIFFERENCES_SHOWN = 10
 
 #: A token that expires this soon may be gone before the target is asked.
 EXPIRY_MARGIN = timedelta(minutes=30)
@@ -83,6 +87,25 @@ def source_answers(source: Client, *, has_acls: bool) -> dict[Question, Rows]:
         for detail in details_of(question, rows):
             answers[detail] = ask(source, detail, is_source=True)
     return answers
+
+
+def all_differences(answers: Mapping[Question, Rows], target: Client) -> list[str]:
+    found = (
+        line
+        for question, old in answers.items()
+        for line in differences(question.noun, old, ask(target, question))
+    )
+    return list(dict.fromkeys(found))
+
+
+def report(differences: Sequence[str], *, is_ignored: bool) -> None:
+    for line in differences[:DIFFERENCES_SHOWN]:
+        warn(f"    {line}")
+    if differences and not is_ignored:
+        raise CommandError(
+            f"The new servers answer differently in {len(differences)} places. "
+            "-ignore-differences accepts that."
+        )
 
 
 def details_of(question: Question, names: Iterable[str]) -> Iterator[Question]:

@@ -183,7 +183,7 @@ def _servers(source: SourceSurvey) -> Iterator[Finding]:
     token = source.token
     if token is not None and token.get("ExpirationTime"):
         yield Finding(Level.BLOCKER, "token", "The token expires.", "Use one that does not.")
-    if not _is_management(token):
+    if not is_management(token):
         yield Finding(
             Level.BLOCKER,
             "token",
@@ -306,13 +306,15 @@ def _snapshot(trial: Trial) -> Iterator[Finding]:
         for each in records:
             name = f"{topic} {each.kind}".replace(" ", "-") if level is Level.WARNING else topic
             yield Finding(level, name, f"{topic.capitalize()}: {each.count:,} {each}.", remedy)
-    pause_s = expected_pause_s(trial)
-    text = f"Writes will pause for about {pause_s:.0f} s, and for as long as two stops take."
+    yield pause_finding(expected_pause_s(trial), ", and for as long as two stops take")
+
+
+def pause_finding(pause_s: float, more: str = "") -> Finding:
+    text = f"Writes will pause for about {pause_s:.0f} s{more}."
     if pause_s < LOCK_SAFE_S:
-        yield Finding(Level.NOTE, "pause", text)
-    else:
-        remedy = "Holders of locks may give up. Delete unused keys, or choose a quiet hour."
-        yield Finding(Level.WARNING, "pause", text, remedy)
+        return Finding(Level.NOTE, "pause", text)
+    remedy = "Holders of locks may give up. Delete unused keys, or choose a quiet hour."
+    return Finding(Level.WARNING, "pause", text, remedy)
 
 
 def expected_pause_s(trial: Trial) -> float:
@@ -329,7 +331,7 @@ def _new_servers(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding
         text = f"The new servers are in a pool with other agents: {some(strangers)}."
         yield Finding(Level.BLOCKER, "pool", text, START_EMPTY)
         return
-    if not _is_management(target.token):
+    if not is_management(target.token):
         text = "The token for the new servers does not have the policy global-management."
         yield Finding(Level.BLOCKER, "token", text, "Give -token one that has it.")
     if target.content:
@@ -382,7 +384,7 @@ def _each_server(target: TargetSurvey) -> Iterator[Finding]:
         yield Finding(Level.BLOCKER, self_checks.SERVERS, text, remedy)
 
 
-def _firewalls(blocked: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
+def firewall_findings(blocked: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
     for servers in sorted({tuple(each) for each in blocked.values() if each}):
         clients = [name for name, each in blocked.items() if tuple(each) == servers]
         text = f"{some(clients)} cannot connect to the RPC port of {some(servers)}."
@@ -401,8 +403,8 @@ def _bridges(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
     """Whether Consul's clients can use the new servers. After the join it is too late to learn."""
     if not any(is_client(each.tags) and not each.status.is_gone for each in source.members):
         return
-    yield from _firewalls(target.blocked)
-    greetings, old = target.greetings.items(), source.greeting
+    yield from firewall_findings(target.blocked)
+    greetings = target.greetings.items()
     if off := [name for name, new in greetings if new.is_served is False]:
         remedy = "Install registry-consul-bridge, and set plugins.settings.consul-bridge.enabled."
         yield Finding(Level.BLOCKER, "bridge", f"The bridge is off at {some(off)}.", remedy)
@@ -410,21 +412,7 @@ def _bridges(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
         text = f"This machine cannot connect to the RPC port of {some(hidden)}."
         remedy = "See that all client agents can, and that the bridge is on there."
         yield Finding(Level.WARNING, "bridge", text, remedy)
-    if other := [
-        name for name, new in greetings if old.issuer and new.issuer not in ("", old.issuer)
-    ]:
-        text = f"The certificate of {some(other)} is not signed by {old.issuer}, as Consul's is."
-        remedy = "Use that authority, unless all clients trust the other one too."
-        yield Finding(Level.WARNING, "certificate-issuer", text, remedy)
-    wanted = {
-        name for name in old.names if name.startswith(f"server.{source.settings.datacenter}.")
-    }
-    if lacking := [
-        name for name, new in greetings if wanted and new.issuer and not wanted & new.names
-    ]:
-        text = f"The certificate of {some(lacking)} lacks the name {some(wanted)}."
-        remedy = "Clients with verify_server_hostname need it: `registry tls cert create -server`."
-        yield Finding(Level.WARNING, "certificate-name", text, remedy)
+    yield from certificate_findings(source.greeting, target.greetings, source.settings.datacenter)
     distrusting = target.lacking("plugins.settings.consul-bridge.client_ca_file")
     if source.settings.signs_certificates and distrusting:
         yield Finding(
@@ -434,6 +422,25 @@ def _bridges(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
             "Save each RootCert of Consul's /v1/connect/ca/roots in a file, and name it in "
             "plugins.settings.consul-bridge.client_ca_file.",
         )
+
+
+def certificate_findings(
+    old: Greeting, servers: Mapping[str, Greeting], datacenter: str
+) -> Iterator[Finding]:
+    greetings = servers.items()
+    if other := [
+        name for name, new in greetings if old.issuer and new.issuer not in ("", old.issuer)
+    ]:
+        text = f"The certificate of {some(other)} is not signed by {old.issuer}, as the old one is."
+        remedy = "Use that authority, unless all clients trust the other one too."
+        yield Finding(Level.WARNING, "certificate-issuer", text, remedy)
+    wanted = {name for name in old.names if name.startswith(f"server.{datacenter}.")}
+    if lacking := [
+        name for name, new in greetings if wanted and new.issuer and not wanted & new.names
+    ]:
+        text = f"The certificate of {some(lacking)} lacks the name {some(wanted)}."
+        remedy = "Clients with verify_server_hostname need it: `registry tls cert create -server`."
+        yield Finding(Level.WARNING, "certificate-name", text, remedy)
 
 
 #: The fields of `AgentSettings` that must be equal, and what the configuration calls them.
@@ -452,13 +459,18 @@ _EQUAL_WITH_ACLS = {
 }
 
 
+def unequal_settings(old: AgentSettings, new: AgentSettings) -> Iterator[tuple[str, str, str]]:
+    """Yield the key and both values of each setting that must be equal, and is not."""
+    for name, key in (_EQUAL | (_EQUAL_WITH_ACLS if old.has_acls else {})).items():
+        before, after = (str(getattr(each, name)).lower() for each in (old, new))
+        if before != after:
+            yield key, before, after
+
+
 def _settings(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
-    keys = _EQUAL | (_EQUAL_WITH_ACLS if source.settings.has_acls else {})
-    for name, key in keys.items():
-        old, new = (str(getattr(each.settings, name)).lower() for each in (source, target))
-        if old != new:
-            text = f"{key} is {old} in Consul, but {new} at {target.settings.name}."
-            yield Finding(Level.BLOCKER, "settings", text, "Give all new servers Consul's setting.")
+    for key, old, new in unequal_settings(source.settings, target.settings):
+        text = f"{key} is {old} in Consul, but {new} at {target.settings.name}."
+        yield Finding(Level.BLOCKER, "settings", text, "Give all new servers Consul's setting.")
     observing = [it.name for it in target.profiles if it.settings.get("acl.mode") == "observe"]
     if source.settings.has_acls and observing:
         text = f"Consul enforces its ACLs, but acl.mode is observe at {some(observing)}."
@@ -499,7 +511,7 @@ def _own_tokens(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]
             )
 
 
-def _is_management(token: Mapping[str, Any] | None) -> bool:
+def is_management(token: Mapping[str, Any] | None) -> bool:
     """A legacy token does not show its rights, but only a management one gets a snapshot."""
     if token is None or token.get("Legacy"):
         return True

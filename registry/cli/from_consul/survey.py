@@ -66,7 +66,7 @@ def survey_source(source: Source, snapshot: BinaryIO) -> SourceSurvey:
                 for each in _optional(client, "/v1/internal/ui/services") or ()
                 if each.get("Kind") or each.get("ConnectNative")
             ],
-            on_servers={peer.name: _residents(client, peer.name) for peer in peers},
+            on_servers={peer.name: residents(client, peer.name) for peer in peers},
             gossip_keys=gossip_keys_of(client) if settings.is_encrypted else frozenset(),
             trial=_try_snapshot(source, snapshot),
         )
@@ -113,7 +113,7 @@ def _optional(client: Client, path: str) -> Any:
         return None
 
 
-def _residents(client: Client, node: str) -> list[str]:
+def residents(client: Client, node: str) -> list[str]:
     """Return the services and sessions that end with a server's node."""
     services = (read(client, f"/v1/catalog/node/{node}") or {}).get("Services") or {}
     sessions = read(client, f"/v1/session/node/{node}") or ()

@@ -39,8 +39,8 @@ from registry.cli.from_consul.steps import (
 )
 from registry.cli.from_consul.stopping import HOW_TO_STOP, OldServers, polls
 from registry.cli.from_consul.witnesses import confirm_event_time
-from registry.cli.output import say_now, say_outline, warn
-from registry.client import ApiError, key_path
+from registry.cli.output import say_now, say_outline
+from registry.client import ApiError, Client, key_path
 from registry.errors import RegistryError
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import (
@@ -62,7 +62,6 @@ SILENCE_S = 2.0
 #: How many client agents the plan lists.
 SEEDS_MAX = 8
 
-DIFFERENCES_SHOWN = 10
 
 T = TypeVar("T")
 
@@ -141,7 +140,7 @@ class Switch:
     def _await_step(self) -> tuple[Observation, Step]:
         reason, began, said = "", time.monotonic(), set[str]()
         for _ in polls(PATIENCE_S):
-            seen = _patiently(self._observe)
+            seen = patiently(self._observe)
             step = next_step(seen)
             if step.action is not Action.WAIT:
                 return seen, step
@@ -177,7 +176,7 @@ class Switch:
         """Consul adds each server of its pool to Raft, so it may list ours among its peers."""
         if (leader := self._source.leader(plan)) is None:
             return None
-        members = _patiently(lambda: members_of(self._target))
+        members = patiently(lambda: members_of(self._target))
         ours = {server.address for server in servers_in(members, of_consul=False)}
         known = [server for each in (leader.plan, plan) if each for server in each.servers]
         peers = [peer for peer in leader.peers if peer.address not in ours]
@@ -273,21 +272,15 @@ class Switch:
         with ThreadPoolExecutor(1) as pool:
             answers = pool.submit(comparison.source_answers, self._source.direct, has_acls=has_acls)
             self._target.restore(self._snapshot, claim)
-        restored, index = _patiently(self._target.plan)
+        restored, index = patiently(self._target.plan)
         if restored != leader.plan or index > leader.applied_index:
             raise AnotherRun
 
         say_outline("Comparing the answers")
-        found = [
-            line
-            for question, old in answers.result().items()
-            for line in comparison.differences(
-                question.noun, old, comparison.ask(self._target, question)
-            )
-        ]
+        found = comparison.all_differences(answers.result(), self._target)
         if (frozen := self._await_step_down(leader)) is None:
             return
-        self._report(list(dict.fromkeys(found)))
+        comparison.report(found, is_ignored=self._ignores_differences)
         verified = msgspec.structs.replace(
             leader.plan,
             copied_index=leader.applied_index,
@@ -313,15 +306,6 @@ class Switch:
                 return now
         raise CommandError(f"{before.name} still leads, so one of its followers must be running.")
 
-    def _report(self, differences: Sequence[str]) -> None:
-        for line in differences[:DIFFERENCES_SHOWN]:
-            warn(f"    {line}")
-        if differences and not self._ignores_differences:
-            raise CommandError(
-                f"The new servers answer differently in {len(differences)} places. "
-                "-ignore-differences accepts that."
-            )
-
     def _join(self, plan: Plan) -> bool:
         """Returns False if an old server runs again while the join fails."""
         if not plan.seeds:
@@ -333,7 +317,7 @@ class Switch:
         say_outline("Joining the pool of the client agents")
         self.has_way_back = False
         for _ in polls(PATIENCE_S, interval_s=0.2):
-            if not (error := self._join_error(plan.seeds)):
+            if not (error := join_error(self._target, plan.seeds)):
                 return True
             if self._old.running(plan.servers):
                 self._witnessed = None
@@ -342,21 +326,6 @@ class Switch:
             f"The new servers cannot join: {error.strip()}\nRemove the cause and run this command "
             "again. If `registry members` lists no client agent, you can also start Consul again."
         )
-
-    def _join_error(self, seeds: Sequence[str]) -> str:
-        """Join through all seeds at once. Returns "" as soon as one has answered."""
-
-        def join(seed: str) -> str:
-            try:
-                self._target.put(key_path("/v1/agent/join", seed), timeout=PATIENCE_S)
-            except RegistryError as error:
-                return str(error)
-            return ""
-
-        for error in as_answered(join, seeds):
-            if not error:
-                break
-        return error
 
     def _finish(self, plan: Plan | None) -> bool:
         self.has_way_back = False
@@ -370,7 +339,7 @@ class Switch:
                 self._target.put(key_path("/v1/agent/force-leave", member.name), timeout=TIMEOUT_S)
         say_outline("Waiting for calls of the clients")
         seeds = plan.seeds if plan else ()
-        calls = _patiently(lambda: await_calls(self._target, seeds, self._wait_s))
+        calls = patiently(lambda: await_calls(self._target, seeds, self._wait_s))
         self._old.await_commands()
         self._validate_stopped(old_servers)
         if calls.silent and not any(each.callers for each in calls.servers):
@@ -394,7 +363,23 @@ class Switch:
         return "\n".join([*lines, FREE_WAY_BACK if is_free else way_back])
 
 
-def _patiently(request: Callable[[], T]) -> T:
+def join_error(server: Client, seeds: Sequence[str]) -> str:
+    """Join through all seeds at once. Returns "" as soon as one has answered."""
+
+    def join(seed: str) -> str:
+        try:
+            server.put(key_path("/v1/agent/join", seed), timeout=PATIENCE_S)
+        except RegistryError as error:
+            return str(error)
+        return ""
+
+    for error in as_answered(join, seeds):
+        if not error:
+            break
+    return error
+
+
+def patiently(request: Callable[[], T]) -> T:
     """Repeat a read while the target elects a leader, or a follower lacks the restored tokens."""
     for _ in polls(PATIENCE_S):
         try:
