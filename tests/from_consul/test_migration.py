@@ -17,24 +17,11 @@ from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
 from support.access.authorities import OTHER_KEY
 from support.from_consul.consul import MASTER_TOKEN, joining, the_consul
 from support.from_consul.consul_fleet import NODE_META, Fleet
+from support.from_consul.ways import OVER_STEPS
 from support.loads.fleet_load import FleetLoad, HeldLock, eventually
 from support.runs.campaign import assert_in_time
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(600)]
-
-#: The beginning of the line that `from-consul run` prints before each step.
-STEPS = (
-    "Checking both clusters",
-    "Beginning the switch",
-    "Stopping the servers that Consul's quorum does not need",
-    "Pausing writes",
-    "Restoring the snapshot",
-    "Comparing the answers",
-    "Stopping the last Consul server",
-    "Joining the pool",
-    "Removing the old servers",
-    "Waiting for calls",
-)
 
 PAUSE_S_MAX = 15
 
@@ -54,13 +41,13 @@ def test_a_fleet_moves(tmp_path: Path) -> None:
 
 def test_the_servers_move_although_each_step_is_killed(tmp_path: Path) -> None:
     with Fleet(tmp_path) as fleet, fleet.under_load() as (load, lock):
-        move_servers(fleet, load, *STEPS)
+        move_servers(fleet, load, *OVER_STEPS)
         assert_nothing_is_lost(fleet, load, lock)
         assert_a_returning_server_is_reported(fleet)
 
 
 @pytest.mark.campaign
-@pytest.mark.parametrize("step", STEPS)
+@pytest.mark.parametrize("step", OVER_STEPS)
 def test_a_fleet_moves_although_one_step_is_killed(tmp_path: Path, step: str) -> None:
     with Fleet(tmp_path) as fleet, fleet.under_load() as (load, lock):
         move_servers(fleet, load, step)
@@ -102,7 +89,7 @@ def move_servers(fleet: Fleet, load: FleetLoad, *kills: str) -> None:
             for line in run.stdout:
                 lines.append(line)
                 # The last run may have been through this step before its kill arrived.
-                if any(later in line for later in STEPS[STEPS.index(step) :]):
+                if any(later in line for later in OVER_STEPS[OVER_STEPS.index(step) :]):
                     break
             else:
                 assert run.wait() == 0, "".join(lines)
@@ -110,7 +97,7 @@ def move_servers(fleet: Fleet, load: FleetLoad, *kills: str) -> None:
         output, _ = run.communicate()
     print(output)
     assert run.returncode == 0, output
-    assert kills or all(step in output for step in STEPS)
+    assert kills or all(step in output for step in OVER_STEPS)
     wait_until(lambda: not any(each.is_running for each in fleet.old.servers), "Consul's end")
     load.wait_until_served()
 

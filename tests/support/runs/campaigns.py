@@ -188,8 +188,8 @@ CAMPAIGNS = {
         _tests("tests/cluster/test_real_faults.py -s"),
     ),
     "from-consul": Campaign(
-        "a Consul fleet moves under load, with `from-consul run` killed at each of its steps",
-        _tests("tests/from_consul/test_migration.py tests/from_consul/test_clients_side.py -s"),
+        "Consul fleets with Patroni move over, back and over again; also with each step killed",
+        lambda _scale: [f"pytest {_files_with('consul_fleet', 'tests/from_consul')} -s"],
     ),
     "fuzz": Campaign(
         "20,000 requests made out of the API's document, most of them nonsense",

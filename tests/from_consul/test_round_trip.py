@@ -1,0 +1,136 @@
+"""A fleet with Patroni moves to the registry, back to Consul, and over again, under load.
+
+    export REGISTRY_TEST_CONSUL=… REGISTRY_TEST_PATRONI=…
+    make campaign NAME=from-consul ARGS='-k round_trip'
+
+Consul and Patroni have their default timing. Only what the applications see is judged.
+"""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from support.from_consul.consul import the_consul
+from support.from_consul.consul_fleet import APP_TOKEN, Fleet
+from support.from_consul.patroni import Database, the_patroni
+from support.from_consul.ways import Beside, InPlace
+from support.loads.fleet_load import FleetLoad, HeldLock, eventually
+from support.loads.fleet_readers import SERVICE, FleetReaders
+
+pytestmark = [pytest.mark.campaign, pytest.mark.slow, pytest.mark.timeout(900)]
+
+with_and_without_kills = pytest.mark.parametrize("kills", [False, True], ids=["plain", "killed"])
+
+
+@dataclass
+class Applications:
+    load: FleetLoad
+    lock: HeldLock
+    readers: FleetReaders
+    database: Database
+
+    def failures(self) -> list[str]:
+        parts = self.database, self.lock, self.readers, self.load
+        return [failure for part in parts for failure in part.failures()]
+
+    def survive(self, name: str, step: Callable[[], None]) -> None:
+        """Take a step, print its pauses, and assert that all are served and nothing is lost."""
+        self.load.phase, began = name, time.monotonic()
+        print(f"{time.strftime('%X')} {name}")
+        step()
+        self.load.wait_until_served()
+        served = time.monotonic()
+        self.readers.wait_until_served()
+        lag_s = time.monotonic() - served
+        self.database.wait_until_served()
+        print(
+            f"  {name}: writes paused {self.load.longest_pause_s(began):.1f} s; "
+            f"readers current after {lag_s:.1f} s; {self.database.summary(began)}"
+        )
+        failures = self.failures()
+        assert not failures, "\n".join(failures[:30])
+
+    def change(self) -> None:
+        """Make the changes that an outdated state would undo."""
+        self.readers.replace_token()
+        self.database.switch_over()
+
+    def finish(self) -> None:
+        print(self.load.summary())
+        self.lock.release()
+
+
+@contextmanager
+def running(fleet: Fleet, *, is_patient: bool) -> Iterator[Applications]:
+    print(f"\n{the_consul().version()}, {the_patroni()}")
+    with fleet, fleet.under_load(is_patient=is_patient) as (load, lock):
+        hosts = list(fleet.hosts)
+        with (
+            FleetReaders(hosts, APP_TOKEN).running(fleet.kill) as readers,
+            Database(hosts if len(hosts) > 1 else hosts * 2, APP_TOKEN).running() as database,
+        ):
+            yield Applications(load, lock, readers, database)
+
+
+@with_and_without_kills
+def test_servers_with_clients(tmp_path: Path, kills: bool) -> None:
+    fleet = Fleet(tmp_path, clients=2)
+    way = Beside(fleet, kills=kills)
+    with running(fleet, is_patient=kills) as applications:
+        applications.survive("over", way.over)
+        applications.survive("client over", lambda: fleet.replace_client(0))
+        applications.survive("switchover", applications.change)
+        applications.survive("client back", lambda: way.client_back(0))
+        applications.survive("back", way.back)
+        applications.survive("switchover on Consul", applications.change)
+        applications.survive("over again", way.over)
+        applications.survive("client over again", lambda: fleet.replace_client(0))
+        applications.finish()
+
+
+@with_and_without_kills
+@pytest.mark.parametrize("servers", [3, 1], ids=["three", "single"])
+def test_servers_in_place(tmp_path: Path, servers: int, kills: bool) -> None:
+    fleet = Fleet(tmp_path, servers=servers, clients=0, new=0)
+    way = InPlace(fleet, kills=kills)
+    with running(fleet, is_patient=True) as applications:
+        applications.survive("over", way.over)
+        applications.survive("switchover", applications.change)
+        applications.survive("back", way.back)
+        applications.survive("switchover on Consul", applications.change)
+        applications.survive("over again", way.over)
+        applications.finish()
+
+
+def test_each_harm_is_noticed(tmp_path: Path) -> None:
+    """Going back to an outdated directory of Consul does the harm that the others must not find."""
+    fleet = Fleet(tmp_path, servers=1, clients=0, new=0)
+    (consul,), outdated = fleet.hosts, tmp_path / "outdated"
+    with running(fleet, is_patient=True) as applications:
+        shutil.copytree(consul.data_dir / "raft", outdated)
+        applications.survive("switchover", applications.change)
+        # Which Patroni acts first on the old leader key is chance. Here the primary is late.
+        applications.database.primary().process.send_signal(signal.SIGSTOP)
+        consul.kill()
+        shutil.rmtree(consul.data_dir / "raft")
+        outdated.rename(consul.data_dir / "raft")
+        consul.start()
+
+        def notices(harm: str, found: Callable[[], list[str]] = applications.failures) -> None:
+            print(eventually(lambda: [each for each in found() if harm in each], harm)[0])
+
+        applications.readers.change()
+        eventually(lambda: len(applications.readers.behind()) < 3, "a reader without an old index")
+        notices("the watcher", applications.readers.behind)
+        for harm in "is lost", "is back", "revoked token works", "two primaries", "rows are lost":
+            notices(harm)
+        consul.client.put(f"/v1/agent/service/deregister/{SERVICE}")
+        notices("got 0 instances")

@@ -1,0 +1,218 @@
+"""An operator who moves a `Fleet` to the registry and back, as `from-consul.md` says."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from itertools import count
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from registry.testing.agent_cluster import AgentCluster, loopback_address
+from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
+from support.from_consul.consul import MASTER_TOKEN, consul_version, joining, the_consul, use_token
+from support.from_consul.consul_fleet import Fleet
+from support.loads.fleet_load import eventually
+
+#: The beginning of the line that a run prints before each step.
+OVER_STEPS = (
+    "Checking both clusters",
+    "Beginning the switch",
+    "Stopping the servers that Consul's quorum does not need",
+    "Pausing writes",
+    "Restoring the snapshot",
+    "Comparing the answers",
+    "Stopping the last Consul server",
+    "Joining the pool",
+    "Removing the old servers",
+    "Waiting for calls of the clients",
+)
+BACK_STEPS = (
+    "Checking",
+    "Freezing writes",
+    "Restoring",
+    "Comparing",
+    "Handing over",
+    "Joining",
+    "Waiting for the first call",
+    "Stopping",
+    "Waiting for the client agents",
+)
+BACK_IN_PLACE_STEPS = (
+    "Checking",
+    "Freezing writes",
+    "Handing over",
+    "Writing Consul's data directories",
+    "Swapping",
+    "Waiting for Consul's leader",
+)
+#: In the log of a server that moves in place.
+IN_PLACE_STEPS = ("read Consul's log", "Consul can no longer start", "moved from Consul")
+
+
+class Beside:
+    """New servers take over each time. With `kills`, a run is killed at each of its steps."""
+
+    def __init__(self, fleet: Fleet, *, kills: bool = False) -> None:
+        self._fleet, self._kills = fleet, kills
+        self._generations = count(2)
+
+    def over(self) -> None:
+        fleet = self._fleet
+        if not fleet.new.running:
+            self._start_fresh(fleet.new)
+        words = ["from-consul", "run", f"-source-token={MASTER_TOKEN}"]
+        self._switch(words, OVER_STEPS, fleet.old, fleet.new)
+
+    def back(self) -> None:
+        fleet = self._fleet
+        self._start_fresh(fleet.old)
+        words = ["to-consul", "run", f"-consul-token={MASTER_TOKEN}"]
+        self._switch(words, BACK_STEPS, fleet.new, fleet.old)
+
+    def client_back(self, number: int) -> None:
+        ours, consul = self._fleet.clients[number], self._fleet.old.clients[number]
+        with _shell_command(lambda _: _swap(ours, consul), consul.name) as start:
+            _run(ours, ["to-consul", "client", _version_flag(), f"-start-command={start}"])
+        self._fleet.clients[number] = consul
+
+    def _switch(
+        self, words: list[str], steps: Sequence[str], source: AgentCluster, target: AgentCluster
+    ) -> None:
+        fleet, servers = self._fleet, {each.name: each for each in source.servers}
+        with _shell_command(lambda name: servers[name].kill()) as stop:
+            words = [*words, f"-stop-command={stop}", f"http://{fleet.old.servers[0].http_address}"]
+            _run(fleet.new.servers[0], words, steps if self._kills else ())
+        assert not any(each.is_running for each in source.servers)
+        for client in fleet.clients:
+            _point_at(client, target)
+
+    def _start_fresh(self, cluster: AgentCluster) -> None:
+        """Start the servers with new names, addresses and data directories."""
+        generation = next(self._generations)
+        for server in cluster.servers:
+            server.name = f"{server.root.name}-{generation}"
+            server.data_dir = server.root / f"data-{generation}"
+            server.move(loopback_address(), server.ports)
+            use_token(server, MASTER_TOKEN)
+        for server in cluster.servers:
+            _point_at(server, cluster)
+            server.start(wait=False)
+        for server in cluster.servers:
+            wait_until(server.is_ready, server.log_tail, seconds=START_LIMIT_S)
+            eventually(partial(server.client.get, "/v1/acl/token/self"), "the first token")
+
+
+class InPlace:
+    """The servers keep their names, addresses, flags and files."""
+
+    def __init__(self, fleet: Fleet, *, kills: bool = False) -> None:
+        self._consuls, self._kills = fleet.old.servers, kills
+        self._ours = [
+            AgentProcess(
+                each.root,
+                arguments=("-server", f"-bootstrap-expect={len(self._consuls)}"),
+                name=each.name,
+                address=each.address,
+                ports=each.ports,
+                prefix=("env", f"REGISTRY_CONSUL_PROGRAM={the_consul().command[0]}"),
+            )
+            for each in self._consuls
+        ]
+        fleet.new.agents += self._ours
+
+    def over(self) -> None:
+        for consul in self._consuls:
+            consul.kill()
+        starts = {each: len(each.log_path.read_bytes()) for each in self._ours}
+        for server in self._ours:
+            server.start(wait=False)
+
+        def having_logged(step: str) -> list[AgentProcess]:
+            return [e for e, at in starts.items() if step.encode() in e.log_path.read_bytes()[at:]]
+
+        for step in IN_PLACE_STEPS if self._kills else ():
+            server = eventually(partial(having_logged, step), step)[0]
+            server.kill()
+            print(f"    killed {server.name} at: {step}")
+            server.start(wait=False)
+        for server in self._ours:
+            wait_until(server.is_ready, server.log_tail, seconds=START_LIMIT_S)
+
+    def back(self) -> None:
+        pairs = {pair[0].name: pair for pair in zip(self._ours, self._consuls, strict=True)}
+        with _shell_command(lambda name: _swap(*pairs[name])) as swap:
+            words = ["to-consul", "run", "-in-place", _version_flag(), f"-swap-command={swap}"]
+            _run(self._ours[0], words, BACK_IN_PLACE_STEPS if self._kills else ())
+        assert all(each.is_running for each in self._consuls)
+
+
+def _point_at(agent: AgentProcess, cluster: AgentCluster) -> None:
+    path = agent.config_dir / "10-cluster.json"
+    agent.write_config(path.name, json.loads(path.read_text()) | joining(*cluster.servers))
+
+
+def _swap(ours: AgentProcess, consul: AgentProcess) -> None:
+    ours.kill()
+    if not consul.is_running:
+        consul.start(wait=False)
+
+
+def _version_flag() -> str:
+    return f"-consul-version={'.'.join(map(str, consul_version()))}"
+
+
+def _run(agent: AgentProcess, words: Sequence[str], kills: Sequence[str] = ()) -> None:
+    """Run a command of ours. Kill one run at each of these steps, and let the last one finish."""
+    command = [sys.executable, "-m", "registry", *words[:2], f"-http-addr={agent.http_address}"]
+    command += [f"-token={MASTER_TOKEN}", *words[2:]]
+    for number in range(len(kills) + 1):
+        # The last run may have been through this step before its kill arrived.
+        fatal, began = tuple(f"==> {step}" for step in kills[number:]), time.monotonic()
+        with subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        ) as run:
+            assert run.stdout is not None
+            try:
+                for line in run.stdout:
+                    print(f"    {time.monotonic() - began:4.1f} s  {line}", end="")
+                    if line.startswith(fatal):
+                        print("    killed")
+                        break
+                else:
+                    assert run.wait() == 0, command
+            finally:
+                run.kill()
+
+
+@contextmanager
+def _shell_command(action: Callable[[str], None], name: str = "{name}") -> Iterator[str]:
+    """Yield a command that waits for `action(name)` in this process, as `systemctl` would."""
+    is_over = threading.Event()
+
+    def serve() -> None:
+        while not is_over.wait(0.02):
+            requests = list(Path(directory).iterdir())
+            list(pool.map(action, [each.name for each in requests]))
+            for each in requests:
+                each.unlink()
+
+    with TemporaryDirectory() as directory, ThreadPoolExecutor() as pool:
+        serving, path = pool.submit(serve), f"{shlex.quote(directory)}/{name}"
+        try:
+            yield f": > {path}; while [ -e {path} ]; do sleep 0.05; done"
+        finally:
+            is_over.set()
+            serving.result()
