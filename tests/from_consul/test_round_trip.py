@@ -100,8 +100,8 @@ def test_servers_with_clients(tmp_path: Path, kills: bool) -> None:
 @pytest.mark.parametrize("servers", [3, 1], ids=["three", "single"])
 def test_servers_in_place(tmp_path: Path, servers: int, kills: bool) -> None:
     fleet = Fleet(tmp_path, servers=servers, clients=0, new=0)
-    way = InPlace(fleet, kills=kills)
     with running(fleet, is_patient=True) as applications:
+        way = InPlace(fleet, kills=kills)
         applications.survive("over", way.over)
         applications.survive("switchover", applications.change)
         applications.survive("back", way.back)

@@ -112,7 +112,7 @@ class Beside:
 
 
 class InPlace:
-    """The servers keep their names, addresses, flags and files."""
+    """The servers of a running fleet keep their names, addresses, flags and files."""
 
     def __init__(self, fleet: Fleet, *, kills: bool = False) -> None:
         self._consuls, self._kills = fleet.old.servers, kills
@@ -127,7 +127,7 @@ class InPlace:
             )
             for each in self._consuls
         ]
-        fleet.new.agents += self._ours
+        fleet.new.agents += self._ours  # so that the fleet ends them
 
     def over(self) -> None:
         for consul in self._consuls:
