@@ -6,17 +6,24 @@ import asyncio
 import subprocess
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import httpx
 import pytest
 
+from registry.features.from_consul.snapshot.export import write_consul_archive
+from registry.runtime.background import Unthrottled
 from registry.state.acl.setup import BUILTIN_RULES
+from registry.state.backup.consul.exporter import Target
+from registry.state.backup.dump import StateDump
 from registry.testing.in_process import InProcessAgent
 from registry.testing.process import wait_until
 from registry.values.consul_report import ConsulReport
+from support.agents.state import newest_replica
 from support.from_consul.consul import MASTER_TOKEN, ConsulAgent, consul_version, the_consul
 from support.from_consul.varied_state import ACL, LISTS, put, saved_for, varied_agent
+from support.inputs.random_commands import RandomCommands
 
 pytestmark = pytest.mark.slow
 
@@ -194,3 +201,14 @@ async def test_no_record_fails_the_restore(
     assert (found["ServiceMeta"], found["ServicePort"]) == ({"a": "b"}, 80)
     assert {*keys} < {*(await consul.get("/v1/kv/?keys")).json()}
     assert "dc2" in (await consul.get("/v1/query/t1b/explain")).text
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_consul_restores_random_states(process: ConsulAgent, seed: int) -> None:
+    replica, commands = newest_replica(), RandomCommands(Random(seed), 1)
+    for _ in range(4):
+        for _ in range(300):
+            replica.apply(commands.draw(replica.index + 1))
+        dump = StateDump(replica.index, 1, iter([replica.dump()]), lambda: None)
+        with write_consul_archive(Target(consul_version()), dump, [], Unthrottled()) as file:
+            assert process.client.put("/v1/snapshot", body=file.read()).status == 200
