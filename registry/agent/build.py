@@ -64,6 +64,7 @@ from registry.agent.views.own_node import OwnNode
 from registry.agent.watches.runner import Render, Watches
 from registry.agent.zeroed_files import discard_zeroed_files
 from registry.calls.syncs import AgentProof, OwnRecordsCall
+from registry.config.data_dir import awaits_consul
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError
@@ -113,6 +114,7 @@ class Resources:
         self.data_dir: Path | None = None
         if config.data_dir and not config.dev_mode:
             configured = Path(config.data_dir)
+            consul_import(self.plugins).take_back(configured)
             self.data_dir = prepare_data_directory(configured)
             if not config.server:
                 discard_zeroed_files(self.data_dir, has_gossip_key=bool(config.encrypt))
@@ -183,6 +185,7 @@ class AgentParts:
         tap: LogTap,
         systemd: Systemd,
         leave: Callable[[], Awaitable[None]],
+        stop_for_restart: Callable[[], None],
     ) -> None:
         config, tokens, metrics = resources.config, resources.tokens, resources.metrics
         node_id, data_dir, pools = resources.node_id, resources.data_dir, role.pools
@@ -213,6 +216,8 @@ class AgentParts:
             resolver=resolver,
             metrics=metrics,
         )
+        if data_dir and awaits_consul(config.data_dir):
+            self.local.is_held.set()
         self._own_backend = OwnBackend(role.backend, tokens) if config.acl.enabled else role.backend
         parts = SyncParts(self.local, self._own_backend, self._service_files, lambda: self.facade)
         steps = [create(parts) for each in self._extensions for create in each.sync_steps]
@@ -265,6 +270,8 @@ class AgentParts:
             reload=self._reload,
             validate_files=self._validate_files,
             leave=leave,
+            stop_for_restart=stop_for_restart,
+            flags=resources.startup.flags,
             take_over_log=role.take_over_log,
             own_log_status=role.own_log_status,
             metrics=metrics,

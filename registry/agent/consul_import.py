@@ -68,6 +68,9 @@ class ConsulImport:
         The process may end at any moment. Raises `RegistryError`.
         """
 
+    def take_back(self, data_dir: Path) -> None:
+        """Prepare the import, if Consul has run on files that we wrote. Raises `StorageError`."""
+
     def import_directory(
         self, source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]
     ) -> None:

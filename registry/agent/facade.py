@@ -20,6 +20,7 @@ from registry.agent.protocols import Backend, Datacenters, Membership, Permissio
 from registry.agent.result_cache import ResultCache
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.views.view import Views
+from registry.config.flags import AgentFlags
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.plugins import Plugins
@@ -63,6 +64,10 @@ class AgentFacade:
     own_log_status: Callable[[], LogStatus | None] = lambda: None
     #: `Reloader.validate_files`. It blocks.
     validate_files: Callable[[], None] = lambda: None
+    #: The command line, which names the configuration files.
+    flags: AgentFlags = field(default_factory=lambda: AgentFlags(values={}), repr=False)
+    #: Ends the process without leaving. The catalog keeps the node for `restart_grace`.
+    stop_for_restart: Callable[[], None] = lambda: None
     metrics: Metrics = field(default_factory=Metrics)
     #: Kept results that no view can follow (`registry.agent.reading.fetch_or_kept`).
     results: ResultCache = field(default_factory=ResultCache)

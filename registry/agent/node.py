@@ -154,6 +154,7 @@ class AgentNode:
             tap=self._tap,
             systemd=self._systemd,
             leave=self._leave,
+            stop_for_restart=lambda: self.stop("request", may_return=True),
         )
         self._facade: AgentFacade = parts.facade  # before the role's task begins
         await parts.local.start(loaded.services, loaded.checks)

@@ -11,6 +11,10 @@ LAYOUT_FILE = "layout-1"
 SUBDIRECTORY = "registry"
 #: In that directory: what was imported from Consul. An import writes it last.
 IMPORTED_FILE = "taken-over"
+#: The agent has written Consul's files, for the way back.
+HANDED_BACK_FILE = "handed-back"
+#: One of them is a check of a missing service. Consul deletes it, which shows that it has run.
+CANARY_ID, CANARY_FILE = "handed-back", "checks/8ac50926e699c7cbf9d3d327deddc4c9"
 #: The members that gossip knew. Consul appends to it in every run, and keeps it open.
 MEMBERS_FILE = "serf/local.snapshot"
 #: In a Consul server's directory. It begins with `MOVED` once our store has replaced Consul's log.
@@ -38,6 +42,17 @@ def awaits_move(data_dir: str) -> bool:
     return not fence_text(data_dir).startswith(MOVED)
 
 
+def awaits_consul(data_dir: str | Path) -> bool:
+    """Whether the agent has written Consul's files, and Consul has not run since."""
+    marks = (Path(data_dir, name) for name in (HANDED_BACK_FILE, CANARY_FILE))
+    return all(map(os.path.exists, marks)) and not has_consul_log(data_dir)
+
+
+def has_consul_run(data_dir: str | Path) -> bool:
+    """Whether Consul has run on the files that the agent has written. Ours are then outdated."""
+    return os.path.exists(Path(data_dir, HANDED_BACK_FILE)) and not awaits_consul(data_dir)
+
+
 def own_directory(data_dir: str | Path) -> Path:
     """Return the directory for the agent's files. It may not exist yet.
 
@@ -51,4 +66,4 @@ def own_directory(data_dir: str | Path) -> Path:
     of_a_client = has("services") or has("checks") or (has(MEMBERS_FILE) and not has("raft"))
     of_consul = of_a_client or (has_consul_log(data_dir) and not has("store"))
     is_below = not has(LAYOUT_FILE) and (of_consul or has(f"{SUBDIRECTORY}/{LAYOUT_FILE}"))
-    return Path(data_dir, SUBDIRECTORY) if is_below else Path(data_dir)
+    return Path(data_dir, SUBDIRECTORY) if is_below or has_consul_run(data_dir) else Path(data_dir)

@@ -10,11 +10,18 @@ from typing import Any
 import pytest
 
 from registry.testing.process import AgentProcess, wait_until
-from support.from_consul.consul import MASTER_TOKEN, ConsulAgent, FleetSecurity, joining, use_token
+from support.from_consul.consul import (
+    MASTER_TOKEN,
+    ConsulAgent,
+    FleetSecurity,
+    consul_version,
+    joining,
+    use_token,
+)
 
 pytestmark = pytest.mark.slow
 
-NEW_KEY = base64.b64encode(bytes(32)).decode()
+NEW_KEY, LAST_KEY = (base64.b64encode(bytes([byte]) * 32).decode() for byte in (0, 1))
 #: On a busy machine, the change of programs may take longer than gossip usually waits.
 PATIENT = {"gossip_lan": {"suspicion_mult": 100}}
 
@@ -50,6 +57,7 @@ def consul(
     """A client with `auto_encrypt`, and with a service in its configuration."""
     keys = security.client() | PATIENT | joining(server)
     keys["acl"]["tokens"]["agent"] = agent_token
+    keys["acl"]["enable_token_persistence"] = True
     for name in ("cert_file", "key_file", "verify_incoming"):
         del keys[name]
     check = {"id": "tcp", "tcp": server.http_address, "interval": "1s"}
@@ -76,6 +84,11 @@ def wait_for_healthy(server: AgentProcess, *names: str) -> None:
     wait_until(is_so, f"the healthy services {names}")
 
 
+def rotate_key(server: AgentProcess, old: str, new: str) -> None:
+    for method, key in ("POST", new), ("PUT", new), ("DELETE", old):
+        server.client.request(method, "/v1/operator/keyring", json_body={"Key": key})
+
+
 def files_of(consul: ConsulAgent) -> dict[Path, tuple[int, bytes]]:
     return {
         path: (path.stat().st_mode, path.read_bytes())
@@ -93,10 +106,7 @@ def test_forward_back_and_forward_again(
     register(consul, "old")
     consul.client.put("/v1/agent/check/pass/ttl", {"note": "fine"})
     wait_for_healthy(server, "filed", "web", "old")
-    old_key = security.client()["encrypt"]
-    server.client.request("POST", "/v1/operator/keyring", json_body={"Key": NEW_KEY})
-    server.client.put("/v1/operator/keyring", json_body={"Key": NEW_KEY})
-    server.client.delete("/v1/operator/keyring", json_body={"Key": old_key})
+    rotate_key(server, security.client()["encrypt"], NEW_KEY)
     # The session ends if one of its checks is critical or missing for a moment.
     bound = {"Node": "client", "Checks": ["serfHealth", "tcp", "http", "ttl"]}
     session = server.client.put("/v1/session/create", json_body=bound).json()["ID"]
@@ -112,15 +122,30 @@ def test_forward_back_and_forward_again(
         wait_for_healthy(server, "filed", "web", "new")
         assert ours.client.get(f"/v1/session/info/{session}").json()
         assert ours.client.get("/v1/agent/checks").json()["ttl"]["Output"] == "fine"
-        # Older versions of Consul would remove it with the default token, and be denied.
-        ours.client.put("/v1/agent/service/deregister/new")
-    assert files_of(consul) == before
+        assert files_of(consul) == before
+
+        rotate_key(server, NEW_KEY, LAST_KEY)
+        ours.client.put("/v1/agent/token/default", json_body={"Token": MASTER_TOKEN})
+        ours.client.put("/v1/agent/check/pass/ttl", {"note": "still fine"})
+        ours.client.put("/v1/agent/service/maintenance/new", {"enable": "true", "reason": "why"})
+        lasting = {"Node": "client", "Checks": ["serfHealth", "ttl"]}
+        session = server.client.put("/v1/session/create", json_body=lasting).json()["ID"]
+        version = ".".join(map(str, consul_version()))
+        back = ("to-consul", "client", f"-consul-version={version}", f"-token={MASTER_TOKEN}")
+        assert "[check-states]" in ours.run(*back, status=1)
+        assert "Now start Consul" in ours.run(*back, "-accept=check-states")
 
     with consul:
+        use_token(consul, "")
+        checks = consul.client.get("/v1/agent/checks").json()
+        assert checks["ttl"]["Output"] == "still fine"
+        assert checks["_service_maintenance:new"]["Notes"] == "why"
+        consul.client.put("/v1/agent/service/maintenance/new", {"enable": "false"})
         register(consul, "later")
-        wait_for_healthy(server, "filed", "web", "old", "later")
+        wait_for_healthy(server, "filed", "web", "new", "later")
+        assert server.client.get(f"/v1/session/info/{session}").json()
         session = server.client.put("/v1/session/create", json_body=bound).json()["ID"]
     with ours:
         register(ours, "last")
-        wait_for_healthy(server, "filed", "web", "old", "later", "last")
+        wait_for_healthy(server, "filed", "web", "new", "later", "last")
         assert ours.client.get(f"/v1/session/info/{session}").json()

@@ -88,6 +88,13 @@ class AgentTokens:
             found["default"] = self.default
         return found
 
+    def replaced_kinds(self) -> list[str]:
+        """The kinds whose token was set over HTTP, and is not the configured one."""
+        configured, given = self._acl.tokens, self._from_api
+        return [
+            kind for kind in KINDS if given.get(kind, "") not in ("", getattr(configured, kind))
+        ]
+
     def configure(self, acl: Acl) -> None:
         """Apply reloaded settings."""
         before, self._acl = self._acl.tokens, acl

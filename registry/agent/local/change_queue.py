@@ -10,6 +10,7 @@ no id gets a new owner between a decision about permissions and its change.
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -18,11 +19,14 @@ from registry.agent.local.group_lock import GroupLock
 from registry.agent.local.persistence import Persistence, StoredCheck, StoredService, encode_change
 from registry.agent.local.record_file import EncodedRecords
 from registry.agent.records import LocalCheck
+from registry.errors import Unavailable
 from registry.state.base import WriteOrigin
 from registry.values.catalog import fold
 
 #: Changes in one group. They are planned in one iteration of the loop, and installed in another.
 GROUP_MAX = 32
+
+_HELD = "this agent is being replaced; retry later, or see `registry to-consul -help` to undo that"
 
 
 @dataclass(slots=True, kw_only=True)
@@ -75,6 +79,7 @@ class ChangeQueue:
     ) -> None:
         #: Held while a group runs. Hold it to change the records in another way.
         self.lock = GroupLock()
+        self.is_held = asyncio.Event()
         self._persistence, self._find_check, self._install = persistence, find_check, install
         self._requests: deque[_Request] = deque()
 
@@ -129,6 +134,8 @@ class ChangeQueue:
         for request in group:
             try:
                 if (change := request.plan()) is not None:
+                    if self.is_held.is_set():
+                        raise Unavailable(_HELD)
                     encoded.append(change.encoded())
                     planned.append((request, change))
             except Exception as error:

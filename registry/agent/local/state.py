@@ -170,6 +170,8 @@ class LocalState:
         self._persistence = Persistence(data_dir)
         self._scheduler = CheckScheduler()
         self._changes = ChangeQueue(self._persistence, self.check, self._install)
+        #: While it is set, registrations and their removals raise `Unavailable`.
+        self.is_held = self._changes.is_held
         self._starts = StartQueue(self.clock, self.rng)
         self.probes = Probes(metrics or Metrics(), LoopClock())  # targets answer in real time
         self._states = CheckStates(data_dir, self.checks, self.clock)
@@ -294,6 +296,12 @@ class LocalState:
             self.dialer.close()
             await self._states.flush()
             await self._persistence.aclose()
+
+    async def hold(self) -> None:
+        """Set `is_held`. On return, the records have every change that will be acknowledged."""
+        self.is_held.set()
+        async with self._changes.lock:
+            pass
 
     def expect_restart(self, grace_s: float) -> None:
         """Keep the stored states of the checks valid while the agent restarts."""

@@ -9,7 +9,8 @@ from types import ModuleType
 from typing import IO, TYPE_CHECKING, Any
 
 from registry.agent.consul_import import ConsulImport, import_hook
-from registry.config.data_dir import awaits_move
+from registry.agent.extensions import AgentExtension, agent_hook
+from registry.config.data_dir import awaits_move, has_consul_run
 from registry.config.findings import Finding
 from registry.config.loading import LoadedConfig
 from registry.config.values import AgentConfig
@@ -34,9 +35,21 @@ def registry_state() -> list[ModuleType]:
 
 @http_hook
 def registry_http(agent: AgentFacade) -> HttpExtension:
+    from registry.features.from_consul.hand_back import endpoints
     from registry.features.from_consul.snapshot.endpoints import routes
 
-    return HttpExtension(routes=[routes])
+    return HttpExtension(routes=[routes, endpoints.routes])
+
+
+@agent_hook
+def registry_agent(config: AgentConfig) -> AgentExtension:
+    return AgentExtension(tasks=[_keep_consul_files])
+
+
+async def _keep_consul_files(agent: AgentFacade) -> None:
+    from registry.features.from_consul.hand_back.keeper import HandBack
+
+    await agent.part(HandBack).run(agent)
 
 
 @import_hook
@@ -63,7 +76,14 @@ class _Import(ConsulImport):
     def move_server(self, loaded: LoadedConfig, plugins: Plugins) -> None:
         from registry.features.from_consul.server.move import move_server
 
+        self.take_back(Path(loaded.config.data_dir))
         move_server(loaded, plugins)
+
+    def take_back(self, data_dir: Path) -> None:
+        if has_consul_run(data_dir):
+            from registry.features.from_consul.hand_back.directory import take_back
+
+            take_back(data_dir)
 
     def import_directory(
         self, source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]

@@ -31,7 +31,7 @@ from registry.agent.local.preparing import (
     service_checks,
 )
 from registry.agent.records import FROM_API, LocalCheck
-from registry.config.data_dir import IMPORTED_FILE, MEMBERS_FILE, own_directory
+from registry.config.data_dir import IMPORTED_FILE, MEMBERS_FILE, awaits_consul, own_directory
 from registry.config.definitions import CheckDefinition
 from registry.config.findings import Finding, Verdict
 from registry.config.loading import LoadedConfig
@@ -60,6 +60,8 @@ class _Pending(NamedTuple):
 
 
 def _pending(source: Path, own: Path) -> _Pending | None:
+    if awaits_consul(source):
+        return None  # we wrote these files
     files = read_files(source)
     digests = {name: digest_of(raw) for name, raw in files.items()}
     before = imported_digests(own)

@@ -13,7 +13,7 @@ from registry.agent import identity
 from registry.agent.acl import tokens
 from registry.agent.local.persistence import StoredCheck, StoredService
 from registry.agent.records import UNUSABLE
-from registry.config.data_dir import MEMBERS_FILE
+from registry.config.data_dir import CANARY_FILE, MEMBERS_FILE
 from registry.config.findings import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
@@ -44,7 +44,7 @@ def read_files(source: Path) -> dict[str, bytes]:
             names += (f"{folder}/{name}" for name in sorted(os.listdir(source / folder)))
     # Consul writes a temporary file first, and acknowledges a change after the rename.
     complete = (name for name in names if not name.endswith("tmp") and (source / name).is_file())
-    return {name: (source / name).read_bytes() for name in complete}
+    return {name: (source / name).read_bytes() for name in complete if name != CANARY_FILE}
 
 
 class ConsulFiles:

@@ -1,0 +1,103 @@
+"""`to-consul client`: lets Consul take the place of a client agent."""
+
+from __future__ import annotations
+
+import subprocess
+
+import msgspec
+
+from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
+from registry.cli.from_consul.clusters import facts_of, runs_consul
+from registry.cli.from_consul.findings import Finding
+from registry.cli.from_consul.report import ACCEPT, report_findings, validate_findings
+from registry.cli.from_consul.steps import OldServer
+from registry.cli.from_consul.stopping import STOP_TIMEOUT_S, OldServers, polls
+from registry.cli.output import say_now, say_outline
+from registry.cli.processes import exit_text, outliving_the_terminal
+from registry.client import Client
+from registry.errors import RegistryError
+from registry.values.goflags import Flag, switch
+
+PATH = "/v1/agent/consul-files"
+
+
+@command(
+    "to-consul client [options]",
+    Flag(
+        "start-command",
+        "Shell command that starts Consul in the background. Default: ask you to start it.",
+        default="",
+        metavar="command",
+    ),
+    Flag("consul-version", "The version of that Consul. Required.", default="", metavar="version"),
+    switch("check", "Only report what Consul could not run. Exits with 2 for warnings."),
+    switch("undo", "Let the agent accept registrations again, if Consul has not started."),
+    ACCEPT,
+    FORMAT,
+    http="client",
+)
+def client(call: Invocation) -> int:
+    """Replaces the client agent at -http-addr by Consul. The agent writes its services, checks,
+    tokens and keys into its data directory in Consul's formats, and stops without leaving. The
+    node keeps its id and its sessions. The token needs agent:write and operator:write.
+
+    $ registry to-consul client -consul-version=1.21 \\
+    $     -start-command='systemctl disable --now registry && systemctl enable --now consul'
+    """
+    call.validate_argument_count(0)
+    if not call["consul-version"] and not call["undo"]:
+        raise CommandError("Missing -consul-version: what `consul version` shows, such as 1.21.")
+    agent, version = call.client, {"version": call["consul-version"]}
+    with fails_as("Error querying the agent (if it has stopped already, start Consul)"):
+        facts = facts_of(agent)
+    if runs_consul(facts):
+        say_now("This node runs Consul.")
+        return 1 if call["undo"] else 0
+    if facts["Config"]["Server"]:
+        raise CommandError("This is a server. Use `registry to-consul run -in-place`.")
+    with fails_as("Error preparing the data directory"), outliving_the_terminal():
+        if call["undo"]:
+            agent.delete(PATH)
+            say_now("The agent accepts registrations.")
+            return 0
+        findings = msgspec.convert(agent.get(PATH, version).json()["Findings"], list[Finding])
+        if call["check"]:
+            return report_findings(call, findings)
+        validate_findings(call, findings)
+        say_outline("Writing Consul's files, and stopping the agent")
+        agent.put(PATH, version | {"stop": True})
+        member = facts["Member"]
+        _await_end(agent, OldServer(member["Name"], member["Addr"], member["Port"]))
+        _start_consul(agent, call["start-command"])
+    return 0
+
+
+def _await_end(agent: Client, gossip: OldServer) -> None:
+    """The gossip port closes last, but may be out of this machine's reach."""
+    for _ in polls(STOP_TIMEOUT_S):
+        if not OldServers().running([gossip]) and _answers_as_consul(agent) is None:
+            return
+    raise CommandError("The agent still runs. Stop it for good, and start Consul.")
+
+
+def _start_consul(agent: Client, line: str) -> None:
+    if not line:
+        say_now("Now start Consul, with the same user and data directory.")
+        return
+    say_outline("Starting Consul")
+    if status := subprocess.call(["/bin/sh", "-c", line]):
+        problem = f"The start command failed: {exit_text(status)}."
+    elif any(_answers_as_consul(agent) for _ in polls(STOP_TIMEOUT_S)):
+        say_now("This node runs Consul.")
+        return
+    else:
+        problem = "Consul does not answer, or reaches no server."
+    raise CommandError(f"{problem} Start Consul, or start our agent and run this with -undo.")
+
+
+def _answers_as_consul(agent: Client) -> bool | None:
+    """Whether Consul answers and reaches a leader; None if a request fails."""
+    try:
+        return runs_consul(facts_of(agent)) and bool(agent.get("/v1/status/leader").json())
+    except RegistryError:
+        return None

@@ -1,0 +1,12 @@
+"""Writes an agent's data directory in Consul's layout, so that Consul can start in its place.
+
+    endpoints  `/v1/agent/consul-files`
+    keeper     begins and undoes a hand-back, and keeps the files current meanwhile; start here
+    losses     what Consul could not run
+    formats    Consul's files of services, checks and states
+    directory  writes these, and prepares our next start after Consul has run
+    raft       the snapshot from which a Consul server starts
+
+The agent writes the files itself, so they belong to its user. From then on it refuses to change
+its registrations, also after a restart. So it can be killed at any time.
+"""

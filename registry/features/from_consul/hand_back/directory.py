@@ -1,0 +1,189 @@
+"""Writes Consul's files into the data directory. All functions block, and raise `OSError`.
+
+If Consul never ran there, our files are at the top too. Both programs then share those of the same
+format, and ours move to the subdirectory at our first start after Consul has run.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from registry.agent import identity
+from registry.agent.acl import tokens
+from registry.agent.consul_import import digest_of
+from registry.config.data_dir import (
+    CANARY_FILE,
+    CANARY_ID,
+    HANDED_BACK_FILE,
+    IMPORTED_FILE,
+    LAYOUT_FILE,
+    MEMBERS_FILE,
+    SUBDIRECTORY,
+    own_directory,
+)
+from registry.errors import Corrupt, StorageError
+from registry.features.from_consul.client.formats import CHECKS, SERVICES, STATES
+from registry.features.from_consul.client.reading import read_files
+from registry.runtime.checksummed_files import crc_path, write_checksummed
+from registry.runtime.private_files import (
+    make_private_directory,
+    open_private,
+    sync_directory,
+)
+from registry.state.backup.consul.versions import Version
+
+#: The files that have the same name and format in both programs.
+_SHARED = (
+    identity.FILE_NAME,
+    tokens.FILE_NAME,
+    MEMBERS_FILE,
+    "serf/local.keyring",
+    "serf/remote.keyring",
+    "serf/remote.snapshot",
+)
+
+#: Our other files (compatibility.md, section 10). The directory may also have the user's.
+_OWN = (
+    "auto_encrypt",
+    "check-states",
+    "cluster-id",
+    "cluster-id.crc",
+    "former-services",
+    "handled-events",
+    "last-servers",
+    "plugins",
+    "registrations",
+    "registrations.crc",
+    "store",
+    "views",
+)
+
+#: With the last one, a Consul server refuses to start after `server_rejoin_age_max`.
+_OUTDATED = (SERVICES, CHECKS, "server_metadata.json")
+
+_CANARY = {"Check": {"CheckID": CANARY_ID, "ServiceID": CANARY_ID}, "Source": "remote"}
+
+
+class Handover(msgspec.Struct, frozen=True):
+    """The content of `HANDED_BACK_FILE`."""
+
+    #: The oldest Consul that reads the files.
+    version: Version
+    #: The index of the freeze; 0 on a client.
+    index: int = 0
+
+
+def stored_handover(data_dir: Path) -> Handover:
+    """Also raises `Corrupt`."""
+    path = data_dir / HANDED_BACK_FILE
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=Handover)
+    except ValueError as error:
+        raise Corrupt(f"{path} is damaged; write Consul's files again, or undo that") from error
+
+
+def begin(data_dir: Path, handover: Handover) -> None:
+    """Mark the directory, and set aside what Consul has left there. It can be repeated."""
+    if not (data_dir / HANDED_BACK_FILE).exists():
+        _set_aside(data_dir)
+    for folder in (SERVICES, CHECKS, STATES, "serf"):
+        make_private_directory(data_dir / folder)
+    write_files(data_dir, {CANARY_FILE: msgspec.json.encode(_CANARY)})
+    sync_directory(data_dir)  # the mark without the canary would say that Consul has run
+    write_files(data_dir, {HANDED_BACK_FILE: msgspec.json.encode(handover)})
+
+
+def _set_aside(data_dir: Path) -> None:
+    shared = _SHARED if own_directory(data_dir) != data_dir else ()
+    if found := [name for name in (*_OUTDATED, *shared) if (data_dir / name).exists()]:
+        aside = new_replaced_folder(data_dir)
+        for name in found:
+            keep = shutil.copy if name in shared else os.rename
+            keep(data_dir / name, aside / Path(name).name)
+
+
+def new_replaced_folder(data_dir: Path) -> Path:
+    """Create a folder for outdated files of Consul. Only the user deletes them."""
+    return Path(tempfile.mkdtemp(prefix=time.strftime("replaced-%Y%m%d-%H%M%S-"), dir=data_dir))
+
+
+def shared_files(data_dir: Path) -> dict[str, bytes]:
+    """Return our node id, tokens, keyrings and members, unless they are in Consul's place."""
+    own, found = own_directory(data_dir), {}
+    for name in _SHARED if own != data_dir else ():
+        with suppress(FileNotFoundError):
+            found[name] = (own / name).read_bytes()
+    return found
+
+
+def write_registrations(data_dir: Path, files: Mapping[str, bytes]) -> None:
+    """Also removes copies that a Consul has renamed in a failed start. It would delete both."""
+    write_files(data_dir, files)
+    for name in read_files(data_dir).keys() - files.keys():
+        if name.rpartition("/")[0] in (SERVICES, CHECKS):
+            (data_dir / name).unlink()
+
+
+def write_files(data_dir: Path, files: Mapping[str, bytes]) -> None:
+    """Replace each file atomically. All but the states of checks are durable on return."""
+    scratch = data_dir / f"{HANDED_BACK_FILE}.tmp"  # Consul would load it from `checks`
+    folders = set()
+    for name, content in files.items():
+        with open(scratch, "wb", opener=open_private) as file:
+            file.write(content)
+            if not name.startswith(STATES):
+                file.flush()
+                os.fsync(file.fileno())
+                folders.add((data_dir / name).parent)
+        scratch.replace(data_dir / name)
+    for folder in folders:
+        sync_directory(folder)
+
+
+def undo(data_dir: Path) -> None:
+    """Remove the mark. Consul's files stay, and count as imported."""
+    if (own := own_directory(data_dir)) != data_dir:
+        digests = {name: digest_of(raw) for name, raw in read_files(data_dir).items()}
+        write_checksummed(own / IMPORTED_FILE, msgspec.json.encode(digests))
+    _unmark(data_dir)
+
+
+def take_back(data_dir: Path) -> None:
+    """After Consul has run, make the directory one of Consul's that is not imported yet.
+
+    The mark goes last, so after a crash the next start does the same again. Raises `StorageError`.
+    """
+    own = data_dir / SUBDIRECTORY
+    try:
+        make_private_directory(own)
+        if (data_dir / LAYOUT_FILE).exists():
+            _move_own_files(data_dir, own)
+        crc_path(own / IMPORTED_FILE).unlink(missing_ok=True)
+        (own / IMPORTED_FILE).unlink(missing_ok=True)
+        sync_directory(own)
+        _unmark(data_dir)
+    except OSError as error:
+        raise StorageError(f"cannot take over Consul's data directory: {error}") from error
+
+
+def _move_own_files(data_dir: Path, own: Path) -> None:
+    for name in _SHARED:
+        crc_path(data_dir / name).unlink(missing_ok=True)
+    for name in (*_OWN, LAYOUT_FILE):
+        with suppress(FileNotFoundError):
+            (data_dir / name).rename(own / name)
+            sync_directory(data_dir)
+
+
+def _unmark(data_dir: Path) -> None:
+    (data_dir / HANDED_BACK_FILE).unlink(missing_ok=True)
+    sync_directory(data_dir)
+    (data_dir / CANARY_FILE).unlink(missing_ok=True)

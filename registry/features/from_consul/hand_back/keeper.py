@@ -1,0 +1,183 @@
+"""Begins and undoes the hand-back of one agent, and keeps Consul's files current meanwhile."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+from registry.agent.facade import AgentFacade
+from registry.agent.local.check_states import REPORT_S_MAX
+from registry.agent.local.persistence import stored_services
+from registry.agent.records import FROM_API, FROM_FILE, LocalCheck, LocalService
+from registry.calls.cluster import FactsCall
+from registry.errors import CommandRefused, StorageError
+from registry.features.from_consul.hand_back import directory, formats, raft
+from registry.features.from_consul.hand_back.directory import Handover
+from registry.features.from_consul.hand_back.formats import File
+from registry.runtime.tasks import wait_despite_cancellation
+from registry.state.backup.consul.versions import Version
+from registry.state.backup.dump import StateDump
+from registry.state.freeze import freeze_of
+from registry.state.machine import StateMachine
+from registry.values.durations import SECOND
+
+logger = logging.getLogger("registry.agent")
+
+T = TypeVar("T")
+
+#: Heartbeats, tokens, keys and members still change. After a kill, their files are at most so old.
+REFRESH_S = 0.5
+
+
+class Records(NamedTuple):
+    """The services and checks of an agent, in lists that a thread can read."""
+
+    services: list[LocalService]
+    checks: list[LocalCheck]
+
+    @classmethod
+    def of(cls, agent: AgentFacade) -> Records:
+        return cls(list(agent.local.services.values()), list(agent.local.checks.values()))
+
+    def kept(self, data_dir: str) -> Records:
+        """Leave out those of plugins: nothing would deregister them in Consul. Blocks."""
+        is_stored = stored_services(data_dir)
+        services = [
+            each
+            for each in self.services
+            if each.source == FROM_FILE
+            or (each.source == FROM_API and is_stored(each.definition.id))
+        ]
+        owners = {"", *(each.definition.id for each in services)}
+        return Records(services, [each for each in self.checks if each.service_id in owners])
+
+
+class HandBack:
+    """One of `AgentFacade.parts`. The methods raise `StorageError`."""
+
+    def __init__(self) -> None:
+        self._lock = asyncio.Lock()
+        self._current: dict[str, bytes] = {}
+        #: None until the files of the agent are complete.
+        self.handover: Handover | None = None
+
+    async def write(self, agent: AgentFacade, version: Version) -> None:
+        """Write all files. Raises `CommandRefused` on a server that may still take writes."""
+        data_dir, machine = Path(agent.config.data_dir), _machine(agent)
+        async with self._lock:
+            if machine is None:
+                await self._write_local(agent, Handover(version))
+                return
+            servers = (await agent.backend.ask(FactsCall())).configuration
+            if (freeze := freeze_of(machine.reader)).stage != "handed-over":
+                text = "this server has not handed over; use `registry to-consul run -in-place`"
+                raise CommandRefused(text, "conflict")
+            handover = Handover(version, freeze.modify_index)
+            snapshot = machine.snapshot()
+            with StateDump(handover.index, 0, machine.dump(snapshot), snapshot.close) as dump:
+                if handover == self.handover and await _on_disk(partial(raft.peers, data_dir)):
+                    return  # Consul may run on other servers by now, with these peers
+                await _on_disk(partial(raft.withdraw, data_dir))
+                await self._write_local(agent, handover)
+                await _on_disk(partial(raft.write, data_dir, dump, servers, version))
+
+    async def undo(self, agent: AgentFacade) -> None:
+        async with self._lock:
+            await self._undo(agent)
+
+    async def run(self, agent: AgentFacade) -> None:
+        """Refresh the files of a hand-back, a last time when the agent stops. Raises nothing."""
+        logged = ""
+        while await agent.local.is_held.wait():
+            try:
+                await asyncio.sleep(REFRESH_S)
+            finally:
+                try:
+                    await self._refresh(agent)
+                except StorageError as error:
+                    if logged != (logged := str(error)):
+                        logger.error("%s", logged)
+
+    async def _refresh(self, agent: AgentFacade) -> None:
+        async with self._lock:
+            if not agent.local.is_held.is_set():
+                return
+            stored = partial(directory.stored_handover, Path(agent.config.data_dir))
+            handover = self.handover or await _on_disk(stored)
+            machine = _machine(agent)
+            # After a restart, the state may be older than the freeze for a moment.
+            if machine is not None and freeze_of(machine.reader).modify_index > handover.index:
+                await self._undo(agent)
+            elif self.handover is None:
+                await self._write_local(agent, handover)
+            else:
+                await self._write_changes(agent)
+
+    async def _write_local(self, agent: AgentFacade, handover: Handover) -> None:
+        self.handover, self._current = None, {}
+        data_dir = Path(agent.config.data_dir)
+        await _on_disk(partial(directory.begin, data_dir, handover))
+        await agent.local.hold()
+        files = _registrations(agent, Records.of(agent), handover.version)
+        await _on_disk(lambda: directory.write_registrations(data_dir, dict(files)))
+        await self._write_changes(agent)
+        self.handover = handover
+        logger.warning("wrote Consul's files, and refuses registrations: data_dir=%s", data_dir)
+
+    async def _write_changes(self, agent: AgentFacade) -> None:
+        data_dir, checks = Path(agent.config.data_dir), list(agent.local.checks.values())
+        states = _ttl_states(checks, agent.local.clock.monotonic())
+
+        def write() -> None:
+            files = directory.shared_files(data_dir) | dict(states)
+            directory.write_files(data_dir, dict(files.items() - self._current.items()))
+            self._current = files
+
+        await _on_disk(write)
+
+    async def _undo(self, agent: AgentFacade) -> None:
+        if not agent.local.is_held.is_set():
+            return
+        data_dir, self.handover = Path(agent.config.data_dir), None
+        if agent.config.server:
+            await _on_disk(partial(raft.withdraw, data_dir))
+        await _on_disk(partial(directory.undo, data_dir))
+        agent.local.is_held.clear()
+        logger.info("the way back to Consul was undone")
+
+
+def _machine(agent: AgentFacade) -> StateMachine | None:
+    return None if agent.cache_validator is None else agent.cache_validator.machine
+
+
+def _registrations(agent: AgentFacade, records: Records, version: Version) -> Iterator[File]:
+    services, checks = records.kept(agent.config.data_dir)
+    yield from (formats.service_file(each, version) for each in services if each.source == FROM_API)
+    for check in checks:
+        if check.source == FROM_API:
+            yield formats.check_file(check, agent.node_name, version)
+
+
+def _ttl_states(checks: list[LocalCheck], now: float) -> Iterator[File]:
+    """No program can report during the change. So a state lasts as after a restart of ours."""
+    for check in checks:
+        if ttl_s := check.definition.ttl_ns / SECOND:
+            left_s = max((check.progress.ran_at or now) + ttl_s - now, REPORT_S_MAX)
+            # Rounded, so that few refreshes change the file.
+            expires = math.ceil((time.time() + left_s) / 10) * 10
+            yield formats.state_file(check, expires)
+
+
+async def _on_disk(work: Callable[[], T]) -> T:
+    """Run `work` in a thread. It ends before the lock is released, even if the client has gone."""
+    try:
+        running = asyncio.get_running_loop().run_in_executor(None, work)
+        return await wait_despite_cancellation(running)
+    except OSError as error:
+        raise StorageError(f"cannot write Consul's files: {error}") from error

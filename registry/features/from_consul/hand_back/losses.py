@@ -1,0 +1,153 @@
+"""Finds what a Consul in this agent's place could not run, or would lose."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+
+import msgspec
+
+from registry.agent.facade import AgentFacade
+from registry.agent.records import FROM_FILE, LocalCheck
+from registry.config.loading import examine_flags
+from registry.features.from_consul.hand_back.formats import can_run, lost_members
+from registry.features.from_consul.hand_back.keeper import Records
+from registry.state.backup.consul.versions import Version
+from registry.values.catalog import CRITICAL, PASSING
+
+#: The configuration keys and sections that no version of Consul has.
+OWN_KEYS = (
+    "acl.mode",
+    "acl.record_usage",
+    "acl.tokens.plugins",
+    "audit.filter",
+    "auto_reload_config_coalesce_interval",
+    "encrypt_verify_rpc",
+    "external_check_cidrs",
+    "feature_level_max",
+    "http_config.allowed_hosts",
+    "http_config.protocol",
+    "log_engine",
+    "log_engine_name",
+    "performance.response_cache_mb",
+    "performance.view_cache_mb",
+    "plugins",
+    "reported_version",
+    "restart_grace",
+    "secrets",
+    "storage_cache_mb",
+    "storage_engine",
+)
+
+#: The text and the remedy, by topic.
+_WARNINGS = {
+    "config-keys": (
+        "Consul does not start with these settings",
+        "Give it a configuration without them, and try that with `consul validate`.",
+    ),
+    "config-files": ("Consul does not read these files", "Give it their content as HCL or JSON."),
+    "check-types": (
+        "Consul cannot run these checks, so they stay critical",
+        "Replace or deregister them.",
+    ),
+    "definition-fields": ("Consul does not have these fields", "See that nothing depends on them."),
+    "plugin-services": ("these services of plugins end", "Register them over HTTP or in a file."),
+    "check-states": (
+        "as at each of its starts, Consul makes these checks critical until they have run",
+        "Their services leave discovery for up to an interval, and sessions that name them end.",
+    ),
+    "agent-tokens": (
+        "Consul will lack these tokens, which were set over HTTP",
+        "Put them into acl.tokens.",
+    ),
+}
+
+_NAMES_SHOWN = 20
+
+
+class Loss(msgspec.Struct, frozen=True, rename="pascal"):
+    """A finding, as the commands print it."""
+
+    level: str
+    topic: str
+    text: str
+    remedy: str
+
+
+def losses_of(agent: AgentFacade, records: Records, version: Version) -> list[Loss]:
+    """Blocks: it reads the configuration files."""
+    kept = records.kept(agent.config.data_dir)
+    kept_ids = {each.definition.id for each in kept.services}
+    found = [
+        *_of_configuration(agent),
+        *_of_checks(kept.checks, version),
+        *_of_fields(kept, version),
+        *(("agent-tokens", kind) for kind in _lost_tokens(agent, version)),
+        *(
+            ("plugin-services", each.definition.id)
+            for each in records.services
+            if each.definition.id not in kept_ids
+        ),
+    ]
+    return [
+        Loss("warning", topic, f"On {agent.node_name}, {text}: {_listed(names)}.", remedy)
+        for topic, (text, remedy) in _WARNINGS.items()
+        if (names := sorted(name for of, name in found if of == topic))
+    ]
+
+
+def _listed(names: Sequence[str]) -> str:
+    more = len(names) - _NAMES_SHOWN
+    return ", ".join(names[:_NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")
+
+
+def _of_configuration(agent: AgentFacade) -> Iterator[tuple[str, str]]:
+    loaded, sources, _, _ = examine_flags(agent.flags, agent.plugins)
+    if agent.flags.plugin_dirs:
+        yield "config-keys", "-plugin-dir"
+    for watch in loaded.watches:
+        if watch.plugin_handler:
+            yield "config-keys", f"the watch handler {watch.plugin_handler}"
+    for source in sources:
+        path = Path(source.name)
+        if (
+            path.is_file()
+            and path.suffix not in (".json", ".hcl")
+            and not agent.flags.config_format
+        ):
+            yield "config-files", source.name
+            continue
+        for key in source.written():
+            if any(f"{key}.".startswith(f"{own}.") for own in OWN_KEYS):
+                yield "config-keys", f"{key} ({source.locate(key)})"
+
+
+def _of_checks(checks: Iterable[LocalCheck], version: Version) -> Iterator[tuple[str, str]]:
+    for check in checks:
+        is_filed, definition = check.source == FROM_FILE, check.definition
+        keeps_state = definition.ttl_ns or (is_filed and definition.status == PASSING)
+        if not can_run(check, version):
+            name = f"check {definition.id} ({check.type_name})"
+            yield "config-keys" if is_filed else "check-types", name
+        elif check.status != CRITICAL and not keeps_state:
+            yield "check-states", definition.id
+
+
+def _of_fields(records: Records, version: Version) -> Iterator[tuple[str, str]]:
+    for group in records.services, records.checks:
+        for each in group:
+            topic = "config-keys" if each.source == FROM_FILE else "definition-fields"
+            for name in lost_members(each, version):
+                yield topic, f"{name} of {each.definition.id}"
+
+
+def _lost_tokens(agent: AgentFacade, version: Version) -> Iterator[str]:
+    stored_since = {
+        "agent_recovery": (1, 11),
+        "config_file_service_registration": (1, 15),
+        "dns": (1, 17),
+    }
+    is_stored = agent.config.acl.enable_token_persistence
+    for kind in agent.tokens.replaced_kinds():
+        if kind != "plugins" and (not is_stored or version < stored_since.get(kind, ())):
+            yield kind

@@ -1,0 +1,117 @@
+"""Writes the `raft` directory of a Consul server: one snapshot, and no log.
+
+Consul restores the snapshot before it serves, and takes its peers from there. All servers must have
+the same index, or each would take other entries of the first term for its own.
+
+The barrier keeps Consul from starting. It goes last and returns first, so Consul never starts with
+a partial or withdrawn state. The functions block, and raise `OSError`.
+"""
+
+from __future__ import annotations
+
+import lzma
+import os
+import shutil
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import IO, Any
+
+import msgspec
+
+from registry.config.data_dir import FENCE_FILE, MOVED, fence_text
+from registry.features.from_consul.hand_back.directory import new_replaced_folder
+from registry.runtime.background import Unthrottled
+from registry.runtime.private_files import (
+    make_private_directory,
+    open_private,
+    remove_tree,
+    replace_private_file,
+    sync_directory,
+)
+from registry.state.backup.consul.exporter import Target
+from registry.state.backup.consul.versions import Version
+from registry.state.backup.dump import StateDump
+
+_BARRIER = "raft/raft.db"
+_SNAPSHOT = "raft/snapshots/from-registry"
+
+#: Consul keeps its term in the log's database, so its first leader has this one.
+_TERM = 1
+
+
+def write(
+    data_dir: Path, dump: StateDump, servers: Sequence[Mapping[str, Any]], version: Version
+) -> None:
+    """Call `withdraw` first. `servers` are as in `/v1/operator/raft/configuration`."""
+    from registry.features.from_consul.snapshot.export import write_state  # clients never need it
+
+    folder = data_dir / _SNAPSHOT
+    for each in (folder.parent, folder):
+        make_private_directory(each)
+    with open(folder / "state.bin", "w+b", opener=open_private) as state:
+        # Consul's first leader would remove the nodes that are not in its pool yet.
+        write_state(dump, state, Target(version, omits_serf_health=True), Unthrottled())
+        state.flush()
+        os.fsync(state.fileno())
+        size = state.tell()
+        state.seek(0)
+        checksum = crc64(state)
+    configuration = [
+        {"Suffrage": 0 if each["Voter"] else 1, "ID": each["ID"], "Address": each["Address"]}
+        for each in servers
+    ]
+    meta = {
+        "Version": 1,
+        "ID": folder.name,
+        "Index": dump.index,
+        "Term": _TERM,
+        "Configuration": {"Servers": configuration},
+        "ConfigurationIndex": 1,
+        "Size": size,
+        "CRC": checksum,
+    }
+    replace_private_file(folder / "meta.json", msgspec.json.encode(meta))
+    for each in (folder, folder.parent, data_dir / "raft"):
+        sync_directory(each)
+    (data_dir / _BARRIER).rmdir()
+    sync_directory(data_dir / "raft")
+
+
+def withdraw(data_dir: Path) -> None:
+    """Keep Consul from starting, and remove the snapshot."""
+    raft = data_dir / "raft"
+    # After a move in place, Consul's former log is still here. Its fence, `peers.json`, goes last.
+    is_fenced = fence_text(data_dir).startswith(MOVED)
+    if is_fenced:
+        aside = new_replaced_folder(data_dir)
+        for path in list(raft.iterdir()):
+            if path.stem != "peers":
+                shutil.move(path, aside)
+    for each in (raft, data_dir / _BARRIER):
+        make_private_directory(each)
+    sync_directory(raft)
+    if is_fenced:
+        shutil.move(data_dir / FENCE_FILE, aside)
+    remove_tree(data_dir / _SNAPSHOT, ignore_errors=False)
+
+
+def peers(data_dir: Path) -> list[dict[str, Any]]:
+    """Return the servers with which Consul would start; none if it cannot start."""
+    meta = data_dir / _SNAPSHOT / "meta.json"
+    if (data_dir / _BARRIER).exists() or not meta.exists():
+        return []
+    return list(msgspec.json.decode(meta.read_bytes())["Configuration"]["Servers"])
+
+
+def crc64(file: IO[bytes]) -> bytes:
+    """Return the CRC-64 (ECMA) of a file that is not empty, highest byte first.
+
+    The standard library has it only as the check of an xz stream. That ends with the check, an
+    index, and a footer of 12 bytes with the size of the index (The .xz File Format, section 2.1).
+    """
+    compressor = lzma.LZMACompressor(check=lzma.CHECK_CRC64, preset=0)
+    while piece := file.read(1 << 20):
+        compressor.compress(piece)
+    end = compressor.flush()
+    index_bytes = 4 * (int.from_bytes(end[-8:-4], "little") + 1)
+    return end[: -12 - index_bytes][-8:][::-1]

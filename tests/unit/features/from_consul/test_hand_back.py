@@ -1,0 +1,235 @@
+"""An agent writes Consul's files. `tests/from_consul` starts a real Consul on them."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import os
+from contextlib import AbstractAsyncContextManager, suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from registry.agent.local.preparing import complete_service
+from registry.agent.records import FROM_API, LocalService
+from registry.cli.from_consul.client_back import PATH
+from registry.config.data_dir import CANARY_FILE, MOVED, has_consul_run, own_directory
+from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.config.key_table import KEYS
+from registry.features.from_consul.client.formats import read_service_file
+from registry.features.from_consul.hand_back import directory, formats, keeper, losses, raft
+from registry.testing.in_process import InProcessAgent, agent_in_process
+from registry.values.catalog import Locality, ServicePort, Weights
+from support.timing.waiting import until
+
+REGISTER, FREEZE = "/v1/agent/service/register", "/v1/operator/freeze?stage="
+
+
+@pytest.fixture(autouse=True)
+def _quick_refresh(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(keeper, "REFRESH_S", 0.01)
+
+
+@pytest.fixture(params=["never Consul's", "taken over"])
+def data_dir(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
+    if request.param == "taken over":
+        (tmp_path / "services").mkdir()
+    return tmp_path
+
+
+def client(data_dir: Path, **keys: Any) -> AbstractAsyncContextManager[InProcessAgent]:
+    keys["performance"] = {"rpc_hold_timeout": "1ms"}
+    return agent_in_process(arguments=(), data_dir=data_dir, config=keys)
+
+
+def server(data_dir: Path) -> AbstractAsyncContextManager[InProcessAgent]:
+    return agent_in_process(arguments=("-server", "-bootstrap"), data_dir=data_dir)
+
+
+async def register(agent: InProcessAgent, name: str, **check: Any) -> bool:
+    body = {"Name": name, "Checks": [check] if check else []}
+    return (await agent.http.put(REGISTER, json=body)).is_success
+
+
+def paths(folder: Path, pattern: str) -> list[Path]:
+    return list(folder.glob(pattern))
+
+
+def contents(folder: Path) -> list[Any]:
+    return [json.loads(path.read_bytes()) for path in folder.iterdir() if path.is_file()]
+
+
+def services_in(data_dir: Path) -> set[str]:
+    return {each["Service"]["ID"] for each in contents(data_dir / "services")}
+
+
+async def test_the_files_have_exactly_the_acknowledged_services(tmp_path: Path) -> None:
+    acknowledged: set[str] = set()
+
+    async def keep_registering(prefix: str) -> None:
+        for number in range(1000):
+            if not await register(agent, name := f"{prefix}{number}"):
+                return
+            acknowledged.add(name)
+
+    async with client(tmp_path) as agent:
+        await register(agent, "first")
+        await asyncio.gather(*map(keep_registering, "abcd"), agent.http.put(PATH))
+        assert not (await agent.http.put("/v1/agent/service/deregister/first")).is_success
+    assert services_in(tmp_path) == {"first", *acknowledged}
+    assert not any(path.stat().st_mode & 0o077 for path in paths(tmp_path, "services/*"))
+
+
+async def test_a_restart_an_undo_and_a_run_of_consul(data_dir: Path) -> None:
+    async with client(data_dir) as agent:
+        node_id = agent.node.node_id
+        await register(agent, "web", TTL="1h")
+        await register(agent, "udp", UDP="127.0.0.1:1", Interval="1h")
+        assert (await agent.http.put(PATH)).json()["Written"]
+    async with client(data_dir) as agent:
+        assert not await register(agent, "refused")
+        await agent.http.put("/v1/agent/check/warn/service:web")
+        await until(lambda: contents(data_dir / "checks/state")[0]["Status"] == "warning")
+        await agent.http.delete(PATH)
+        assert await register(agent, "new")
+    async with client(data_dir) as agent:
+        assert (await agent.http.get("/v1/agent/checks")).json()["service:udp"]["Type"] == "udp"
+        await agent.http.put("/v1/agent/service/deregister/udp")
+        await agent.http.put(PATH)
+        await agent.http.put("/v1/agent/check/pass/service:web")
+    assert services_in(data_dir) == {"web", "new"}
+
+    (data_dir / CANARY_FILE).unlink()
+    next(path for path in paths(data_dir, "services/*") if b'"new"' in path.read_bytes()).unlink()
+    async with client(data_dir) as agent:
+        assert agent.node.node_id == node_id
+        assert await register(agent, "last")
+        assert set((await agent.http.get("/v1/agent/services")).json()) == {"web", "last"}
+        assert (await agent.http.get("/v1/agent/health/service/id/web")).status_code == 200
+    left = {path.name for path in paths(data_dir, "*") if not path.name.startswith("replaced-")}
+    assert left == {"registry", "node-id", "serf", "services", "checks"}
+
+
+async def test_losses_are_named_and_leave_no_service_unchecked(tmp_path: Path) -> None:
+    async def named(version: str) -> dict[str, str]:
+        found = (await agent.http.get(PATH, params={"version": version})).json()["Findings"]
+        return {each["Topic"]: each["Text"].split(": ")[1] for each in found}
+
+    async with client(tmp_path, restart_grace="5s") as agent:
+        await register(agent, "udp", UDP="127.0.0.1:1", Interval="1h", SuccessBeforePassing=9)
+        lasting = {"Interval": "1h", "Status": "passing", "FailuresBeforeCritical": 9}
+        await register(agent, "web", HTTP="http://127.0.0.1:1", ExpectText="ok", **lasting)
+        found = await named("1.8.4")
+        assert found.pop("config-keys").startswith("restart_grace (")
+        assert found == {
+            "check-types": "check service:udp (udp).",
+            "check-states": "service:web.",
+            "definition-fields": "ExpectText of service:web.",
+        }
+        assert "check-types" not in await named("1.21")
+        assert not (tmp_path / "checks").exists()
+        await agent.http.put(PATH)
+    checks = {each["Check"]["CheckID"]: each for each in contents(tmp_path / "checks")}
+    assert checks["service:udp"]["ChkType"] is None
+
+
+async def test_a_server_withdraws_its_snapshot_when_it_takes_writes_again(tmp_path: Path) -> None:
+    (tmp_path / "server_metadata.json").write_text('{"last_seen_unix": 1}')
+    async with server(tmp_path) as agent:
+        await agent.http.put(FREEZE + "frozen")
+        assert (await agent.http.put(PATH + "?version=1.8")).status_code == 409
+        await agent.http.put(FREEZE + "handed-over")
+        (peer,) = (await agent.http.put(PATH + "?version=1.8")).json()["Servers"]
+        assert peer["ID"] == agent.node.node_id
+        assert not (tmp_path / "server_metadata.json").exists()
+        await agent.http.put(FREEZE + "none")
+        await until(lambda: not (tmp_path / "handed-back").exists())
+    assert (tmp_path / "raft/raft.db").is_dir()
+    assert not paths(tmp_path, "raft/snapshots/*")
+
+
+def has_crashed(step: int, work: Any, data_dir: Path) -> bool:
+    """Run `work`, and end it before this one of its changes to a directory."""
+    steps = count()
+
+    def crashing(function: Any) -> Any:
+        def call(*arguments: Any, **options: Any) -> Any:
+            if next(steps) == step:
+                raise SystemExit
+            return function(*arguments, **options)
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch, suppress(SystemExit):
+        for name in ("rename", "replace", "unlink", "mkdir", "rmdir"):
+            patch.setattr(os, name, crashing(getattr(os, name)))
+        patch.setattr(os, "fsync", lambda _: None)
+        work(data_dir)
+        return False
+    return True
+
+
+def directory_with(root: Path, *names: str) -> Path:
+    for name in names:
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).touch()
+    return root
+
+
+def test_consul_is_fenced_at_each_step_that_sets_its_former_log_aside(tmp_path: Path) -> None:
+    names = ("raft/raft.db", "raft/peers.json", "raft/snapshots/old", "registry/layout-1")
+    for step in count():
+        root = directory_with(tmp_path / str(step), *names)
+        (root / "raft/peers.json").write_bytes(MOVED)
+        if not has_crashed(step, raft.withdraw, root):
+            break
+        assert (root / "raft/peers.json").exists() or (root / "raft/raft.db").is_dir()
+        raft.withdraw(root)
+        assert os.listdir(root / "raft") == ["raft.db"]
+        assert list(root.glob("replaced-*/snapshots/old"))
+    assert step > 3
+
+
+def test_a_crash_while_our_files_move_is_cured_by_the_next_start(tmp_path: Path) -> None:
+    for step in count():
+        root = directory_with(tmp_path / str(step), "layout-1", "handed-back", "plugins/a", "views")
+        if not has_crashed(step, directory.take_back, root):
+            break
+        assert own_directory(root) == root / "registry"
+        if has_consul_run(root):
+            directory.take_back(root)
+        assert os.listdir(root) == ["registry"]
+        assert sorted(os.listdir(root / "registry")) == ["layout-1", "plugins", "views"]
+    assert step > 3
+
+
+def test_a_service_is_read_as_it_was_written() -> None:
+    given = ServiceDefinition(
+        name="web", tags=("a",), address="10.0.0.1", meta={"k": "v"}, weights=Weights(3, 2),
+        locality=Locality("r", "z"), enable_tag_override=True, token="t", connect={"Native": True},
+    )  # fmt: skip
+    named = ServiceDefinition(name="n", ports=(ServicePort("a", 1, True),), weights=Weights())
+    for service in map(complete_service, (given, named)):
+        _, content = formats.service_file(LocalService(service, service, FROM_API), (1, 22))
+        assert read_service_file(content, (), pytest.fail).service == service
+
+
+def test_each_field_of_a_check_is_written_or_named() -> None:
+    elsewhere = {
+        "service_id",
+        "token",
+        "status",
+        "h2ping_use_tls",
+        "plugin_type",
+        "plugin_settings",
+    }
+    known = {*formats.CHECK_MEMBERS, *elsewhere}
+    assert set(CheckDefinition.__struct_fields__) <= known
+    assert set(losses.OWN_KEYS) <= set(KEYS)
+
+
+def test_the_checksum_has_the_published_check_value() -> None:
+    assert raft.crc64(io.BytesIO(b"123456789")).hex() == "995dc9bbdf1939fa"
