@@ -80,17 +80,17 @@ class Beside:
 
     def client_back(self, number: int) -> None:
         ours, consul = self._fleet.clients[number], self._fleet.old.clients[number]
-        with _shell_command(lambda _: _swap(ours, consul), consul.name) as start:
-            _run(ours, ["to-consul", "client", _version_flag(), f"-start-command={start}"])
+        with shell_command(lambda _: swap(ours, consul), consul.name) as start:
+            run_with_kills(ours, ["to-consul", "client", version_flag(), f"-start-command={start}"])
         self._fleet.clients[number] = consul
 
     def _switch(
         self, words: list[str], steps: Sequence[str], source: AgentCluster, target: AgentCluster
     ) -> None:
         fleet, servers = self._fleet, {each.name: each for each in source.servers}
-        with _shell_command(lambda name: servers[name].kill()) as stop:
+        with shell_command(lambda name: servers[name].kill()) as stop:
             words = [*words, f"-stop-command={stop}", f"http://{fleet.old.servers[0].http_address}"]
-            _run(fleet.new.servers[0], words, steps if self._kills else ())
+            run_with_kills(fleet.new.servers[0], words, steps if self._kills else ())
         assert not any(each.is_running for each in source.servers)
         for client in fleet.clients:
             _point_at(client, target)
@@ -149,9 +149,9 @@ class InPlace:
 
     def back(self) -> None:
         pairs = {pair[0].name: pair for pair in zip(self._ours, self._consuls, strict=True)}
-        with _shell_command(lambda name: _swap(*pairs[name])) as swap:
-            words = ["to-consul", "run", "-in-place", _version_flag(), f"-swap-command={swap}"]
-            _run(self._ours[0], words, BACK_IN_PLACE_STEPS if self._kills else ())
+        with shell_command(lambda name: swap(*pairs[name])) as line:
+            words = ["to-consul", "run", "-in-place", version_flag(), f"-swap-command={line}"]
+            run_with_kills(self._ours[0], words, BACK_IN_PLACE_STEPS if self._kills else ())
         assert all(each.is_running for each in self._consuls)
 
 
@@ -160,17 +160,17 @@ def _point_at(agent: AgentProcess, cluster: AgentCluster) -> None:
     agent.write_config(path.name, json.loads(path.read_text()) | joining(*cluster.servers))
 
 
-def _swap(ours: AgentProcess, consul: AgentProcess) -> None:
+def swap(ours: AgentProcess, consul: AgentProcess) -> None:
     ours.kill()
     if not consul.is_running:
         consul.start(wait=False)
 
 
-def _version_flag() -> str:
+def version_flag() -> str:
     return f"-consul-version={'.'.join(map(str, consul_version()))}"
 
 
-def _run(agent: AgentProcess, words: Sequence[str], kills: Sequence[str] = ()) -> None:
+def run_with_kills(agent: AgentProcess, words: Sequence[str], kills: Sequence[str] = ()) -> None:
     """Run a command of ours. Kill one run at each of these steps, and let the last one finish."""
     command = [sys.executable, "-m", "registry", *words[:2], f"-http-addr={agent.http_address}"]
     command += [f"-token={MASTER_TOKEN}", *words[2:]]
@@ -198,7 +198,7 @@ def _run(agent: AgentProcess, words: Sequence[str], kills: Sequence[str] = ()) -
 
 
 @contextmanager
-def _shell_command(action: Callable[[str], None], name: str = "{name}") -> Iterator[str]:
+def shell_command(action: Callable[[str], None], name: str = "{name}") -> Iterator[str]:
     """Yield a command that waits for `action(name)` in this process, as `systemctl` would."""
     is_over = threading.Event()
 

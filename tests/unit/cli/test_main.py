@@ -49,6 +49,9 @@ SOURCE_FLAGS = (
     "source-ca-file source-ca-path source-client-cert source-client-key source-tls-server-name "
     "source-token source-token-file"
 )
+TO_CONSUL_FLAGS = "accept client consul-version in-place " + SOURCE_FLAGS.replace(
+    "source", "consul"
+)
 CLIENT_FLAGS = {
     "http-addr", "token", "token-file", "ca-file", "ca-path", "client-cert", "client-key",
     "tls-server-name",
@@ -256,6 +259,10 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
               SERVER_FLAGS),
     "why": ("format tag", SERVER_FLAGS),
     "drain": ("id node zone reason ttl force", SERVER_FLAGS),
+    "to-consul abort": ("force", CLIENT_FLAGS),
+    "to-consul check": (f"format {TO_CONSUL_FLAGS}", CLIENT_FLAGS),
+    "to-consul run": (f"ignore-differences stop-command swap-command wait {TO_CONSUL_FLAGS}", CLIENT_FLAGS),
+    "to-consul status": ("format", CLIENT_FLAGS),
     "undrain": ("id node zone reason", SERVER_FLAGS),
     "override list": ("format", SERVER_FLAGS),
     "override remove": ("id node zone reason force", SERVER_FLAGS),

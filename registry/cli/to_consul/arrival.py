@@ -1,0 +1,122 @@
+"""The end of a switch: whether the client agents reach Consul, and what is left to clean up."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any
+
+from registry.cli.command import CommandError
+from registry.cli.from_consul.clusters import PROBE_TIMEOUT_S, TIMEOUT_S, guesses, members_of, read
+from registry.cli.from_consul.comparison import sample
+from registry.cli.from_consul.findings import some
+from registry.cli.from_consul.stopping import polls
+from registry.cli.output import say_outline, warn
+from registry.cli.to_consul.handover import NO_TOKEN, PLAN_PATH, Plan, program_at
+from registry.client import Client
+from registry.errors import RegistryError
+from registry.membership.addresses import parse_address
+
+#: So many client agents are asked at their own HTTP API.
+ASKED_MAX = 32
+
+_REMEDY = (
+    "Their logs say why. Open the RPC port of Consul's servers, and see that both sides trust each "
+    "other's certificates."
+)
+
+
+class Arrivals:
+    """Finds the client agents that have called Consul's servers, which keep no list of callers.
+
+    A client has called if it answers a consistent read, which our servers refuse by now. If its
+    HTTP API cannot be reached, a new coordinate shows it. Each client sends one every 15 to 30 s.
+    """
+
+    def __init__(self, consul: Client, plan: Plan) -> None:
+        self._consul, self._plan = consul, plan
+        self._first_coordinates = self._coordinates()
+        self.unseen = set(plan.clients)
+        #: Those of them whose own API has answered with an error.
+        self.failing: set[str] = set()
+
+    @property
+    def has_none(self) -> bool:
+        return bool(self.unseen) and len(self.unseen) == len(self._plan.clients)
+
+    def await_first(self, wait_s: float) -> None:
+        for _ in polls(wait_s, interval_s=0.2):
+            self._look()
+            if not self.has_none:
+                return
+
+    def await_all(self, wait_s: float) -> None:
+        for _ in polls(wait_s, interval_s=1):
+            self._look()
+            if not self.unseen:
+                return
+
+    def error(self) -> CommandError:
+        return CommandError(
+            f"No client agent was seen to reach Consul's servers: {some(self.unseen)}. {_REMEDY} "
+            "Then run this again; with -wait=0 if you know that they do."
+        )
+
+    def _look(self) -> None:
+        with suppress(RegistryError):
+            first = self._first_coordinates
+            self.unseen -= {
+                name for name, it in self._coordinates().items() if it != first.get(name)
+            }
+        with ThreadPoolExecutor(ASKED_MAX) as pool:
+            list(pool.map(self._ask, sample(sorted(self.unseen), ASKED_MAX)))
+
+    def _coordinates(self) -> dict[str, Any]:
+        # 401: coordinates are turned off.
+        answer = self._consul.get("/v1/coordinate/nodes", accept=(200, 401), timeout=TIMEOUT_S)
+        return {it["Node"]: it["Coord"] for it in answer.json()} if answer.status == 200 else {}
+
+    def _ask(self, name: str) -> None:
+        plan = self._plan
+        host, _ = parse_address(plan.clients[name])
+        if any(server.host == host for server in (*plan.servers, *plan.consuls)):
+            return  # the server would answer
+        for api in guesses(self._consul, host, f"client.{plan.datacenter}.consul"):
+            if program_at(api) == "consul":
+                try:
+                    api.get(
+                        PLAN_PATH,
+                        {"consistent": True, "keys": True},
+                        headers=NO_TOKEN,  # a member chooses its address
+                        accept=(200, 403, 404),
+                        timeout=PROBE_TIMEOUT_S,
+                    )
+                    self.unseen.discard(name)
+                except RegistryError:
+                    self.failing.add(name)
+                return
+
+
+def finish(consul: Client, plan: Plan, arrivals: Arrivals, wait_s: float) -> bool:
+    """Return whether all clients have called. Raises `CommandError` if none has."""
+    say_outline("Waiting for the client agents")
+    if wait_s:
+        arrivals.await_all(wait_s)
+        if arrivals.has_none:
+            raise arrivals.error()
+    _fail_absent_nodes(consul, plan)
+    consul.delete(PLAN_PATH, timeout=TIMEOUT_S)
+    if is_partial := bool(wait_s and arrivals.unseen):
+        warn(f"These client agents were not seen to call: {some(arrivals.unseen)}. {_REMEDY}")
+    return not is_partial
+
+
+def _fail_absent_nodes(consul: Client, plan: Plan) -> None:
+    """The copy has no passing `serfHealth`, so a node that has died since would stay healthy."""
+    agents = {*plan.clients, *(server.name for server in plan.servers)}
+    absent = agents - {member.name for member in members_of(consul)}
+    check = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "critical"}
+    for node in read(consul, "/v1/catalog/nodes") if absent else ():
+        if node["Node"] in absent:
+            body = {"Node": node["Node"], "SkipNodeUpdate": True, "Check": check}
+            consul.put("/v1/catalog/register", json_body=body, timeout=TIMEOUT_S)

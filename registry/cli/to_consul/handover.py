@@ -1,0 +1,176 @@
+"""Our side of the switch: the plan, and the stages of the freeze (`registry.state.freeze`).
+
+**No write is lost.** The copy is made while our servers are frozen. Clients can reach Consul only
+after the hand-over, and from then on our servers answer only stale reads, also after a restart.
+
+**A run can be killed at any time.** It keeps nothing on its own machine. The plan is a key, which
+the copy carries to Consul. Before the hand-over a run makes a new copy, and afterwards never.
+
+**Two runs do not disturb each other.** Each sets the freeze anew, and that index is its claim. The
+hand-over and an abort are check-and-sets, so only the latest claim counts.
+"""
+
+from __future__ import annotations
+
+import base64
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import BinaryIO, NamedTuple
+
+import msgspec
+
+from registry.cli.command import CommandError
+from registry.cli.commands.snapshot import verify_file
+from registry.cli.from_consul.clusters import (
+    PROBE_TIMEOUT_S,
+    SNAPSHOT_TIMEOUT_S,
+    TIMEOUT_S,
+    read,
+)
+from registry.cli.from_consul.steps import OldServer
+from registry.cli.output import say_now, say_outline
+from registry.client import AgentUnreachable, ApiError, Client
+from registry.errors import RegistryError
+from registry.values.consul_report import ConsulReport
+
+PLAN_KEY = "registry-to-consul"
+PLAN_PATH = f"/v1/kv/{PLAN_KEY}"
+FREEZE_PATH = "/v1/operator/freeze"
+
+NO_TOKEN = {"X-Consul-Token": ""}
+
+THAWED = "The registry's servers take writes again, and nothing is lost."
+
+
+class Overtaken(CommandError):
+    def __init__(self) -> None:
+        super().__init__("Another `to-consul` command has taken over. Leave the switch to it.")
+
+
+class Plan(msgspec.Struct, frozen=True, kw_only=True):
+    """What a later run must know when our servers no longer answer."""
+
+    datacenter: str
+    servers: tuple[OldServer, ...]
+    #: Consul's servers; none for a switch in place.
+    consuls: tuple[OldServer, ...] = ()
+    #: In place: the URL and the TLS name of each server's HTTP API.
+    apis: dict[str, tuple[str, str]] = {}
+    #: The oldest version among Consul's servers.
+    version: str
+    #: The gossip address of each client agent that is alive.
+    clients: dict[str, str] = {}
+
+
+class StoredPlan(NamedTuple):
+    plan: Plan
+    modify_index: int
+    #: Only in Consul: whether our servers have handed over to this copy.
+    is_final: bool
+
+
+def plan_in(cluster: Client, *, stale: bool = False) -> StoredPlan | None:
+    if not (entries := read(cluster, PLAN_PATH, stale=stale)):
+        return None
+    try:
+        plan = msgspec.json.decode(base64.b64decode(entries[0]["Value"] or ""), type=Plan)
+    except msgspec.MsgspecError as error:
+        raise CommandError(f"The switch needs the key {PLAN_KEY}. Move its value away.") from error
+    return StoredPlan(plan, entries[0]["ModifyIndex"], bool(entries[0]["Flags"]))
+
+
+def program_at(agent: Client) -> str:
+    """Return "registry", "consul", or "" without an answer. It needs no token and no leader."""
+    try:
+        agent.request("OPTIONS", FREEZE_PATH, headers=NO_TOKEN, timeout=PROBE_TIMEOUT_S)
+    except AgentUnreachable:
+        return ""
+    except ApiError as error:
+        return "consul" if error.status == 404 else ""
+    return "registry"
+
+
+def save_copy(ours: Client, version: str, file: BinaryIO) -> None:
+    """Fill the file with a snapshot for Consul.
+
+    Consul's leader would remove each node that has the check `serfHealth` and has not joined yet,
+    with its sessions. It adds the check again at the join.
+    """
+    options = {"version": version, "omit-serf-health": True}
+    file.writelines(ours.stream("/v1/snapshot/consul", options, timeout=SNAPSHOT_TIMEOUT_S))
+    file.flush()
+
+
+def report_in(copy: BinaryIO) -> ConsulReport:
+    copy.seek(0)
+    return msgspec.convert(verify_file(copy)["Report"], ConsulReport)
+
+
+class Handover:
+    """The freeze as this command has last seen it. A change raises `Overtaken` if that is old."""
+
+    def __init__(self, ours: Client) -> None:
+        self.ours = ours
+        self.stage, self.index = self._read(stale=True)
+        self._paused_at: float | None = None
+        if self.stage != "handed-over":  # afterwards there may be no quorum
+            self.stage, self.index = self._read(consistent=True)
+
+    def _read(self, **mode: bool) -> tuple[str, int]:
+        found = self.ours.get(FREEZE_PATH, mode, timeout=TIMEOUT_S).json()
+        return found["Stage"], found["ModifyIndex"]
+
+    def set_stage(self, stage: str) -> None:
+        change = {"stage": stage, "cas": self.index}
+        try:
+            answer = self.ours.put(FREEZE_PATH, change, timeout=TIMEOUT_S)
+        except ApiError:
+            self.validate_claim()
+            raise
+        self.stage, self.index = stage, answer.json()["ModifyIndex"]
+
+    def validate_claim(self) -> None:
+        if self._read(consistent=True)[1] != self.index:
+            raise Overtaken
+
+    def await_stage_at(self, server: Client) -> None:
+        waiting = {"stale": True, "index": self.index - 1}
+        server.get(FREEZE_PATH, waiting, timeout=TIMEOUT_S)
+
+    def plan(self, consuls: tuple[OldServer, ...]) -> Plan:
+        """Return the plan of the frozen servers, which must be one for these Consul servers."""
+        stored = plan_in(self.ours, stale=self.stage == "handed-over")
+        if stored is None or stored.plan.consuls != consuls:
+            raise CommandError(
+                "The servers are frozen, but not for this switch. See `registry to-consul status`."
+            )
+        return stored.plan
+
+    @contextmanager
+    def frozen(self, plan: Plan) -> Iterator[None]:
+        """Freeze, and hand over after the block. An error in the block ends the freeze."""
+        say_outline("Freezing writes")
+        if self.stage == "none":
+            self.ours.put(PLAN_PATH, body=msgspec.json.encode(plan), timeout=TIMEOUT_S)
+            self._paused_at = time.monotonic()
+        self.set_stage("frozen")
+        try:
+            self.plan(plan.consuls)
+            self.await_stage_at(self.ours)  # the comparison makes stale reads
+            yield
+        except (CommandError, RegistryError, OSError, KeyboardInterrupt) as error:
+            with suppress(RegistryError):
+                self.thaw()
+                raise CommandError(f"{str(error) or 'Interrupted.'}\n{THAWED}") from error
+            raise
+        say_outline("Handing over")
+        self.set_stage("handed-over")
+
+    def thaw(self) -> None:
+        self.set_stage("none")
+        self.ours.delete(PLAN_PATH, timeout=TIMEOUT_S)
+
+    def report_pause(self) -> None:
+        if self._paused_at is not None:
+            say_now(f"    Writes were paused for {time.monotonic() - self._paused_at:.1f} s.")

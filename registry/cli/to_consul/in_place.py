@@ -1,0 +1,158 @@
+"""Swaps the program on the same servers. Each writes Consul's data directory from its own state.
+
+No server is swapped before all have written theirs, so Consul never starts blank.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import tempfile
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass
+
+from registry.cli.command import CommandError
+from registry.cli.from_consul.client_back import PATH
+from registry.cli.from_consul.clusters import SNAPSHOT_TIMEOUT_S, TIMEOUT_S
+from registry.cli.from_consul.comparison import sample
+from registry.cli.from_consul.findings import some
+from registry.cli.from_consul.steps import OldServer
+from registry.cli.from_consul.stopping import BY_HAND_TIMEOUT_S, STOP_TIMEOUT_S, command_line, polls
+from registry.cli.from_consul.switch import SEEDS_MAX, join_error, patiently
+from registry.cli.output import say_now, say_outline
+from registry.cli.processes import exit_text
+from registry.cli.to_consul.arrival import Arrivals, finish
+from registry.cli.to_consul.handover import PLAN_PATH, THAWED, Handover, Plan, plan_in, program_at
+from registry.client import Client
+from registry.errors import RegistryError
+
+#: How long a server may be silent while the swap command of an earlier run is at work.
+SWAP_S = 10.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class InPlace:
+    #: The server at -http-addr, whichever program it runs.
+    entry: Client
+    #: Returns the plan, or raises `CommandError` if the switch must not begin.
+    check: Callable[[Handover], Plan]
+    swap_command: str
+    wait_s: float
+
+    def run(self, handover: Handover | None) -> bool:
+        """`handover` is None if Consul runs there. Returns whether all clients have called."""
+        if handover is not None:
+            if handover.stage != "handed-over":
+                with handover.frozen(self.check(handover)):
+                    pass  # a server writes the copy only when it has handed over
+            self._write_and_swap(handover)
+        say_outline("Waiting for Consul's leader")
+        try:
+            stored = patiently(lambda: plan_in(self.entry))
+        except RegistryError as error:
+            raise CommandError(f"{error}\nSee that Consul runs on all servers.") from error
+        if stored is None:
+            deleted_at = self.entry.get(PLAN_PATH, accept=(404,), timeout=TIMEOUT_S).index
+            if handover is not None and deleted_at < handover.index:
+                raise CommandError(
+                    "Consul lacks the copy. Stop it at once, and check its data_dir."
+                )
+            return True  # another run has finished
+        plan = stored.plan
+        if handover is not None:
+            handover.report_pause()
+        else:
+            self._swap(plan, settled_programs(_apis(self.entry, plan)))
+        if plan.clients:  # only to save time: Consul has the members in its files
+            join_error(self.entry, sample(list(plan.clients.values()), SEEDS_MAX))
+        return finish(self.entry, plan, Arrivals(self.entry, plan), self.wait_s)
+
+    def _write_and_swap(self, handover: Handover) -> None:
+        plan = handover.plan(consuls=())
+        apis = _apis(self.entry, plan)
+        programs = settled_programs(apis)
+        if "consul" not in programs.values():
+            say_outline("Writing Consul's data directories")
+            try:
+                with ThreadPoolExecutor(len(apis)) as pool:
+                    written = list(pool.map(lambda api: _write(api, handover, plan), apis.values()))
+                if any(each != written[0] for each in written):
+                    raise CommandError("The servers have written different snapshots.")
+            except (CommandError, RegistryError) as error:
+                with suppress(CommandError, RegistryError):
+                    undo(handover, plan)
+                advice = THAWED if handover.stage == "none" else "All servers must run."
+                raise CommandError(f"{error}\n{advice}") from error
+        self._swap(plan, programs)
+
+    def _swap(self, plan: Plan, programs: Mapping[str, str]) -> None:
+        apis = _apis(self.entry, plan)
+        if not (left := [each for each in plan.servers if programs[each.name] != "consul"]):
+            return
+        say_outline(f"Swapping the program on {', '.join(each.name for each in left)}")
+        # A later run needs the entry to find the others: Consul shows no plan without a quorum.
+        left.sort(key=lambda each: apis[each.name].url == self.entry.url)
+        with tempfile.TemporaryFile("a+", errors="replace") as output:
+            commands = {each: self._start(each, output.fileno()) for each in left}
+            for _ in polls(STOP_TIMEOUT_S if self.swap_command else BY_HAND_TIMEOUT_S):
+                statuses = {each: it.poll() for each, it in commands.items() if it}
+                if not (left := [each for each in left if program_at(apis[each.name]) != "consul"]):
+                    return
+                if failed := next((each for each in left if statuses.get(each)), None):
+                    output.seek(0)
+                    reason = f"{exit_text(statuses[failed] or 0)}.\n{output.read(4096)}".strip()
+                    raise CommandError(f"The swap command for {failed.name} failed: {reason}")
+        raise CommandError(f"Consul does not run on {some([it.name for it in left])}. See its log.")
+
+    def _start(self, server: OldServer, output: int) -> subprocess.Popen[bytes] | None:
+        """The command outlives this run: half of it would leave a server without any program."""
+        if not self.swap_command:
+            say_now(
+                f"    Now kill the registry on {server.name} ({server.host}), and start Consul."
+            )
+            return None
+        return subprocess.Popen(
+            ["/bin/sh", "-c", command_line(self.swap_command, server)],
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
+
+
+def _write(server: Client, handover: Handover, plan: Plan) -> object:
+    """Make a server write Consul's directory. Returns what must be equal on all servers."""
+    handover.await_stage_at(server)
+    answer = server.put(PATH, {"version": plan.version}, timeout=SNAPSHOT_TIMEOUT_S).json()
+    return answer["Index"], answer["Servers"]
+
+
+def undo(handover: Handover, plan: Plan) -> None:
+    """End the freeze, once Consul can start on no server."""
+    apis = _apis(handover.ours, plan)
+    if others := [name for name, api in apis.items() if program_at(api) != "registry"]:
+        raise CommandError(
+            f"The registry does not run on {some(others)}. If Consul has not run there, start the "
+            "registry again. Otherwise finish the switch, and then move over from Consul."
+        )
+    handover.set_stage("frozen")  # no run can write the directories again
+    for api in apis.values():
+        handover.await_stage_at(api)
+        api.delete(PATH, timeout=TIMEOUT_S)
+    handover.thaw()
+
+
+def settled_programs(apis: Mapping[str, Client]) -> dict[str, str]:
+    """Return `program_at` of each server, after a wait for those that are between two programs."""
+    for _ in polls(SWAP_S):
+        if all((programs := {name: program_at(api) for name, api in apis.items()}).values()):
+            break
+    return programs
+
+
+def _apis(entry: Client, plan: Plan) -> dict[str, Client]:
+    return {
+        name: Client(entry.settings._replace(address=url, tls_server_name=tls_name))
+        for name, (url, tls_name) in plan.apis.items()
+    }
