@@ -1,6 +1,7 @@
 """Serves Consul's client agents on the server port.
 
 Start at `port`, which accepts a connection. `streams` reads its calls, and `methods` answers them.
+`grpc` does both for the streams of health.
 """
 
 from __future__ import annotations

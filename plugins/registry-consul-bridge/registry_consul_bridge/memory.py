@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable
-from functools import partial
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final
 
 from registry.plugin_api import RelayedResponse
@@ -26,6 +26,7 @@ class Memory:
         self._users = Counter[int]()
         self._turns = asyncio.Semaphore(CONVERSIONS_MAX)
         self._converting: set[asyncio.Task[Any]] = set()
+        self._responses: dict[asyncio.Task[Any], list[RelayedResponse]] = {}
 
     def hold(self, *, unfinished_bytes: int, unsent_bytes: int) -> None:
         """Note what the streams hold now."""
@@ -44,16 +45,29 @@ class Memory:
         for part in response.parts:
             self._response_bytes += 0 if self._users[id(part)] else len(part)
             self._users[id(part)] += 1
-        task.add_done_callback(partial(self._release, response))
+        if task not in self._responses:
+            task.add_done_callback(self._release)
+        self._responses.setdefault(task, []).append(response)
         self._report_all()
         if sum(map(len, response.parts)) > _LARGE_BYTES:
             await self._turns.acquire()
             self._converting.add(task)
         return response
 
-    def _release(self, response: RelayedResponse, task: asyncio.Task[Any]) -> None:
+    @contextmanager
+    def step(self) -> Iterator[None]:
+        """Release the responses of the current task after the block: for a task that goes on."""
+        task = asyncio.current_task()
+        assert task is not None, "a coroutine runs in a task"
+        try:
+            yield
+        finally:
+            task.remove_done_callback(self._release)
+            self._release(task)
+
+    def _release(self, task: asyncio.Task[Any]) -> None:
         self._end_turn(task)
-        for part in response.parts:
+        for part in (part for each in self._responses.pop(task, ()) for part in each.parts):
             self._users[id(part)] -= 1
             if not self._users[id(part)]:
                 del self._users[id(part)]

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
+from importlib import import_module
 from typing import Final
 
 from registry.errors import Rejected
@@ -19,7 +20,7 @@ from registry.hooks import PluginContext, ServerConnection
 from .caller import Caller
 from .memory import Memory
 from .messages import Request
-from .methods import METHODS, CallError, answer
+from .methods import METHODS, CallError, answer, counted
 from .settings import read_authorities
 from .single_stream import SingleStream
 from .snapshots import serve_snapshot
@@ -36,14 +37,6 @@ class Kind(enum.IntEnum):
     APPLICANT = 7  # TLS without a certificate, and then like PLAIN
     GRPC = 8
 
-
-_REFUSALS: Final[dict[int, str]] = {
-    Kind.RAFT: "it is a Consul server, which cannot be in this cluster; stop it",
-    Kind.GRPC: (
-        "it is a Consul client that opens a connection for streaming, which is not served; it needs"
-        " `use_streaming_backend = false`, and with that setting this is harmless"
-    ),
-}
 
 _APPLICANT_METHOD: Final = "AutoEncrypt.Sign"
 _APPLICANT_BYTES_MAX: Final = 64 << 10
@@ -66,14 +59,21 @@ async def serve(kind: int, context: PluginContext, connection: ServerConnection)
         kind, received = received[0], received[1:]
         if kind in (Kind.TLS, Kind.APPLICANT):
             raise Rejected("it starts TLS within TLS")
-    if kind not in (Kind.PLAIN, Kind.YAMUX, Kind.APPLICANT, Kind.SNAPSHOT):
-        raise Rejected(_REFUSALS.get(kind, "it speaks a protocol that Consul's clients do not use"))
+    if kind == Kind.RAFT:
+        raise Rejected("it is a Consul server, which cannot be in this cluster; stop it")
+    if kind not in list(Kind):
+        raise Rejected("it speaks a protocol that Consul's clients do not use")
     await connection.establish()
     caller = Caller(connection.address, Memory(connection.hold))
     is_applicant = kind == Kind.APPLICANT
     with _counted(context, Kind(kind)):
         if kind == Kind.SNAPSHOT:
             await serve_snapshot(context, caller, connection, received)
+            return
+        if kind == Kind.GRPC:
+            # Late: its libraries take some MiB, and clients before 1.10 do not need them.
+            services = await asyncio.to_thread(import_module, ".grpc.services", __package__)
+            await services.serve_grpc(context, caller, connection, received)
             return
         await Streams(
             connection,
@@ -118,15 +118,8 @@ async def _answer_applicant(context: PluginContext, caller: Caller, request: Req
 
 async def _answer(context: PluginContext, caller: Caller, request: Request) -> bytes:
     method = request.head.method
-    label = method if method in METHODS else "unknown"
-    context.metrics.count("calls", method=label)
     try:
-        return request.reply(await answer(context, caller, method, request.arguments))
+        with counted(context, caller, method if method in METHODS else "unknown"):
+            return request.reply(await answer(context, caller, method, request.arguments))
     except CallError as error:
-        text = str(error)
-    except Exception as error:
-        # The edge of a call: a bug is logged, and ends only this call.
-        context.logger.exception("call failed: peer=%s method=%s", caller.address, label)
-        text = f"internal error: {type(error).__name__}; the log of {context.node_name} has more"
-    context.metrics.count("call_errors")
-    return request.reply(error=text or "the call has failed")
+        return request.reply(error=str(error) or "the call has failed")

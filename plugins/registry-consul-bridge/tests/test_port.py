@@ -94,12 +94,12 @@ async def test_first_bytes(caplog: pytest.LogCaptureFixture) -> None:
     async with agent_in_process(BRIDGE, config=turned_on() | ENCRYPT) as agent:
         entry = {"Key": "a", "Value": b"1"}
         assert await call(agent, Kind.PLAIN, None, "KVS.Apply", Op="set", DirEnt=entry) is True
-        for first in (Kind.GRPC, Kind.GRPC, Kind.RAFT, Kind.TLS, Kind.APPLICANT):
+        for first in (Kind.RAFT, Kind.RAFT, Kind.TLS, Kind.APPLICANT):
             assert await call(agent, first, None, "KVS.Get", Key="a") is None
         await until(lambda: "allow_tls" in caplog.text and "usable cert_file" in caplog.text)
-        await until(lambda: "Consul server" in caplog.text and "streaming" in caplog.text)
+        await until(lambda: "Consul server" in caplog.text)
         assert agent.report("consul-bridge")["Errors"] == []
-    (line,) = [each for each in caplog.messages if "use_streaming_backend = false" in each]
+    (line,) = [each for each in caplog.messages if "Consul server" in each]
     assert line.endswith("peer=127.0.0.1")
     assert UNPROTECTED in caplog.text
 

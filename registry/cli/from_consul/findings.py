@@ -18,9 +18,9 @@ from registry.values.consul_report import ConsulReport
 from registry.values.members import Member, MemberStatus
 from registry.values.server_profile import ServerProfile
 
-#: The oldest clients whose calls the bridge was tried with, the first that use streaming, and the
-#: first that may be Consul Dataplane instead of an agent.
-OLDEST, STREAMING_SINCE, DATAPLANES_SINCE = (1, 7), (1, 10), (1, 14)
+#: The oldest clients whose calls the bridge was tried with, and the first that may be Consul
+#: Dataplane instead of an agent.
+OLDEST, DATAPLANES_SINCE = (1, 7), (1, 14)
 
 MANAGEMENT_POLICY = "00000000-0000-0000-0000-000000000001"
 
@@ -216,15 +216,6 @@ def _clients(source: SourceSurvey) -> Iterator[Finding]:
             "old-clients",
             f"The bridge is not tested with clients before 1.7: {some(old)}.",
             "Upgrade them first.",
-        )
-    if streaming := [name for name in clients if versions[name] >= STREAMING_SINCE]:
-        yield Finding(
-            Level.WARNING,
-            "streaming",
-            "Clients since 1.10 watch the health of services by gRPC streams, which the bridge "
-            f"does not serve: {some(streaming)}.",
-            "Set use_streaming_backend = false on each and restart it. Gossip does not show that "
-            "setting, so this warning stays.",
         )
     if any(version >= DATAPLANES_SINCE for version in versions.values()):
         yield Finding(

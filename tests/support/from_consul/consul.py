@@ -44,10 +44,8 @@ def consul_version() -> tuple[int, ...]:
 
 
 def _defaults() -> dict[str, Any]:
-    """Return the keys that keep Consul on its own ports, and on calls that the bridge serves."""
+    """Return the keys that keep Consul on its own ports."""
     keys: dict[str, Any] = {"disable_update_check": True}
-    if consul_version() >= (1, 10):
-        keys["use_streaming_backend"] = False
     if consul_version() >= (1, 14):
         keys["ports"] = {"grpc_tls": -1}
     return keys

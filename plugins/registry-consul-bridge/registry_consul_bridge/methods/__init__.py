@@ -7,6 +7,8 @@ family, and `call.Call` does what they have in common.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from registry.hooks import PluginContext
@@ -48,3 +50,18 @@ async def answer(context: PluginContext, caller: Caller, method: str, arguments:
         # Client agents know this text, and then use an older method if there is one.
         raise CallError(f"rpc: can't find method {method[:100]}")
     return b"".join(encoded(await METHODS[method](Call.decoded(context, caller, arguments))))
+
+
+@contextmanager
+def counted(context: PluginContext, caller: Caller, label: str) -> Iterator[None]:
+    """The edge of a call. A bug is logged, and ends only this call, with a `CallError`."""
+    context.metrics.count("calls", method=label)
+    try:
+        yield
+    except Exception as error:
+        context.metrics.count("call_errors")
+        if isinstance(error, CallError):
+            raise
+        context.logger.exception("call failed: peer=%s method=%s", caller.address, label)
+        text = f"internal error: {type(error).__name__}; the log of {context.node_name} has more"
+        raise CallError(text) from error

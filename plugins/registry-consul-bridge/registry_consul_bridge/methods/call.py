@@ -49,6 +49,10 @@ _ERROR_MARKS: Final = {
 class CallError(Exception):
     """A call has failed. The client agent gets the text, and decides by it whether to retry."""
 
+    def __init__(self, text: str, status: int = 500) -> None:
+        super().__init__(text)
+        self.status = status  # of HTTP; only a gRPC call passes it on
+
 
 @dataclass(frozen=True, slots=True)
 class Reply:
@@ -245,7 +249,7 @@ def validated(response: RelayedResponse) -> RelayedResponse:
     marks = _ERROR_MARKS.get(response.status)
     if marks and not any(mark in text for mark in marks):
         text = f"{marks[0]}: {text}"
-    raise CallError(text)
+    raise CallError(text, response.status)
 
 
 Method = Callable[[Call], Awaitable[Any]]

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
 from registry.plugin_api import RelayedResponse
 
 from .. import codec
+
+T = TypeVar("T")
 
 Change = Callable[[Any], Any]
 
@@ -27,14 +29,14 @@ class Rows:
     """An encoded list. It may be a reply, or a field of a reply or of a struct in it."""
 
     count: int
-    parts: list[bytes]
+    data: bytearray
 
 
-def encoded(value: Any) -> Iterator[bytes]:
+def encoded(value: Any) -> Iterator[bytes | bytearray]:
     """Yield the parts of an encoded value that may have `Rows`."""
     if isinstance(value, Rows):
         yield codec.packer().pack_array_header(value.count)
-        yield from value.parts
+        yield value.data
     elif isinstance(value, dict) and _has_rows(value):
         yield codec.packer().pack_map_header(len(value))
         for name, item in value.items():
@@ -55,19 +57,24 @@ def unchanged(row: Any) -> Any:
     return row
 
 
+async def paced(items: Iterable[T]) -> AsyncIterator[T]:
+    """Yield the items, with a pause after each slice of time that the caller works on them."""
+    began_s = time.perf_counter()
+    for item in items:
+        yield item
+        if time.perf_counter() - began_s > _SLICE_S:
+            await asyncio.sleep(_SLICE_S)
+            began_s = time.perf_counter()
+
+
 async def encode_rows(items: Iterable[Any], change: Change) -> Rows:
     """Convert items of the HTTP API. `change` may return None to leave one out."""
-    packer, parts, count = codec.packer(), [], 0
-    part, began_s = bytearray(), time.perf_counter()
-    for item in items:
+    packer, data, count = codec.packer(), bytearray(), 0
+    async for item in paced(items):
         if (row := change(codec.from_json(item))) is not None:
-            part += packer.pack(row)
+            data += packer.pack(row)
             count += 1
-        if time.perf_counter() - began_s > _SLICE_S:
-            parts.append(bytes(part))
-            await asyncio.sleep(_SLICE_S)
-            part, began_s = bytearray(), time.perf_counter()
-    return Rows(count, [*parts, bytes(part)])
+    return Rows(count, data)
 
 
 @dataclass

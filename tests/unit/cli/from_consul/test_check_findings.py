@@ -105,8 +105,6 @@ def reporting(**lists: Any) -> dict[str, Any]:
         ({"settings": replace(SETTINGS, has_auto_config=True)}, "warning auto-config"),
         ({"on_servers": {"s1": ["service web"]}}, "warning on-server"),
         ({"members": [*SERVERS, old("c1", "1.6.9")]}, "warning old-clients"),
-        ({"members": [*SERVERS, old("c1", "1.10.0")]}, "warning streaming"),
-        ({"members": [*SERVERS, old("c1", "1.19.2+ent")]}, "warning streaming"),
         ({"members": [*SERVERS, old("c1", segment="east")]}, "blocker segments"),
         ({"intentions": 1}, "warning mesh"),
         ({"proxies": ["web-sidecar-proxy"]}, "warning mesh"),

@@ -1,0 +1,117 @@
+"""One stream of a service's health: a snapshot of the instances, and then their changes.
+
+A client agent answers its own callers from the list that it builds of these events. If their wait
+ends, it returns that list as it is, without an error: empty before the end of a snapshot, and old
+while it has no stream. So a reset is sent only together with its snapshot, no stream ends with the
+status ABORTED (which is a reset too), and a server that may be outdated ends its streams.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator
+from typing import Any, Final
+
+from ..methods.call import Call, CallError
+from ..methods.catalog import service_name
+from .listing import Listing
+from .schema import Subscribe, event
+from .transport import Send
+
+#: By topic. The other topics are used only within Consul's servers.
+_PATHS: Final = {1: "/v1/health/service/", 2: "/v1/health/connect/"}
+
+#: The wait of one query. Changed rules and a lost leader do not wake it, so they show at its end.
+WAIT_S = 30.0
+
+#: After this time without contact to a leader, the server's own state no longer answers.
+_STALE_S_MAX: Final = 5
+
+#: The shortest life of a stream with an event: after such a stream, a client retries at once.
+RETRY_S = 1.0
+
+#: Clients refuse a message of more than 4 MiB.
+BATCH_BYTES_MAX = 1 << 20
+
+
+async def subscribe(call: Call, body: bytes, send: Send) -> None:
+    """Send events until a read fails. Raises `CallError`."""
+    request = Subscribe.FromString(body)
+    subject = request.subject if request.HasField("subject") else request  # the older form
+    if request.topic not in _PATHS or not subject.name:
+        raise CallError("only the health of a named service is streamed", 400)
+    call = call.having(
+        ServiceName=subject.name,
+        Token=request.token,
+        Datacenter=request.datacenter,
+        Namespace=subject.namespace,
+        Partition=subject.partition,
+        PeerName=subject.peer,
+    )
+    await _Subscription(call, _PATHS[request.topic], request.index, send).run()
+
+
+class _Subscription:
+    def __init__(self, call: Call, path: str, index: int, send: Send) -> None:
+        self._call, self._path, self._send = call, path, send
+        #: The index of the client's list, or 0 if it has none.
+        self._index = index
+        self._listing = Listing()
+        self._has_sent = False
+
+    async def run(self) -> None:
+        retry_at_s = time.monotonic() + RETRY_S
+        try:
+            await self._send_snapshot()
+            while True:
+                await self._send_changes()
+        except CallError as error:
+            if self._has_sent or error.status == 429 or error.status >= 500:
+                await asyncio.sleep(retry_at_s - time.monotonic())
+                await self._prevent_backoff()
+            raise
+
+    async def _send_snapshot(self) -> None:
+        index, events = await self._read()
+        self._has_sent = True
+        reset = [event(resets=True)] if self._index else []
+        await self._send([*reset, *_batches(events), event(index=index, ends_snapshot=True)])
+        self._index = index
+
+    async def _send_changes(self) -> None:
+        index, events = await self._read(MinQueryIndex=self._index, MaxQueryTime=int(WAIT_S * 1e9))
+        if events or index != self._index:
+            await self._send(list(_batches(events, self._index, index)))
+        self._index = index
+
+    async def _prevent_backoff(self) -> None:
+        """After a stream without any event, a client pauses for up to a minute, in which its
+        callers get no error. So send an event that changes nothing."""
+        if not self._has_sent:
+            content: dict[str, Any] = {"batch": {}} if self._index else {"ends_snapshot": True}
+            await self._send([event(index=self._index, **content)])
+
+    async def _read(self, **options: Any) -> tuple[int, list[bytes]]:
+        """Return the index and the events since the last read."""
+        call, name = self._call, service_name(self._call)
+        if self._index:  # otherwise an old list is better than none
+            options["MaxStaleDuration"] = _STALE_S_MAX * 10**9
+        with call.caller.memory.step():
+            reply = await call.having(AllowStale=True, **options).get(self._path, name)
+            if reply.meta["Index"] < self._index:
+                # This server lags, or the index is of another state. Only the leader can tell.
+                reply = await call.get(self._path, name)
+            self._listing, events = await self._listing.next(reply.response)
+        return max(reply.meta["Index"], 1), events
+
+
+def _batches(events: list[bytes], old_index: int = 0, index: int = 0) -> Iterator[bytes]:
+    """Yield one or more batches. Only the last has the new index, which wakes blocking queries."""
+    start = size = 0
+    for at, each in enumerate(events):
+        if size and size + len(each) > BATCH_BYTES_MAX:
+            yield event(index=old_index, batch={"events": events[start:at]})
+            start, size = at, 0
+        size += len(each)
+    yield event(index=index, batch={"events": events[start:]})
