@@ -55,6 +55,7 @@ def test_a_switch_with_a_lax_server_a_firewall_and_a_dying_terminal(
         stop = f"cd {shlex.quote(str(tmp_path))} && mkdir once && kill -KILL $(cat pids/{{name}})"
         _, output = run(fleet, f"-stop-command={stop}")
         assert "warnings 0, blockers 0" in output
+        assert "and from consul-client1." in output  # the other one did not get the token
         assert "Stopping the last" in output
         for agent in named, *(each for each in fleet.old.servers if each.is_running):
             assert status(agent)[:2] == (3, "frozen")
@@ -85,6 +86,8 @@ def test_a_switch_with_a_lax_server_a_firewall_and_a_dying_terminal(
         firewall.allow(second.address, *rpc_of(named))
         eventually(lambda: second.client.kv_put("second", b"1"), "a write")
         assert status(named)[:2] == (2, "clients")
+        named.client.put("/v1/operator/freeze?stage=frozen")
+        eventually(lambda: status(named)[:2] == (3, "going-back"), "the freeze")
 
 
 @pytest.mark.campaign
@@ -97,7 +100,7 @@ def test_going_back_is_free_while_no_client_has_called(tmp_path: Path, firewall:
         code, output = run(fleet, "-wait=12s")
         assert (code, output.count("Going back loses nothing")) == (1, 2), output
 
-        for server in fleet.new.servers:
+        for server in (*fleet.new.servers, *fleet.old.servers):
             server.kill()
         for server in fleet.old.servers:
             server.start(wait=False)

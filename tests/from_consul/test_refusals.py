@@ -18,7 +18,7 @@ import pytest
 from registry.cli.from_consul.server_port import greet
 from registry.cli.from_consul.steps import PLAN_KEY
 from registry.cli.main import main
-from registry.testing.agent_cluster import AgentCluster
+from registry.testing.agent_cluster import AgentCluster, Host
 from registry.testing.command_line import Outcome
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
 from support.access.authorities import OTHER_KEY
@@ -176,6 +176,7 @@ def test_the_clients_know_whether_consul_has_gone_on_between_two_runs(
     key = {"encrypt": b64encode(OTHER_KEY).decode()}
     config = key | {"performance": {"raft_multiplier": 3}}
     old = ConsulCluster(tmp_path, servers=2, clients=1, config=config)
+    old.move([Host(agent.address, old.agents[0].ports) for agent in old.agents])
     bridge = {"plugins": {"settings": {"consul-bridge": {"enabled": True}}}}
     with old, AgentCluster(tmp_path, servers=1, config=key | bridge) as new:
         fleet, client = Fleet(old, new.servers[0], capfd), old.clients[0]
@@ -210,6 +211,7 @@ def test_the_clients_know_whether_consul_has_gone_on_between_two_runs(
             once = f"mkdir {shlex.quote(str(tmp_path / name))} && {killing(old)}"
             outcome = run(f"-stop-command={once}")
             assert "Stopping the last" in outcome.out, outcome
+            assert f"and from {client.name}." in outcome.out  # it needs no token
             stop_all()
 
         write_and_spread("early", 0)

@@ -81,7 +81,7 @@ class Calls:
         if idle and len(silent) < count:
             lines.append(
                 f"No client has called {some(idle)} lately. A client picks one server every few "
-                "minutes. If `registry from-consul status` keeps saying this, the port is blocked."
+                "minutes. If `registry from-consul status` always names a server, check its port."
             )
         return lines
 

@@ -30,7 +30,7 @@ from registry.cli.from_consul.clusters import (
     servers_in,
 )
 from registry.cli.from_consul.findings import Finding, findings_of
-from registry.cli.from_consul.fleet import Agent, Stage
+from registry.cli.from_consul.fleet import URGENT, Agent, Stage
 from registry.cli.from_consul.reach import blocked_servers
 from registry.cli.from_consul.report import ACCEPT, WIDTH, report_findings, validate_findings
 from registry.cli.from_consul.standing import standing_of
@@ -216,7 +216,7 @@ def status(call: Invocation) -> int:
             )
         for line in standing.lines:
             print(textwrap.fill(line, WIDTH, break_on_hyphens=False))
-    return {Stage.DONE: 0, Stage.SPLIT: 3, Stage.FROZEN: 3, Stage.UNREACHED: 3}.get(stage, 2)
+    return 0 if stage is Stage.DONE else 3 if stage in URGENT else 2
 
 
 def _row(agent: Agent) -> tuple[str, ...]:

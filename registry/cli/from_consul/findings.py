@@ -354,6 +354,7 @@ def _new_servers(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding
 #: The self-checks that count. The others are about data and tokens, which the restore brings.
 _SELF_CHECKS = {
     "settings": Level.BLOCKER,
+    "freeze": Level.BLOCKER,
     self_checks.SERVERS: Level.BLOCKER,
     self_checks.LOG_ENGINE: Level.BLOCKER,
     self_checks.RESTART: Level.WARNING,

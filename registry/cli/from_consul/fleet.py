@@ -28,12 +28,16 @@ class Stage(enum.Enum):
     BEFORE = "before-switch"
     NOT_JOINED = "not-joined"
     FROZEN = "frozen"
+    GOING_BACK = "going-back"
     UNFINISHED = "unfinished"
     UNREACHED = "silent-clients"
     SPLIT = "both-servers"
     CLIENTS = "clients"
     DONE = "done"
 
+
+#: In these stages, requests fail or writes are lost.
+URGENT = frozenset({Stage.FROZEN, Stage.GOING_BACK, Stage.UNREACHED, Stage.SPLIT})
 
 ADVICE = {
     Stage.BEFORE: "The servers run Consul. Next: registry from-consul check URL",
@@ -45,6 +49,9 @@ ADVICE = {
         "Writes are frozen: Consul has no quorum that can be reached from here, and the new "
         "servers have not taken over. Unless `registry from-consul run` still runs, run it again "
         "now. Or start all old servers: nothing is lost."
+    ),
+    Stage.GOING_BACK: (
+        "Writes are frozen at these servers, for a move back. Next: registry to-consul status"
     ),
     Stage.UNFINISHED: (
         "A switch has begun, and is not complete. Unless `registry from-consul run` still runs, "

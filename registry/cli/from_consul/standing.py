@@ -30,6 +30,8 @@ class Standing:
 
 def standing_of(client: Client) -> Standing:
     members, plan, calls, lines = members_of(client), None, None, []
+    if _is_frozen(client):
+        return Standing(Stage.GOING_BACK, agents_of(members, {}), [ADVICE[Stage.GOING_BACK]])
     try:
         plan = stale_plan_of(client)
     except ApiError as error:
@@ -49,6 +51,13 @@ def standing_of(client: Client) -> Standing:
         stage = Stage.UNREACHED
     agents = agents_of(members, calls.by_client if calls else {})
     return Standing(stage, agents, [*lines, ADVICE[stage]])
+
+
+def _is_frozen(client: Client) -> bool:
+    with suppress(ApiError):
+        freeze = read(client, "/v1/operator/freeze", stale=True)  # Consul has none
+        return freeze is not None and freeze["Stage"] != "none"
+    return False
 
 
 def _has_leader(client: Client) -> bool:
