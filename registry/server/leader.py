@@ -63,7 +63,7 @@ class LeaderTasks:
         first: Task,
         tasks: Sequence[Task],
     ) -> None:
-        """`on_start` is called before the barrier. `first` ends before the `tasks` start."""
+        """`on_start` is called before the barrier, and at a thaw. `first` ends before `tasks`."""
         self._consensus, self._machine, self._recorder = consensus, machine, recorder
         self._on_start, self._first, self._tasks = on_start, first, tasks
         self._leading = asyncio.Event()
@@ -106,14 +106,16 @@ class LeaderTasks:
         with timed(self._recorder, "leader.barrier"):
             await self._consensus.barrier()
         while True:
-            await self._until_freeze(is_on=False)
+            if self._machine.freeze.is_on:
+                logger.warning("the cluster is frozen, and takes no writes")
+                await self._until_freeze(is_on=False)
+                self._on_start()
             await self._first()
             async with asyncio.TaskGroup() as group:
                 running = [group.create_task(task()) for task in self._tasks]
                 await self._until_freeze(is_on=True)
                 for each in running:
                     each.cancel()
-            logger.warning("the cluster is frozen, and takes no writes")
 
     async def _until_freeze(self, *, is_on: bool) -> None:
         while self._machine.freeze.is_on != is_on:

@@ -53,7 +53,7 @@ class StoredGrants:
         """The first request can overtake the leader's tasks. It must find the master token."""
         if not self._setup.is_needed(self._machine.reader):
             self.needs_preparation = False
-        elif self._consensus.is_leader:
+        elif self._consensus.is_leader and not self._machine.freeze.is_on:  # or nobody could thaw
             await self._propose(self._setup)
         return False
 

@@ -80,6 +80,18 @@ async def test_each_stage_refuses_more_and_a_restart_keeps_it(tmp_path: Path) ->
         assert (await http.put("/v1/kv/a", content="2")).is_success
 
 
+async def test_a_leader_with_another_configured_token_can_thaw(tmp_path: Path) -> None:
+    for configured, stage in ("first", "handed-over"), ("second", "none"):
+        acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": configured}}
+        async with agent_in_process(
+            arguments=("-server", "-bootstrap"), config={"acl": acl}, data_dir=tmp_path
+        ) as agent:
+            agent.http.headers["X-Consul-Token"] = "first"
+            await set_stage(agent, stage)
+            answer = await agent.http.get(FREEZE, headers={"X-Consul-Token": configured})
+            assert answer.json()["Stage"] == stage
+
+
 async def test_the_tasks_of_the_leader_pause_and_start_again() -> None:
     events = asyncio.Queue[str]()
 
