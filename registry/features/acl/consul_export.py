@@ -6,6 +6,7 @@ So an identity, a template or a legacy text that the version lacks becomes an or
 
 from __future__ import annotations
 
+import itertools
 import re
 import uuid
 from functools import lru_cache
@@ -31,8 +32,8 @@ _Holder = TypeVar("_Holder", Token, AclRole)
 
 _TOKEN, _POLICY, _ROLE, _RULE, _METHOD = 17, 19, 23, 25, 27
 
-#: The first version that has each. Some templates came in 1.17, and `oidc` is in the paid edition.
-_BIND_TYPES: Final = {"node": (1, 8, 1), "templated-policy": (1, 18), "policy": (1, 18)}
+#: The first version that has each. 1.17.0 lacks two templates, and `oidc` is in the paid edition.
+_BIND_TYPES: Final = {"node": (1, 8, 1), "templated-policy": (1, 17, 1), "policy": (1, 18)}
 _METHOD_TYPES: Final = {"kubernetes": (1, 5), "jwt": (1, 8), "aws-iam": (1, 12)}
 _MESH_RULES = _NO_LEGACY_TOKENS = (1, 11)
 
@@ -48,8 +49,7 @@ def write_records(exporter: Exporter) -> None:
         with exporter.record("roles", role.name):
             exporter.write(_ROLE, _fields(exporter, holders.with_known_identities(role)))
     for token in exporter.scan(TOKENS):
-        with exporter.record("tokens", token.accessor_id):
-            exporter.write(_TOKEN, _token_fields(exporter, holders.token(token)))
+        _token(exporter, holders, token)
     for method in exporter.throttle.through(login.all_methods(exporter.reader)):
         _method(exporter, method)
     for table in "tokens", "policies", "roles", "auth-methods", "binding-rules":
@@ -85,6 +85,19 @@ def _shown_hash(reader: Reader, record: Policy | AclRole | Token) -> bytes:
     return content_hash(record)
 
 
+def _token(exporter: Exporter, holders: _Holders, stored: Token) -> None:
+    loses_added_policies = stored.local and exporter.is_secondary
+    if loses_added_policies and holders.gains_mesh(stored):
+        reason = "this Consul ignores their mesh rule, and replication would delete a substitute"
+        exporter.skip("tokens", stored.accessor_id, reason)
+        return
+    with exporter.record("tokens", stored.accessor_id):
+        token = holders.token(stored)
+        exporter.write(_TOKEN, _token_fields(exporter, token))
+        if loses_added_policies and token.policies != stored.policies:
+            exporter.warn("replication deletes their added policies: link policies of the primary")
+
+
 def _token_fields(exporter: Exporter, token: Token) -> dict[str, Any]:
     times = token.time_details or TimeDetails()
     ours = "expires_ms", "expires_zone_s", "created_ms", "time_details", "legacy_type"
@@ -105,8 +118,7 @@ class _Holders:
         self._written: set[str] = set()
         self._gains_mesh = lru_cache(1024)(self._would_gain_mesh)
 
-    def token(self, stored: Token) -> Token:
-        token = self.with_known_identities(stored)
+    def gains_mesh(self, stored: Token) -> bool:
         sources = Token(  # many tokens have the same
             policies=stored.policies,
             roles=stored.roles,
@@ -114,7 +126,11 @@ class _Holders:
             legacy_type=stored.legacy_type,
             rules=stored.rules,
         )
-        if self._exporter.is_before(*_MESH_RULES) and self._gains_mesh(sources):
+        return self._exporter.is_before(*_MESH_RULES) and self._gains_mesh(sources)
+
+    def token(self, stored: Token) -> Token:
+        token = self.with_known_identities(stored)
+        if self.gains_mesh(stored):
             self._exporter.warn("denied operator, which in this Consul would undo their mesh rule")
             token = self._linked(token, [_NO_OPERATOR])
         if not (token.legacy_type or token.rules) or self._stays_legacy(token):
@@ -159,10 +175,13 @@ class _Holders:
         return replace(holder, policies=holder.policies + links, consul_hash=b"")
 
     def _policy(self, text: RenderedPolicy) -> AclLink:
-        # With the index, because a policy from an earlier snapshot may have been edited since.
-        index = self._exporter.index
-        policy_id = str(uuid.uuid5(uuid.NAMESPACE_OID, repr((index, *text))))
-        name = f"{re.sub('[^A-Za-z0-9_]', '-', text.title)[:100]}-{policy_id[-12:]}"
+        """Each datacenter gets the same id: replication deletes what the primary lacks."""
+        reader, index = self._exporter.reader, self._exporter.index
+        for attempt in itertools.count():  # one from an earlier snapshot may have been edited
+            policy_id = str(uuid.uuid5(uuid.NAMESPACE_OID, repr((attempt, *text))))
+            name = f"{re.sub('[^A-Za-z0-9_]', '-', text.title)[:100]}-{policy_id[-12:]}"
+            if not (POLICIES.get(reader, policy_id) or POLICIES.named(reader, name)):
+                break
         if policy_id not in self._written:
             self._written.add(policy_id)
             policy = Policy(

@@ -54,6 +54,8 @@ def _write(exporter: Exporter) -> None:
                 fields["Protocol"] = protocol
             request = {"Entry": exporter.pack(fields) if kind == "proxy-defaults" else fields}
             exporter.write(_ENTRY, exporter.pack(kind) + exporter.pack(request))
+            if exporter.is_secondary:
+                exporter.warn("Consul's replication replaces them with the primary datacenter's")
     for table in "config-entries", "gateway-services":
         exporter.write_index(table)
 

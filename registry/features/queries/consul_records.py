@@ -44,7 +44,7 @@ def _write(exporter: Exporter) -> None:
     for query in exporter.scan(QUERIES):
         label, pattern, service = _label(query.id, query.name), query.template.regexp, query.service
         # A restore compiles the pattern. Go lacks the first form, and got the second late.
-        if "\\C" in pattern or ("(?<" in pattern and exporter.is_before(1, 20)):
+        if "\\C" in pattern or ("(?<" in pattern and exporter.is_before(1, 19)):
             exporter.skip("prepared queries", label, "this Consul cannot compile their Regexp")
             continue
         with exporter.record("prepared queries", label):

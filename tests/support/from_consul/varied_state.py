@@ -29,6 +29,7 @@ _DEFINITION = {
     **dict.fromkeys(("Interval", "Timeout", "DeregisterCriticalServiceAfter"), "1h0m0s"),
     **dict.fromkeys(("TLSSkipVerify", "GRPCUseTLS"), True),
     "Header": {"Accept": ["a"]},
+    "Body": "b",
     "ScriptArgs": ["a"],
     "AliasNode": "n",
     "AliasService": "s",

@@ -12,7 +12,7 @@ def _names(text: str) -> frozenset[str]:
 #: The writers see only these. They write each record, or report it.
 READ: Final = _names(
     """index applied restored-indexes kv kv-delays kv-releases sessions operator coordinates
-    catalog.nodes catalog.services catalog.checks catalog.definitions
+    cluster catalog.nodes catalog.services catalog.checks catalog.definitions
     acl-policies acl-roles acl-tokens acl-methods acl-bindings config-entries queries"""
 )
 
@@ -42,7 +42,7 @@ HISTORY: Final = {
 
 #: Copies, lookups and parts of the tables above, and what only our own servers need.
 BOOKKEEPING: Final = _names(
-    """feature-level cluster freeze restore-pieces restore-progress
+    """feature-level freeze restore-pieces restore-progress
     catalog.node-ids catalog.instances catalog.connect catalog.node-checks catalog.instance-checks
     catalog.checks-service catalog.checks-state
     acl-secrets acl-expiry acl-logins acl-policies-names acl-roles-names acl-binding-ids

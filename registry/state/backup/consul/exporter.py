@@ -17,6 +17,7 @@ import msgspec
 from registry.runtime.background import Throttle
 from registry.state.backup.consul.versions import Version, lacking_fields
 from registry.state.backup.consul.versions import parse_version as parse_version
+from registry.state.cluster import cluster_identity
 from registry.state.tables import Table
 from registry.storage.store import Reader
 from registry.values.api_names import api_name
@@ -58,6 +59,11 @@ class Exporter:
 
     def is_before(self, *version: int) -> bool:
         return self.target.version < version
+
+    @property
+    def is_secondary(self) -> bool:
+        """Whether the state is of a secondary datacenter. It shows that only with ACLs."""
+        return bool(cluster_identity(self.reader).primary_origin)
 
     def scan(self, table: Table[_Record], *parts: str) -> Iterator[_Record]:
         return self.throttle.through(table.scan(self.reader, *parts), items_per_look=1)

@@ -12,10 +12,11 @@ Version = tuple[int, ...]
 OLDEST: Final = (1, 7)
 _NEVER: Final = (1000,)
 
-#: The owner of a field is our record, or an object of the mesh settings. If a patch release has
-#: added a field, it may be listed under the next minor version.
+#: The owner of a field is our record, or an object of the mesh settings. Each is listed under the
+#: version since which all have it, so a late patch of an older version may have it too.
 _ADDED: Final = {
-    (1, 8): "AclAuthMethod.DisplayName AclAuthMethod.TokenLocality CheckSpec.Body",
+    (1, 8): "AclAuthMethod.DisplayName",
+    (1, 8, 1): "AclAuthMethod.TokenLocality",
     (1, 8, 4): """service-defaults.Meta proxy-defaults.Meta service-router.Meta
         service-splitter.Meta service-resolver.Meta ingress-gateway.Meta
         terminating-gateway.Meta""",
@@ -27,24 +28,29 @@ _ADDED: Final = {
     (1, 11): """CheckSpec.H2PingUseTLS Destination.RequestHeaders Destination.ResponseHeaders
         Split.RequestHeaders Split.ResponseHeaders IngressService.RequestHeaders
         IngressService.ResponseHeaders IngressService.TLS Listener.TLS TLS.SDS""",
-    (1, 12): "CheckSpec.DisableRedirects TLS.TLSMinVersion TLS.TLSMaxVersion TLS.CipherSuites",
+    (1, 11, 2): "TLS.TLSMinVersion TLS.TLSMaxVersion TLS.CipherSuites",
+    (1, 11, 5): "CheckSpec.DisableRedirects",
     (1, 13): "CheckSpec.UDP service-defaults.Destination service-defaults.MaxInboundConnections",
-    (1, 14): """CheckSpec.OSService Failover.Targets Destination.RetryOn ingress-gateway.Defaults
-        service-defaults.LocalConnectTimeoutMs service-defaults.LocalRequestTimeoutMs
-        service-defaults.BalanceInboundConnections UpstreamSettings.BalanceOutboundConnections
-        Outliers.EnforcingConsecutive5xx IngressService.MaxConnections
+    (1, 13, 2): """service-defaults.LocalConnectTimeoutMs service-defaults.LocalRequestTimeoutMs
+        Outliers.EnforcingConsecutive5xx""",
+    (1, 13, 3): """ingress-gateway.Defaults IngressService.MaxConnections
         IngressService.MaxPendingRequests IngressService.MaxConcurrentRequests""",
+    (1, 14): """CheckSpec.OSService Failover.Targets Destination.RetryOn
+        service-defaults.BalanceInboundConnections UpstreamSettings.BalanceOutboundConnections""",
+    (1, 14, 2): "Destination.IdleTimeout",
     (1, 15): """service-defaults.EnvoyExtensions proxy-defaults.EnvoyExtensions
-        proxy-defaults.AccessLogs Destination.IdleTimeout IngressService.PassiveHealthCheck
-        Limits.PassiveHealthCheck""",
+        proxy-defaults.AccessLogs IngressService.PassiveHealthCheck Limits.PassiveHealthCheck""",
+    (1, 15, 1): "service-resolver.RequestTimeout",
+    (1, 15, 3): "Outliers.MaxEjectionPercent Outliers.BaseEjectionTime",
     (1, 16): """service-defaults.MutualTLSMode proxy-defaults.MutualTLSMode Failover.Policy
-        proxy-defaults.FailoverPolicy service-resolver.RequestTimeout Outliers.MaxEjectionPercent
-        Outliers.BaseEjectionTime Extension.ConsulVersion Extension.EnvoyVersion""",
-    (1, 17): """Node.Locality Service.Locality CheckSpec.TCPUseTLS BindingRule.BindVars
+        proxy-defaults.FailoverPolicy Extension.ConsulVersion Extension.EnvoyVersion""",
+    (1, 16, 2): "CheckSpec.TCPUseTLS",
+    (1, 17): """Node.Locality Service.Locality BindingRule.BindVars
         proxy-defaults.PrioritizeByLocality service-resolver.PrioritizeByLocality""",
-    (1, 18): "HTTPMatch.CaseInsensitive",
+    (1, 17, 3): "HTTPMatch.CaseInsensitive",
     (1, 19): "LinkedService.DisableAutoHostRewrite",
-    (1, 22): "Service.Ports service-defaults.MaxRequestHeadersKB",
+    (1, 21, 5): "service-defaults.MaxRequestHeadersKB",
+    (1, 22): "Service.Ports",
     _NEVER: """CheckSpec.ExpectStatus CheckSpec.ExpectText Token.Name AclAuthMethod.TokenNameFormat
         Connect.SidecarService""",
 }

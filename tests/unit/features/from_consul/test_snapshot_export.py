@@ -14,19 +14,21 @@ from registry.features.acl.consul_rules import is_usual, rewritten
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.from_consul.snapshot import tables
 from registry.features.from_consul.snapshot.export import write_state
+from registry.features.mesh.entries import read_entry, store_entry
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.runtime.background import Unthrottled
 from registry.state import kv
-from registry.state.acl.tables import save_token
+from registry.state.acl.tables import POLICIES, save_token
 from registry.state.backup.consul.exporter import Target, parse_version
 from registry.state.backup.consul.stream import RecordStream
 from registry.state.backup.dump import StateDump, write_dump
 from registry.state.base import Transaction
+from registry.state.cluster import TrustPrimary
 from registry.state.machine import SCHEMA
 from registry.state.schema import declared_in
 from registry.state.tables import PlainRows, Table
 from registry.storage.keys import STATE, encode_parts
-from registry.values.acl import AclRole, Policy, Token
+from registry.values.acl import AclLink, AclRole, Policy, TemplatedPolicy, Token
 from registry.values.catalog import Check, CheckSpec, Node, Service
 from registry.values.consul_report import ConsulReport
 from registry.values.session import Session
@@ -39,11 +41,11 @@ def tx() -> Transaction:
     return Transaction(Replica().machine.reader, 9, 0)
 
 
-def written(tx: Transaction, record_type: int) -> tuple[list[Any], ConsulReport]:
-    file, dump = io.BytesIO(), StateDump(9, 1, write_dump(tx), lambda: None)
+def written(tx: Transaction, record_type: int, index: int = 9) -> tuple[list[Any], ConsulReport]:
+    file, dump = io.BytesIO(), StateDump(index, 1, write_dump(tx), lambda: None)
     report = write_state(dump, file, Target((1, 8, 4)), Unthrottled())
     stream = RecordStream(io.BytesIO(file.getvalue()))
-    assert stream.value() == {b"LastIndex": 9}
+    assert stream.value() == {b"LastIndex": index}
     records = [(kind, stream.value()) for kind in iter(stream.next_type, None)]
     return [value for kind, value in records if kind == record_type], report
 
@@ -119,6 +121,7 @@ def test_what_is_left_out_is_named(tx: Transaction) -> None:
     tx.put(STATE + encode_parts("of-a-newer-leader", "row"), b"")
     keys, report = written(tx, 2)
     assert [each[b"Key"] for each in keys] == [b"\xff"]
+    assert "kv export -secrets" in str(report.skipped)
     assert {each.kind: each.names for each in report.skipped + report.warnings} == {
         "secret values": ["secret"],
         "locks": ["secret"],
@@ -144,6 +147,40 @@ def test_a_type_or_text_without_effect_here_gets_none_there(tx: Transaction, kin
     save_token(tx, Token(accessor_id="a", secret_id="s", legacy_type=kind, rules=rules))
     (token,), _ = written(tx, 17)
     assert not any(map(token.get, (b"Type", b"Rules", b"Policies")))
+
+
+DNS = (TemplatedPolicy(template_name="builtin/dns"),)
+
+
+def test_each_datacenter_adds_the_same_policy(tx: Transaction) -> None:
+    """Consul's replication deletes each policy whose id the primary lacks."""
+    save_token(tx, Token(accessor_id="a", secret_id="s", templated_policies=DNS))
+    (added,), (elsewhere,) = (written(tx, 19, index)[0] for index in (9, 10))
+    assert added[b"ID"] == elsewhere[b"ID"]
+
+    # It comes back with the next move from Consul, and may be edited then.
+    policy_id, name, rules = (added[each].decode() for each in (b"ID", b"Name", b"Rules"))
+    POLICIES.save(tx, Policy(id=policy_id, name=name, rules='acl = "write"'))
+    policies = {each[b"ID"]: each[b"Rules"].decode() for each in written(tx, 19)[0]}
+    (token,), _ = written(tx, 17)
+    assert [policies.pop(each[b"ID"]) for each in token[b"Policies"]] == [rules]
+    assert [*policies.values()] == ['acl = "write"']
+
+
+def test_what_replication_would_delete_in_a_secondary_is_named(tx: Transaction) -> None:
+    POLICIES.save(tx, Policy(id="p", name="p", rules='operator = "write" mesh = "deny"'))
+    for name, local in ("global", False), ("local", True):
+        links = (AclLink("p"),)
+        save_token(tx, Token(accessor_id=name, secret_id=name, local=local, policies=links))
+    save_token(tx, Token(accessor_id="dns", secret_id="s", local=True, templated_policies=DNS))
+    store_entry(tx, read_entry({"Kind": "service-defaults", "Name": "web"}), None)
+    assert "replication" not in str(written(tx, 17)[1])
+    TrustPrimary(primary_origin="other").apply(tx)
+    tokens, report = written(tx, 17)
+    assert [each[b"AccessorID"] for each in tokens] == [b"dns", b"global"]
+    assert [each.names for each in report.skipped] == [["local"]]
+    named = [each.names for each in report.warnings if "replication" in each.reason]
+    assert sorted(named) == [["dns"], ["service-defaults/web"]]
 
 
 @pytest.mark.parametrize(
