@@ -148,6 +148,7 @@ async def scene(
             {"consul-bridge": registry_consul_bridge},
             selection={"settings": {"consul-bridge": {"enabled": True}}},
             tls={"internal_rpc": VERIFY | keys},
+            performance={"rpc_hold_timeout": "2s"},
         ) as server,
         channel_to(server.ports.server, tls) as channel,
     ):
@@ -208,6 +209,13 @@ async def test_the_token_decides(scene: Scene, monkeypatch: pytest.MonkeyPatch) 
     assert await (view := scene.view(token=token)).next() == {"a/web"}
     await server.change(token, service=":read", node="b:read")
     assert await view.next() == {"b/web"}
+
+
+async def test_streams_end_when_consul_takes_over(scene: Scene) -> None:
+    await (view := scene.view()).next()
+    for stage in ("frozen", "handed-over"):
+        await scene.server.ok(f"PUT operator/freeze?stage={stage}")
+    assert "UNAVAILABLE: No cluster leader" in await error_of(view.call)
 
 
 async def test_fields(scene: Scene) -> None:

@@ -66,6 +66,12 @@ def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
     return contact_ms <= (NEVER_MS - 1 if options.max_stale_ms is None else options.max_stale_ms)
 
 
+def _needs_leader(options: ReadOptions) -> bool:
+    """Whether a read must fail where no changes arrive. So must a watch that limits its age."""
+    has_limit = options.max_stale_ms is not None and options.max_stale_ms < NEVER_MS
+    return options.mode != "stale" or (has_limit and options.min_index > 0)
+
+
 async def _from_cache(
     cache: QueryCache, query: Query, options: ReadOptions, permissions: Permissions
 ) -> tuple[int, Any] | None:
@@ -139,7 +145,7 @@ class Reads:
         generation = self._machine.generation
         access, has_slept = self._access, False
         # A deposed leader that is cut off applies no further change that could wake the read.
-        role = () if options.mode == "stale" else (LEADERSHIP,)
+        role = (LEADERSHIP,) if _needs_leader(options) else ()
         further: tuple[Topic, ...] = ()
         while True:
             topics = (*query.topics(self._machine.reader), *further, *role)
@@ -341,7 +347,7 @@ class Reads:
         return is_current and self._acl_mode_error() is None
 
     def _is_handed_over(self, options: ReadOptions) -> bool:
-        return self._machine.freeze.stage == "handed-over" and options.mode != "stale"
+        return self._machine.freeze.stage == "handed-over" and _needs_leader(options)
 
     @property
     def records_lost_at_s(self) -> float | None:
