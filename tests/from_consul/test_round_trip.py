@@ -32,6 +32,7 @@ with_and_without_kills = pytest.mark.parametrize("kills", [False, True], ids=["p
 
 @dataclass
 class Applications:
+    fleet: Fleet
     load: FleetLoad
     lock: HeldLock
     readers: FleetReaders
@@ -51,6 +52,7 @@ class Applications:
         self.readers.wait_until_served()
         lag_s = time.monotonic() - served
         self.database.wait_until_served()
+        self.fleet.wait_until_resolved()
         print(
             f"  {name}: writes paused {self.load.longest_pause_s(began):.1f} s; "
             f"readers current after {lag_s:.1f} s; {self.database.summary(began)}"
@@ -77,7 +79,7 @@ def running(fleet: Fleet, *, is_patient: bool) -> Iterator[Applications]:
             FleetReaders(hosts, APP_TOKEN).running(fleet.kill) as readers,
             Database(hosts if len(hosts) > 1 else hosts * 2, APP_TOKEN).running() as database,
         ):
-            yield Applications(load, lock, readers, database)
+            yield Applications(fleet, load, lock, readers, database)
 
 
 @with_and_without_kills
@@ -88,6 +90,8 @@ def test_servers_with_clients(tmp_path: Path, kills: bool) -> None:
         applications.survive("over", way.over)
         applications.survive("client over", lambda: fleet.replace_client(0))
         applications.survive("switchover", applications.change)
+        for service in "web", "api":  # a Consul that starts has not run their checks yet
+            applications.load.excused["client back", service] = fleet.clients[0].address
         applications.survive("client back", lambda: way.client_back(0))
         applications.survive("back", way.back)
         applications.survive("switchover on Consul", applications.change)

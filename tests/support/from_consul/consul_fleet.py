@@ -111,8 +111,12 @@ class Fleet:
             client.client.put("/v1/agent/check/pass/service:jobs")
         if self.new.servers:
             self.new.start()
+        self.wait_until_resolved()
+
+    def wait_until_resolved(self) -> None:
         # Each server too, because any of them may answer a client's DNS question.
-        eventually(lambda: all(map(self._resolves_all, self.old.agents)), "all services")
+        agents = (*self.hosts, *self.old.running)
+        eventually(lambda: all(map(self._resolves_all, agents)), "all services")
 
     def _create_tokens(self) -> None:
         client = self.old.servers[0].client

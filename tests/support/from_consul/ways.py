@@ -57,6 +57,9 @@ BACK_IN_PLACE_STEPS = (
 #: In the log of a server that moves in place.
 IN_PLACE_STEPS = ("read Consul's log", "Consul can no longer start", "moved from Consul")
 
+#: The only warning: at each of its starts, Consul makes checks critical until they have run.
+_ACCEPT = "-accept=check-states"
+
 
 class Beside:
     """New servers take over each time. With `kills`, a run is killed at each of its steps."""
@@ -81,7 +84,9 @@ class Beside:
     def client_back(self, number: int) -> None:
         ours, consul = self._fleet.clients[number], self._fleet.old.clients[number]
         with shell_command(lambda _: swap(ours, consul), consul.name) as start:
-            run_with_kills(ours, ["to-consul", "client", version_flag(), f"-start-command={start}"])
+            run_with_kills(
+                ours, ["to-consul", "client", version_flag(), _ACCEPT, f"-start-command={start}"]
+            )
         self._fleet.clients[number] = consul
 
     def _switch(
@@ -150,7 +155,14 @@ class InPlace:
     def back(self) -> None:
         pairs = {pair[0].name: pair for pair in zip(self._ours, self._consuls, strict=True)}
         with shell_command(lambda name: swap(*pairs[name])) as line:
-            words = ["to-consul", "run", "-in-place", version_flag(), f"-swap-command={line}"]
+            words = [
+                "to-consul",
+                "run",
+                "-in-place",
+                version_flag(),
+                _ACCEPT,
+                f"-swap-command={line}",
+            ]
             run_with_kills(self._ours[0], words, BACK_IN_PLACE_STEPS if self._kills else ())
         assert all(each.is_running for each in self._consuls)
 

@@ -90,6 +90,8 @@ class FleetLoad:
         self._wrong_answers: list[str] = []
         #: Names the step of the test, in failures and in `dns`.
         self.phase = "start"
+        #: By phase and service: the address that may be missing. `dns` counts these answers.
+        self.excused: dict[tuple[str, str], str] = {}
         #: The number of DNS questions by phase and outcome.
         self.dns: Counter[tuple[str, str]] = Counter()
 
@@ -203,7 +205,10 @@ class FleetLoad:
             found = resolve(agent, service)
             self.dns[self.phase, found if isinstance(found, str) else "answered"] += 1
             if isinstance(found, set):
-                if missing := self._services[service] - found:
+                missing = self._services[service] - found
+                if missing == {self.excused.get((self.phase, service))}:
+                    self.dns[self.phase, "excused"] += 1
+                elif missing:
                     self._wrong_answers.append(
                         f"{self.phase}: {agent.name} answers for {service} without {missing}"
                     )
