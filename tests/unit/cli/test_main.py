@@ -246,7 +246,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "snapshot decode": ("", set()),
     "snapshot inspect": ("format kvdepth kvdetails kvfilter", set()),
     "snapshot restore": ("allow-missing-keys", SERVER_FLAGS),
-    "snapshot save": ("append-filename", SERVER_FLAGS),
+    "snapshot save": ("append-filename consul-version", SERVER_FLAGS),
     "status": ("all format", CLIENT_FLAGS),
     "timeline": ("follow format kind limit node prefix service since until", SERVER_FLAGS),
     "tls ca create": ("additional-name-constraint cluster-id common-name days domain "
