@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from support.from_consul.consul import the_consul
+from support.from_consul.consul import consul_version, the_consul
 from support.from_consul.consul_fleet import APP_TOKEN, Fleet
 from support.from_consul.patroni import Database, the_patroni
 from support.from_consul.ways import Beside, InPlace
@@ -66,7 +66,7 @@ class Applications:
         self.database.switch_over()
 
     def finish(self) -> None:
-        print(self.load.summary())
+        print(f"{self.load.summary()}\n{self.readers.excused} empty lists of a starting Consul")
         self.lock.release()
 
 
@@ -108,10 +108,22 @@ def test_servers_in_place(tmp_path: Path, servers: int, kills: bool) -> None:
         way = InPlace(fleet, kills=kills)
         applications.survive("over", way.over)
         applications.survive("switchover", applications.change)
+        applications.readers.is_consul_starting = True
         applications.survive("back", way.back)
+        applications.readers.is_consul_starting = False
         applications.survive("switchover on Consul", applications.change)
         applications.survive("over again", way.over)
         applications.finish()
+
+
+def test_a_restart_of_consul_alone_gives_the_excused_answers(tmp_path: Path) -> None:
+    with Fleet(tmp_path, servers=1, clients=0, new=0) as fleet, fleet.under_load():
+        (consul,) = fleet.hosts
+        with FleetReaders([consul], APP_TOKEN).running(fleet.kill) as readers:
+            readers.is_consul_starting = True
+            consul.kill()
+            consul.start()
+            assert bool(readers.excused) == (consul_version() >= (1, 10))
 
 
 def test_each_harm_is_noticed(tmp_path: Path) -> None:

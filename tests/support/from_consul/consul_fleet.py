@@ -96,14 +96,16 @@ class Fleet:
             agent.kill()
 
     def _start(self, target: str) -> None:
-        check = {"tcp": target, "interval": "1s", "timeout": "60s"}
-        for client in self.hosts:
-            web = {"name": "web", "port": 80, "token": APP_TOKEN, "check": check}
-            client.write_config("web.json", {"service": web})
         for server in self.old.servers:
             server.start(wait=False)
         self.new.start(wait=False)
         self._create_tokens()
+        check = {"tcp": target, "interval": "1s", "timeout": "60s"}
+        for client in self.hosts:
+            web = {"name": "web", "port": 80, "token": APP_TOKEN, "check": check}
+            client.write_config("web.json", {"service": web})
+            if client.is_running:
+                eventually(partial(client.client.put, "/v1/agent/reload"), "a reload")
         self.old.start()
         for client in self.hosts:
             _register(client, "api", {"TCP": target, "Interval": "1s", "Timeout": "60s"})
