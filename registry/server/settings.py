@@ -26,6 +26,8 @@ class ServerSettings:
     acl: AclSettings | None = None
     #: Where snapshots for peers are written; None: they stay in memory.
     snapshot_directory: Path | None = None
+    #: As configured; our files may be in a folder of it. None if the server stores nothing.
+    data_dir: Path | None = None
     #: These two decide whether the server starts in quarantine; see `registry.raft.shell.startup`.
     reuses_id: bool = False
     born_at: int = 0

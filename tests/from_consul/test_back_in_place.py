@@ -30,17 +30,21 @@ def write_files(server: AgentProcess) -> Any:
 def test_three_servers_on_which_consul_never_ran(tmp_path: Path) -> None:
     consul_version()
     with AgentCluster(tmp_path) as cluster, ExitStack() as stack:
-        first, second, late = cluster.servers
+        second, (first, late) = cluster.leader(), cluster.followers()
         service = {"Name": "db", "Check": {"CheckID": "ttl", "TTL": "1h", "Status": "passing"}}
         late.client.put("/v1/agent/service/register", json_body=service)
-        wait_until(lambda: len(late.client.get("/v1/health/node/server3").json()) == 2, "checks")
+        wait_until(
+            lambda: len(late.client.get(f"/v1/health/node/{late.name}").json()) == 2, "checks"
+        )
         bound = {"Checks": ["serfHealth", "ttl"]}
         session = late.client.put("/v1/session/create", json_body=bound).json()["ID"]
         late.client.put("/v1/kv/leader", {"acquire": session})
         first.client.put("/v1/operator/freeze", {"stage": "handed-over"})
 
         write_files(first)
-        first.client.delete(PATH)
+        second.client.put("/v1/operator/freeze", {"stage": "none"})
+        wait_until(lambda: not (first.data_dir / "handed-back").exists(), "the withdrawal")
+        second.client.put("/v1/operator/freeze", {"stage": "handed-over"})
         first.kill()
         refusing = consul_for(first)
         stack.callback(refusing.kill)
@@ -49,18 +53,20 @@ def test_three_servers_on_which_consul_never_ran(tmp_path: Path) -> None:
         assert "raft.db" in refusing.log_tail()
         first.start(wait=False)
         wait_until(lambda: alive_seen_by(first), "the restart")
+        index = second.client.get("/v1/operator/freeze", {"stale": True}).json()["ModifyIndex"]
+        first.client.get("/v1/operator/freeze", {"stale": True, "index": index - 1, "wait": "30s"})
 
         answers = [write_files(each) for each in cluster.servers]
         assert all(each == answers[0] for each in answers)
         cluster.kill()
-        consuls = [consul_for(each) for each in cluster.servers]
+        consuls = [consul_for(each) for each in (first, second, late)]
         for each in consuls:
             stack.callback(each.kill)
         consuls[0].start(wait=False)
         consuls[1].start()
         second.client.put("/v1/kv/later")
         consuls[2].start()
-        late.client.put("/v1/agent/check/pass/ttl", {"note": "in Consul"})
+        late.client.put("/v1/agent/check/warn/ttl", {"note": "in Consul"})
         wait_until(
             lambda: b"in Consul" in late.client.get("/v1/health/service/db", {"stale": True}).body,
             "the report in the late server's state",

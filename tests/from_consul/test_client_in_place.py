@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -133,9 +134,14 @@ def test_forward_back_and_forward_again(
         version = ".".join(map(str, consul_version()))
         back = ("to-consul", "client", f"-consul-version={version}", f"-token={MASTER_TOKEN}")
         assert "[check-states]" in ours.run(*back, status=1)
-        assert "Now start Consul" in ours.run(*back, "-accept=check-states")
+        started = consul.root / "started"
+        with ThreadPoolExecutor() as pool:
+            flags = ("-accept=check-states", f"-start-command=touch {started}")
+            command = pool.submit(ours.run, *back, *flags)
+            wait_until(lambda: started.exists() or command.done(), "the start command")
+            consul.start()
+            assert "This node runs Consul" in command.result()
 
-    with consul:
         use_token(consul, "")
         checks = consul.client.get("/v1/agent/checks").json()
         assert checks["ttl"]["Output"] == "still fine"
@@ -145,6 +151,7 @@ def test_forward_back_and_forward_again(
         wait_for_healthy(server, "filed", "web", "new", "later")
         assert server.client.get(f"/v1/session/info/{session}").json()
         session = server.client.put("/v1/session/create", json_body=bound).json()["ID"]
+    consul.kill()
     with ours:
         register(ours, "last")
         wait_for_healthy(server, "filed", "web", "new", "later", "last")

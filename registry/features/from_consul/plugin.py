@@ -18,6 +18,7 @@ from registry.errors import StorageError
 from registry.hooks import CheckType, LoginType
 from registry.http.extensions import HttpExtension, http_hook
 from registry.plugins import Plugins
+from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
@@ -39,6 +40,14 @@ def registry_http(agent: AgentFacade) -> HttpExtension:
     from registry.features.from_consul.snapshot.endpoints import routes
 
     return HttpExtension(routes=[routes, endpoints.routes])
+
+
+@server_hook
+def registry_server(server: ServerParts) -> ServerExtension:
+    from registry.features.from_consul.hand_back.guard import thaw_guard
+
+    data_dir = server.settings.data_dir
+    return ServerExtension(guards=[thaw_guard(data_dir)] if data_dir else [])
 
 
 @agent_hook

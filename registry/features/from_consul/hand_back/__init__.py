@@ -2,6 +2,7 @@
 
     endpoints  `/v1/agent/consul-files`
     keeper     begins and undoes a hand-back, and keeps the files current meanwhile; start here
+    guard      keeps the freeze while Consul could start in the leader's directory
     losses     what Consul could not run
     formats    Consul's files of services, checks and states
     directory  writes these, and prepares our next start after Consul has run

@@ -107,7 +107,7 @@ def crc64(file: IO[bytes]) -> bytes:
     """Return the CRC-64 (ECMA) of a file that is not empty, highest byte first.
 
     The standard library has it only as the check of an xz stream. That ends with the check, an
-    index, and a footer of 12 bytes with the size of the index (The .xz File Format, section 2.1).
+    index, and a footer of 12 bytes with the size of the index ("The .xz File Format").
     """
     compressor = lzma.LZMACompressor(check=lzma.CHECK_CRC64, preset=0)
     while piece := file.read(1 << 20):

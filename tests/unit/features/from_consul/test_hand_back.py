@@ -136,7 +136,7 @@ async def test_losses_are_named_and_leave_no_service_unchecked(tmp_path: Path) -
     assert checks["service:udp"]["ChkType"] is None
 
 
-async def test_a_server_withdraws_its_snapshot_when_it_takes_writes_again(tmp_path: Path) -> None:
+async def test_a_server_withdraws_its_snapshot_before_it_takes_writes_again(tmp_path: Path) -> None:
     (tmp_path / "server_metadata.json").write_text('{"last_seen_unix": 1}')
     async with server(tmp_path) as agent:
         await agent.http.put(FREEZE + "frozen")
@@ -145,8 +145,9 @@ async def test_a_server_withdraws_its_snapshot_when_it_takes_writes_again(tmp_pa
         (peer,) = (await agent.http.put(PATH + "?version=1.8")).json()["Servers"]
         assert peer["ID"] == agent.node.node_id
         assert not (tmp_path / "server_metadata.json").exists()
-        await agent.http.put(FREEZE + "none")
-        await until(lambda: not (tmp_path / "handed-back").exists())
+        assert (await agent.http.put(FREEZE + "none")).status_code == 409
+        await agent.http.delete(PATH)
+        assert (await agent.http.put(FREEZE + "none")).is_success
     assert (tmp_path / "raft/raft.db").is_dir()
     assert not paths(tmp_path, "raft/snapshots/*")
 

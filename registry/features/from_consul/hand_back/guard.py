@@ -1,0 +1,22 @@
+"""Keeps the freeze while Consul could start in the leader's directory, and lose later writes."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from registry.config.data_dir import awaits_consul
+from registry.server.writing.steps import Proceed, Write, WriteStep
+from registry.state.base import Refused
+from registry.state.freeze import SetFreeze
+
+_WRITTEN = Refused("Consul's files are written; use `registry to-consul abort`", "conflict")
+
+
+def thaw_guard(data_dir: Path) -> WriteStep:
+    async def refuse_if_written(write: Write, proceed: Proceed) -> object:
+        if await asyncio.to_thread(awaits_consul, data_dir):
+            return _WRITTEN
+        return await proceed(write)
+
+    return WriteStep("consul-files", (SetFreeze,), refuse_if_written)
