@@ -206,10 +206,9 @@ _AGENT = [
     AccessRow("PUT /v1/agent/token/replication", AGENT_W, {"Token": "<token>"}),
     AccessRow("PUT /v1/agent/reload", AGENT_W),
     AccessRow("PUT /v1/agent/take-over", AGENT_W, allowed=400),
-    *(
-        AccessRow(f"{method} /v1/agent/consul-files", f"{AGENT_W} {OPERATOR_W}", allowed=400)
-        for method in ("GET", "PUT", "DELETE")
-    ),
+    AccessRow("GET /v1/agent/consul-files", f"{AGENT_W} {OPERATOR_W}"),
+    AccessRow("PUT /v1/agent/consul-files?version=x", f"{AGENT_W} {OPERATOR_W}", allowed=400),
+    AccessRow("DELETE /v1/agent/consul-files", f"{AGENT_W} {OPERATOR_W}"),
 ]
 
 _ACL = [

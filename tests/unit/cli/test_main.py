@@ -259,6 +259,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
               SERVER_FLAGS),
     "why": ("format tag", SERVER_FLAGS),
     "drain": ("id node zone reason ttl force", SERVER_FLAGS),
+    "to-consul client": ("accept check consul-version format start-command undo", CLIENT_FLAGS),
     "to-consul abort": ("force", CLIENT_FLAGS),
     "to-consul check": (f"format {TO_CONSUL_FLAGS}", CLIENT_FLAGS),
     "to-consul run": (f"ignore-differences stop-command swap-command wait {TO_CONSUL_FLAGS}", CLIENT_FLAGS),

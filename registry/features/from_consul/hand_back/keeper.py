@@ -81,7 +81,8 @@ class HandBack:
             handover = Handover(version, freeze.modify_index)
             snapshot = machine.snapshot()
             with StateDump(handover.index, 0, machine.dump(snapshot), snapshot.close) as dump:
-                if handover == self.handover and await _on_disk(partial(raft.peers, data_dir)):
+                peers = await _on_disk(partial(raft.peers, data_dir))
+                if peers and handover == self.handover:
                     return  # Consul may run on other servers by now, with these peers
                 await _on_disk(partial(raft.withdraw, data_dir))
                 await self._write_local(agent, handover)
