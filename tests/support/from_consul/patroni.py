@@ -81,7 +81,7 @@ class Node:
             "name": name,
             "consul": {"host": agent.http_address, "token": token, "register_service": True},
             "restapi": {"listen": api, "connect_address": api},
-            "bootstrap": {"dcs": {"ttl": 30}, "initdb": ["no-locale", "no-sync"]},
+            "bootstrap": {"dcs": {"ttl": 30}, "initdb": [{"encoding": "UTF8"}, "no-sync"]},
             "postgresql": postgresql,
         }
         self.config_path.write_text(json.dumps(config))
@@ -95,7 +95,8 @@ class Node:
             options.update(user=user.pw_uid, group=user.pw_gid, extra_groups=[])
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
-                [the_patroni(), self.config_path],
+                # Patroni spins while its agent is down, and here all machines share the cores.
+                ["nice", the_patroni(), self.config_path],
                 cwd="/",
                 env={"PATH": os.defpath},
                 stdout=log,
