@@ -15,7 +15,8 @@ _WRITTEN = Refused("Consul's files are written; use `registry to-consul abort`",
 
 def thaw_guard(data_dir: Path) -> WriteStep:
     async def refuse_if_written(write: Write, proceed: Proceed) -> object:
-        if await asyncio.to_thread(awaits_consul, data_dir):
+        assert isinstance(write.command, SetFreeze)
+        if write.command.stage == "none" and await asyncio.to_thread(awaits_consul, data_dir):
             return _WRITTEN
         return await proceed(write)
 
