@@ -26,8 +26,10 @@ def has_gossip_key(config: AgentConfig, file: str = "local.keyring") -> bool:
     if config.encrypt or config.dev_mode or config.disable_keyring_file:
         return bool(config.encrypt)
     own = own_directory(config.data_dir)
-    # Until the first start in a Consul client's directory, the keyring is Consul's.
-    return os.path.exists(Path(own if os.path.exists(own) else config.data_dir, "serf", file))
+    # Until the first start in a Consul agent's directory, the keyring is Consul's.
+    return os.path.exists(
+        Path(own if os.path.exists(own / "serf") else config.data_dir, "serf", file)
+    )
 
 
 def requires_certificates(config: AgentConfig) -> bool:

@@ -143,7 +143,7 @@ def _foreign_data(config: AgentConfig) -> _Errors:
     data_dir = Path(config.data_dir)
     text = f"data_dir {data_dir} belongs to a Consul server"
     if awaits_move(config.data_dir) and not config.server:
-        yield "data_dir", f"{text}: add -server to move it in place, or choose an empty directory"
+        yield "data_dir", f"{text}: set server = true to move it, or choose an empty directory"
     # An agent that has its own store there has already been running beside the old data.
     elif own_directory(data_dir) == data_dir and not (data_dir / "store").exists():
         yield (

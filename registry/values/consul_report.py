@@ -9,6 +9,9 @@ import msgspec
 from registry.values.limits import printable
 from registry.values.quote import quote
 
+#: The key with the plan of a switch to new servers, in both clusters. Consul's state keeps it.
+PLAN_KEY: Final = "registry-from-consul"
+
 #: A finding names this many of its records, each with this many characters.
 NAMES_MAX: Final = 5
 _NAME_LENGTH_MAX: Final = 128

@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 from registry.cli.from_consul.server_port import greet
-from registry.cli.from_consul.steps import PLAN_KEY
 from registry.cli.main import main
 from registry.testing.agent_cluster import AgentCluster, Host
 from registry.testing.command_line import Outcome
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
+from registry.values.consul_report import PLAN_KEY
 from support.access.authorities import OTHER_KEY
 from support.from_consul.consul import MASTER_TOKEN, ConsulCluster, FleetSecurity, use_token
 

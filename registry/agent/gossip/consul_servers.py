@@ -27,7 +27,7 @@ CONSUL_SERVERS: Final = ForeignServers(
         "and run `registry force-leave {name}`: address={address}"
     ),
     instead_of_ours=(
-        "this agent cannot use a Consul server; move the servers first, with "
+        "this agent cannot use a Consul server; move the servers first, in place or with "
         "`registry from-consul run`: server={name} address={address}"
     ),
 )

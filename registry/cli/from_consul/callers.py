@@ -12,12 +12,12 @@ from dataclasses import dataclass
 
 from registry.cli.from_consul.clusters import members_of, profiles_of
 from registry.cli.from_consul.findings import some
-from registry.cli.from_consul.steps import PLAN_KEY
 from registry.cli.from_consul.stopping import polls
 from registry.cli.output import say_now
 from registry.client import Client
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import is_client, is_consul
+from registry.values.consul_report import PLAN_KEY
 from registry.values.members import Member, MemberStatus
 from registry.values.server_profile import ServerProfile
 

@@ -14,11 +14,12 @@ from urllib.parse import urlsplit
 import msgspec
 
 from registry.cli.command import CommandError
-from registry.cli.from_consul.steps import PLAN_KEY, Leader, OldServer, Plan
+from registry.cli.from_consul.steps import Leader, OldServer, Plan
 from registry.client import AgentUnreachable, ApiError, Client, Response, Settings
 from registry.errors import RegistryError, RemoteProtocolError
 from registry.membership.addresses import format_address, parse_address
 from registry.membership.agent_tags import is_consul, read_any_server
+from registry.values.consul_report import PLAN_KEY
 from registry.values.members import Member
 from registry.values.server_profile import ServerProfile
 

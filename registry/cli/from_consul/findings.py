@@ -153,9 +153,16 @@ def findings_of(source: SourceSurvey, target: TargetSurvey | None) -> list[Findi
     return sorted(found, key=lambda finding: list(Level).index(finding.level))
 
 
+_IN_PLACE = (
+    "This does not apply to a move in place: stop Consul on all servers, and start `registry "
+    "agent` there with the same flags (`registry docs from-consul`)."
+)
+
+
 def _servers(source: SourceSurvey) -> Iterator[Finding]:
     if sum(peer.is_voter for peer in source.peers) == 1:
-        yield Finding(Level.BLOCKER, "single-server", f"{ONE_VOTER}.", SECOND_VOTER)
+        remedy = f"{_IN_PLACE} Otherwise: {SECOND_VOTER}"
+        yield Finding(Level.BLOCKER, "single-server", f"{ONE_VOTER}.", remedy)
     if not source.is_leader_readable:
         yield Finding(
             Level.BLOCKER,
@@ -203,7 +210,7 @@ def _servers(source: SourceSurvey) -> Iterator[Finding]:
                 Level.WARNING,
                 "on-server",
                 f"These end with the server {name}: {some(residents)}.",
-                "Move them to a client agent first.",
+                f"{_IN_PLACE} Otherwise move them to a client agent first.",
             )
 
 

@@ -43,9 +43,6 @@ import msgspec
 
 from registry.membership.addresses import Address, format_address
 
-#: The key of the `Plan`, in both clusters.
-PLAN_KEY = "registry-from-consul"
-
 #: An older copy is made again if possible. The target expires sessions meanwhile.
 COPY_FRESH_S = 60
 

@@ -35,6 +35,7 @@ from registry.client import Client
 from registry.errors import RegistryError
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import build_of, is_client, read_any_server
+from registry.values import consul_report
 from registry.values.acl import ANONYMOUS_ACCESSOR
 
 #: From the end of the copy until Consul takes writes: the join, or its start.
@@ -87,7 +88,7 @@ class Survey:
             cluster=cluster,
             servers={each.name: settings.get(each.name) for each in servers},
             content=_content(consul, facts),
-            is_outdated=bool(read(consul, f"/v1/kv/{steps.PLAN_KEY}")),
+            is_outdated=bool(read(consul, f"/v1/kv/{consul_report.PLAN_KEY}")),
             without_default_token=[
                 name for name, api, _ in apis if needs_token and not _has_default_token(api)
             ],

@@ -269,8 +269,9 @@ class Bootstrap(Inquiry):
             )
         await self._repeat_rounds(until=lambda: not self.consensus.is_blank)
         for _ in range(SEEDED_CAMPAIGNS if is_seeded(self.consensus.cluster_id) else 0):
-            if self.consensus.term == SEED_TERM:  # in a later term, votes may be on their way
-                self.consensus.campaign()
+            if self.consensus.term != SEED_TERM:
+                return  # it is not the founder, or an election has begun
+            self.consensus.campaign()
             await asyncio.sleep(STAGGER_S)
 
     async def round(self) -> bool:

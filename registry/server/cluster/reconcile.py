@@ -529,7 +529,10 @@ class Reconciler:
 
     async def _handle(self, member: Member) -> bool:
         if self.foreign_servers.has_tags(member.tags) and self._is_peer(member.tags.get("id", "")):
-            return True
+            if member.status is MemberStatus.ALIVE:
+                return True
+            # These tags are outdated, or it was lost in the move. Its node fails like a client's.
+            member = replace(member, tags={**member.tags, "role": CLIENT_ROLE})
         try:
             verdict = self.liveness.verdict(member)
             # A server that has left loses its vote at once, even if its services have a grace.

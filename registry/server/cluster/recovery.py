@@ -41,6 +41,7 @@ from registry.raft.shell.disk import RECOVERED, DiskLog, EngineNotes, LeftLog, S
 from registry.raft.shell.parts import Machine
 from registry.raft.shell.snapshots import FileSnapshots
 from registry.runtime.private_files import make_private_directory, remove_tree
+from registry.server.cluster.seeding import lacks_seed
 from registry.storage.store import Store
 
 logger = logging.getLogger("registry.server.recovery")
@@ -162,7 +163,7 @@ def _server(peer: _Peer | str, known: Configuration, file: str) -> Peer:
 
 
 def _validate(servers: tuple[Peer, ...], log: DiskLog, server_id: str, *, file: str) -> None:
-    if log.is_empty or log.identity is None:
+    if log.is_empty or log.identity is None or lacks_seed(log):
         raise ConfigError(
             "this server has no data to recover; delete the file and let it join the others",
             file=file,

@@ -41,6 +41,12 @@ def is_seeded(cluster_id: str) -> bool:
     return cluster_id.startswith(_PREFIX)
 
 
+def lacks_seed(log: DiskLog) -> bool:
+    """Whether the founder's state has not reached this server yet."""
+    has_state = log.last_index() > 1 or log.pending_install is not None
+    return log.identity is not None and is_seeded(log.identity.cluster_id) and not has_state
+
+
 def seed_founder(store: Store, server_id: str, servers: tuple[Peer, ...], dump: IO[bytes]) -> None:
     """Apply the commands of a restore, so indexes rise as they do there. Raises `StorageError`."""
     machine = StateMachine(store, report=log_failure)

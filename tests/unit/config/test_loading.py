@@ -529,7 +529,7 @@ def test_the_data_of_a_consul_server_is_never_ignored(tmp_path: Path, log: str) 
     load(*arguments)  # the data of a Consul client is accepted
     (tmp_path / log).parent.mkdir(parents=True)
     (tmp_path / log).touch()
-    with pytest.raises(ConfigError, match=f"{tmp_path} belongs to a Consul server: add -server"):
+    with pytest.raises(ConfigError, match=f"{tmp_path} belongs to a Consul server: set server"):
         load(*arguments)
     load("-server", *arguments)  # moves it
     (tmp_path / "layout-1").touch()

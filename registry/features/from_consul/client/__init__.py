@@ -1,4 +1,4 @@
-"""Imports the data directory of a Consul client agent, and changes none of Consul's files.
+"""Imports the data directory of a Consul agent, and changes none of Consul's files.
 
     directory  decides what is imported, and writes it into our own directory or only previews it
     reading    reads Consul's directory, and notes what cannot be imported

@@ -4,6 +4,9 @@ Only Consul can apply its log. It is started twice on a copy. The first time it 
 in the log. The second time a `peers.json` makes it write the whole log into a snapshot, as for a
 recovery. It has a new id, so it calls no other server. Both times it ends by itself before it
 serves anything, because its directory `serf` is a file.
+
+That recovery crashes on a write that Consul has split into several entries (over 512 KiB), unless
+a snapshot already has it.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ PROGRAM_FILE = "consul-program"
 #: Consul reads a state of some gigabytes in this time.
 _RUN_LIMIT_S = 600
 
-_CONFIGURATION = re.compile(r"[Ii]nitial configuration\b.*?\[((?:\{Suffrage:.*\})?)\]")
+_CONFIGURATION = re.compile(r"[Ii]nitial configuration\b[^[\n]*\[((?:\{Suffrage:.*\})?)\]")
 _SERVER = re.compile(r"\{Suffrage:(\w+) ID:(\S+) Address:([^\s}]+)")
 _FAILURE = re.compile(r"^(?:panic: |==> (?!Starting|Log data)|\s*\* |.*\[ERROR\]).*", re.MULTILINE)
 

@@ -12,6 +12,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import IO
 
@@ -44,12 +45,21 @@ from registry.runtime.background import Unthrottled
 from registry.runtime.private_files import remove_tree
 from registry.server.cluster.bootstrap import Wait
 from registry.server.cluster.seeding import seed_follower, seed_founder
+from registry.state import kv
 from registry.state.backup.consul.importer import Destination
+from registry.state.backup.dump import read_dump
+from registry.state.backup.restore import PIECE_BYTES
+from registry.state.indexes import last_indexes
+from registry.values.consul_report import PLAN_KEY, ConsulReport
 
 logger = logging.getLogger("registry.agent")
 
 #: With a server's id, the name of an empty file in our directory: do not wait for that server.
 _WITHOUT = "move-without-"
+#: The name of an empty file in `data_dir`: move although something is lost.
+_ACCEPT = "move-despite-losses"
+#: Skipped records that Consul writes by itself, also if nobody uses its mesh.
+_NO_LOSS = {"records of the mesh's CA", "federation states", "virtual IPs", "coordinates"}
 _SCRATCH = "consul-copy-"
 
 #: The pause between rounds of questions is a tenth of the time without news, within these bounds.
@@ -70,14 +80,18 @@ def move_server(loaded: LoadedConfig, plugins: Plugins) -> None:
             # A new name, because the Consul of a killed start may still work on its copy.
             scratch = stack.enter_context(tempfile.TemporaryDirectory(prefix=_SCRATCH, dir=own))
             log = read_log(program, source, Path(scratch))
+            former_cluster = _former_cluster(config, plugins, own, log)
             import_directory(source, own, loaded, plugins.check_types())
-            for each in _warnings(plugins):
+            for each in _warnings(config, plugins):
                 logger.warning("%s", each.reason)
             if log is None:
                 logger.warning("Consul's log is empty, so there is no state to move")
+                _set_store_aside(own)
             else:
-                _Move(config, plugins, own, log, stack).run()
+                _Move(config, plugins, own, log, stack).run(former_cluster)
             write_fence(source, MOVED)
+            for decision in (*own.glob(f"{_WITHOUT}*"), source / _ACCEPT):
+                decision.unlink(missing_ok=True)  # it must not count in a later move
     except OSError as error:
         raise StorageError(error_text(error, source)) from error
     logger.info("moved from Consul; the way back is `registry to-consul`")
@@ -90,7 +104,7 @@ def preview_move(config: AgentConfig, plugins: Plugins) -> list[Finding]:
     except (StorageError, OSError) as error:
         return [Finding(Verdict.FAILS, "data_dir", str(error), config.data_dir)]
     found = Finding(Verdict.WORKS, f"move of a Consul server in place, with {program}")
-    return [each._replace(place=config.data_dir) for each in (found, *_warnings(plugins))]
+    return [each._replace(place=config.data_dir) for each in (found, *_warnings(config, plugins))]
 
 
 def _validated_program(config: AgentConfig, plugins: Plugins) -> str:
@@ -99,13 +113,57 @@ def _validated_program(config: AgentConfig, plugins: Plugins) -> str:
     return find_program(Path(config.data_dir))
 
 
-def _warnings(plugins: Plugins) -> Iterator[Finding]:
+def _warnings(config: AgentConfig, plugins: Plugins) -> Iterator[Finding]:
+    if config.retry_join_wan or _is_secondary(config):
+        reason = "datacenters that still run Consul cannot call this one, nor be called by it"
+        yield Finding(Verdict.WARNING, "other datacenters", reason)
     if not any(each.for_connection() for each in plugins.server_protocols()):
         reason = (
             "if any client agent still runs Consul, it needs the plugin registry-consul-bridge "
             "here, with plugins.settings.consul-bridge.enabled = true"
         )
         yield Finding(Verdict.WARNING, "Consul's client agents", reason)
+
+
+def _is_secondary(config: AgentConfig) -> bool:
+    return config.primary_datacenter not in ("", config.datacenter)
+
+
+def _losses(config: AgentConfig, report: ConsulReport) -> list[str]:
+    losses = [f"{each.count} {each}" for each in report.skipped if each.kind not in _NO_LOSS]
+    if config.acl.enabled and _is_secondary(config) and not config.acl.enable_token_replication:
+        losses.append("all global tokens, for as long as the primary datacenter runs Consul")
+    return losses
+
+
+def _former_cluster(config: AgentConfig, plugins: Plugins, own: Path, log: ConsulLog | None) -> str:
+    """Return the cluster of the store that this server had before it went back to Consul, or "".
+
+    Raises `StorageError` if Consul was started without the way back, on a blank or outdated log.
+    """
+    if is_fenced(Path(config.data_dir)) or not (own / "store").exists():
+        return ""
+    with closing(open_store(config, own, plugins)) as store:
+        found, indexes = stored_identity(store), last_indexes(store)
+    if (log.position.index if log else 0) < indexes.offset:
+        raise StorageError(
+            "Consul has run here without the state that this server had by then. Rename "
+            f"{config.data_dir}/raft to keep that state, or {own / 'store'} to take Consul's"
+        )
+    return found.cluster_id if found else ""
+
+
+def _set_store_aside(own: Path) -> None:
+    for name in ("store", "raft"):
+        set_aside(own / name)
+
+
+def _has_plan(dump: IO[bytes]) -> bool:
+    """Rewinds the dump."""
+    rows = read_dump(iter(partial(dump.read, PIECE_BYTES), b""))
+    is_found = kv.ENTRIES + PLAN_KEY.encode() in (key for key, _ in rows)
+    dump.seek(0)
+    return is_found
 
 
 class _Move:
@@ -123,16 +181,15 @@ class _Move:
             is_fenced=is_fenced(self._source),
         )
 
-    def run(self) -> None:
+    def run(self, former_cluster: str) -> None:
         """Wait for the other servers, and create this server's store."""
         position, server_id = self._log.position, self._offer.server_id
         text = "read Consul's log: term=%d index=%d servers=%d"
         logger.info(text, position.term, position.index, len(self._log.servers))
         self._validate_id()
-        step = asyncio.run(self._agree(self._former_cluster()))
+        step = asyncio.run(self._agree(former_cluster))
         self._fence()
-        for name in ("store", "raft"):
-            set_aside(self._own / name)
+        _set_store_aside(self._own)
         with closing(open_store(self._config, self._own, self._plugins)) as store:
             if isinstance(step, rules.Found):
                 seed_founder(store, server_id, step.servers, self._converted())
@@ -147,13 +204,6 @@ class _Move:
                 f"Consul's log has the id {listed[0]} for {own.address}, but this server has "
                 f"{own.server_id}; start it with -node-id={listed[0]}"
             )
-
-    def _former_cluster(self) -> str:
-        if self._offer.is_fenced or not (self._own / "store").exists():
-            return ""
-        with closing(open_store(self._config, self._own, self._plugins)) as store:
-            found = stored_identity(store)
-        return found.cluster_id if found else ""
 
     async def _agree(self, former_cluster: str) -> rules.Found | rules.Follow:
         meeting = Meeting(self._config, self._own, lambda: self._offer)
@@ -212,12 +262,26 @@ class _Move:
                     state, {"Index": self._log.position.index}, to, Unthrottled()
                 )
             self._stack.enter_context(dump)
-            if report.refused:
-                raise StorageError(
-                    f"Consul's state cannot be moved: {report.refused[0]}. Its data is unchanged: "
-                    "start Consul again on all servers, and change or delete the records that "
-                    "`registry from-consul check` lists"
-                )
+            self._validate_state(dump, report)
             log_losses(report)
             self._dump = dump
         return self._dump
+
+    def _validate_state(self, dump: IO[bytes], report: ConsulReport) -> None:
+        if report.refused:
+            raise StorageError(
+                f"Consul's state cannot be moved: {report.refused[0]}. Its data is unchanged: "
+                "start Consul again on all servers, and change or delete the records that "
+                "`registry from-consul check` lists"
+            )
+        if _has_plan(dump):
+            raise StorageError(
+                "`registry from-consul run` has begun a switch from this Consul, so its state "
+                "may be outdated: choose an empty data_dir. If you gave up that switch, start "
+                f"Consul, and delete the key {PLAN_KEY}"
+            )
+        if (losses := _losses(self._config, report)) and not (self._source / _ACCEPT).exists():
+            raise StorageError(
+                f"the move would lose {'; '.join(losses)}. Start Consul again on all servers, "
+                f"or run `touch {self._source / _ACCEPT}` and start this agent again"
+            )

@@ -381,6 +381,7 @@ async def test_checks_start_with_their_state_in_the_catalog(with_probe: Client, 
     await catalog.write(replace(NODE, service=Service(id="filed", name="filed"), checks=checks))
     await with_probe.services()  # a run that reaches no server
     async with with_probe.agent() as local:
+        assert not local.has_lost_states  # a server would hold the read of these states
         await getattr(make_sync(local, catalog), how)()
         assert (await catalog.statuses()).items() > (before | {"grpc": "critical"}).items()
     async with with_probe.agent() as local:

@@ -33,7 +33,12 @@ class Pools:
         self.tasks: dict[GossipPool, asyncio.Task[None]] = {}
 
     async def start(
-        self, name: str, *joined: GossipPool, port: int = 0, build: str = "1.8.4"
+        self,
+        name: str,
+        *joined: GossipPool,
+        port: int = 0,
+        build: str = "1.8.4",
+        has_moved: bool = False,
     ) -> GossipPool:
         tags = AgentTags(
             node_id=name,
@@ -41,7 +46,7 @@ class Pools:
             build=build,
             is_server="server" in name,
             rpc_port=8300,
-            feature_level=0 if "consul" in name else 1,
+            feature_level=0 if "consul" in name and not has_moved else 1,
         )
         bind = ("127.0.0.1", port or free_ports(1)[0])
         pool = GossipPool(
@@ -166,3 +171,11 @@ async def test_a_client_that_finds_only_consul_servers_says_so(
     caplog.clear()
     await pools.start("client", server)
     await until(lambda: "move the servers first" in caplog.text)
+
+
+async def test_a_server_that_has_moved_in_place_enters_its_former_pool(pools: Pools) -> None:
+    old = await pools.start("consul-server")
+    client, port = await pools.start("consul-client", old), old.address[1]
+    await pools.stop(old)
+    new = await pools.start("consul-server", client, port=port, has_moved=True)
+    assert sorted(alive(new)) == ["consul-client", "consul-server"]

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -690,7 +691,8 @@ class TestAfterConsul:
         """The catalog of a Consul snapshot: the server "old", and the clients "c" and "d"."""
         source, serf = InstantBackend(), (Check(check_id="serfHealth", name="s", status="passing"),)
         service = Service(id="consul", name="consul", meta={"version": "1.8.4"})
-        await source.write(Register(node="old", address="10.0.0.100", service=service, checks=serf))
+        old = Register(node="old", id=server_id("old"), address="10.0.0.100", checks=serf)
+        await source.write(replace(old, service=service))
         for name in "cd":
             await source.write(
                 Register(node=name, id=server_id(name), address="10.0.0.9", checks=serf)
@@ -707,6 +709,20 @@ class TestAfterConsul:
         assert servers_of([old], "dc1") == []
         await restored.reconciler(FakePool(FACTS.as_member(), old)).handle(old)
         assert (restored.changes, restored.nodes()) == ([], ["c", "d"])
+
+    @pytest.mark.parametrize("status", [None, ALIVE, FAILED])
+    async def test_a_server_that_has_moved_in_place_keeps_its_node(
+        self, restored: Cluster, status: MemberStatus | None
+    ) -> None:
+        restored.configuration = Configuration((server("a", 1), server("old", 100)), 3)
+        outdated = [consul_server_member("old", status)] if status else []
+        reconciler = restored.reconciler(FakePool(FACTS.as_member(), client_member("c"), *outdated))
+        await reconciler.pass_over_all()
+        with patch.object(reconciler.liveness, "verdict", lambda member: member.status):
+            for member in outdated:
+                await reconciler.handle(member)
+        check = get_check(restored.backend.machine.reader, "old", "serfHealth")
+        assert check.status == ("critical" if status is FAILED else "passing")
 
     @pytest.mark.parametrize("client", ["c", "of-another-fleet"])
     async def test_the_nodes_wait_for_the_switch_and_then_the_old_servers_go(

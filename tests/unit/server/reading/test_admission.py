@@ -65,6 +65,12 @@ async def test_reads_and_the_cache_follow_the_same_rules(
             read_barrier.assert_awaited_once_with(barrier)
 
 
+def test_a_follower_that_waits_for_its_first_state_answers_no_stale_read() -> None:
+    reads, _ = reads_of_a_leader()
+    with patch.object(AlwaysLeader, "is_leader", property(lambda _: False), create=True):
+        assert not reads.may_answer(ReadOptions(mode="stale"))
+
+
 async def test_a_sleeping_read_keeps_no_result() -> None:
     reads, _ = reads_of_a_leader()
     results = weakref.WeakSet[frozenset[int]]()

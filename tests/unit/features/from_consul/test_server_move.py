@@ -1,0 +1,145 @@
+"""The move of a single server in its directory. Made-up records stand for what Consul reads."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import closing
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from registry import builtins
+from registry.agent.process.startup import read_startup
+from registry.agent.roles.server import open_store
+from registry.config.data_dir import FENCE_FILE, awaits_move
+from registry.errors import ConfigError, StorageError
+from registry.features.from_consul.server import consul_log, move
+from registry.features.from_consul.server.fence import is_fenced, locked_log
+from registry.raft.messages import LogPosition, Peer, VotingRole
+from registry.state.kv import get_entry
+from registry.testing.ports import free_ports
+from registry.values.consul_report import PLAN_KEY
+from support.from_consul.consul_archives import LAST_INDEX, Record, key, node, state_parts
+
+ID = "11111111-2222-3333-4444-555555555555"
+
+
+class Directory:
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        (path / "raft").mkdir()
+        (path / "raft/raft.db").touch()
+        (path / "node-id").write_text(ID)
+        port = f"-server-port={free_ports(1)[0]}"
+        self.flags = ["-server", "-bind=127.0.0.1", f"-data-dir={path}", port]
+        _, self.plugins, self.loaded = read_startup(self.flags, builtins.load())
+
+    def move(self, *records: Record, index: int = LAST_INDEX) -> None:
+        (state := self.path / "state.bin").write_bytes(b"".join(state_parts(records)))
+        log = consul_log.ConsulLog(LogPosition(2, index), (Peer(ID, "127.0.0.1:1"),), state)
+        assert awaits_move(str(self.path))
+        with patch.object(move, "read_log", return_value=log):
+            move.move_server(self.loaded, self.plugins)
+        assert not awaits_move(str(self.path))
+
+    def has(self, name: bytes) -> bool:
+        with closing(open_store(self.loaded.config, self.path / "registry", self.plugins)) as store:
+            return get_entry(store, name) is not None
+
+
+@pytest.fixture
+def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Directory:
+    monkeypatch.setenv(consul_log.PROGRAM_VARIABLE, sys.executable)
+    return Directory(tmp_path)
+
+
+@pytest.mark.parametrize("step", ["import_directory", "write_fence", "set_aside", "seed_founder"])
+def test_a_move_that_ends_after_any_step_is_repeated(directory: Directory, step: str) -> None:
+    do = getattr(move, step)
+
+    def do_and_end(*arguments: object) -> None:
+        do(*arguments)
+        raise OSError(5, "ended")
+
+    with patch.object(move, step, do_and_end), pytest.raises(StorageError, match="ended"):
+        directory.move(key("a"))
+    directory.move(key("a"))
+    assert directory.has(b"a")
+
+
+@pytest.mark.parametrize(
+    ("records", "reason"),
+    [([node("n"), node("N")], "start Consul again"), ([key(PLAN_KEY)], "may be outdated")],
+)
+def test_consul_can_start_after_a_refusal(
+    directory: Directory, records: list[Record], reason: str
+) -> None:
+    with pytest.raises(StorageError, match=reason):
+        directory.move(*records)
+    assert [each.name for each in (directory.path / "raft").iterdir()] == ["raft.db"]
+
+
+def test_only_a_consul_that_got_our_state_replaces_it(directory: Directory) -> None:
+    directory.move(key("a"))
+    (directory.path / FENCE_FILE).unlink()
+    with pytest.raises(StorageError, match="without the state that this server had"):
+        directory.move(key("b"))
+    assert directory.has(b"a")
+    directory.move(key("b"), index=1 << 45)
+    assert (directory.has(b"a"), directory.has(b"b")) == (False, True)
+    assert (directory.path / "registry/store.outdated-1").is_dir()
+
+
+def test_a_loss_must_be_accepted(directory: Directory) -> None:
+    with pytest.raises(StorageError, match=r"would lose 1 intentions: no service mesh\. Start"):
+        directory.move((12, {}), (13, {}))
+    assert not is_fenced(directory.path)
+    (accepted := directory.path / "move-despite-losses").touch()
+    directory.move((12, {}))
+    assert not accepted.exists()
+
+
+def test_a_log_in_use_is_refused(directory: Directory) -> None:
+    with locked_log(directory.path), pytest.raises(StorageError, match="still uses"):
+        directory.move()
+
+
+def test_no_blank_server_starts_without_the_feature(directory: Directory) -> None:
+    flags = [*directory.flags, '-hcl=plugins { disable = ["from_consul"] }']
+    with pytest.raises(ConfigError, match="belongs to a Consul server, and the feature"):
+        read_startup(flags, builtins.load())
+
+
+def test_a_program_that_does_not_read_the_log_is_no_empty_log(directory: Directory) -> None:
+    with pytest.raises(StorageError, match="cannot read a copy"):
+        move.move_server(directory.loaded, directory.plugins)
+    assert not is_fenced(directory.path)
+
+
+def test_our_own_consul_command_is_not_taken_for_consul(
+    directory: Directory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (script := directory.path / "consul").write_text("#!/usr/bin/python\n")
+    script.chmod(0o755)
+    monkeypatch.delenv(consul_log.PROGRAM_VARIABLE)
+    monkeypatch.setenv("PATH", str(directory.path))
+    (finding,) = move.preview_move(directory.loaded.config, directory.plugins)
+    assert "docker run" in finding.reason
+
+
+@pytest.mark.parametrize(
+    ("servers", "expected"),
+    [
+        ("[]", ()),
+        (
+            '"[{Suffrage:Voter ID:a Address:[::1]:1} {Suffrage:Nonvoter ID:b Address:h:2}]"',
+            (Peer("a", "[::1]:1"), Peer("b", "h:2", VotingRole.LEARNER)),
+        ),
+        ('"[{Suffrage:Voter Name:a}]"', None),
+        ('"[{ID:a Tags:[]}]"', None),
+    ],
+)
+def test_the_servers_in_consuls_output(servers: str, expected: object) -> None:
+    line = f"[INFO]  agent.server.raft: initial configuration: index=1 servers={servers}\n"
+    assert consul_log.servers_in(line) == expected
