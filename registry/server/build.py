@@ -173,6 +173,7 @@ def build_server(
         WriteSteps(core.driver, steps, core.proposer.finish),
         core.forwarding,
         partial(_refusal_for_1_0, core, validation),
+        machine,
     )
     read_router = ReadRouter(access.local_reads, core.forwarding, core.driver, core.count_query)
     call_router = CallRouter(access.local_calls(handlers, read_router), core.forwarding)

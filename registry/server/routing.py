@@ -6,8 +6,10 @@ the request, and `registry.server.peers.forwarding` the way to the leader.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -16,7 +18,7 @@ import msgspec
 
 from registry.calls.base import Call, LeaderCall
 from registry.calls.state import CommandCall, QueryCall
-from registry.errors import NotLeader, OutcomeUnknown, TokenNotFound
+from registry.errors import NoLeader, NotLeader, OutcomeUnknown, TokenNotFound
 from registry.server.consensus import Consensus
 from registry.server.peers.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.server.writing.steps import WriteSteps
@@ -27,11 +29,16 @@ from registry.state.base import (
     ReadResult,
     Refused,
 )
+from registry.state.freeze import FREEZE_TOPIC, FROZEN, Freeze
 from registry.state.limits import (
     validate_command,
 )
+from registry.state.machine import StateMachine
 
 T = TypeVar("T")
+
+#: After a hand-over, clients need about this long to learn of the servers that take over.
+SUCCESSORS_KNOWN_S = 0.3
 
 
 class LocalReads(Protocol):
@@ -50,6 +57,7 @@ class WriteRouter:
     forwarding: Forwarding
     #: The check that a leader of 1.0 leaves to the server that receives a write.
     refusal_for_1_0: Callable[[Command], Awaitable[Refused | None]]
+    machine: StateMachine
 
     async def write(self, command: Command, token: str = "") -> Any:
         """Propose a command on the leader; holds the request while there is no leader (R-67).
@@ -58,6 +66,16 @@ class WriteRouter:
         Otherwise `OutcomeUnknown` is raised. Raises `TooLarge` for a command above the limits.
         """
         validate_command(command)
+        before = self.machine.freeze
+        try:
+            return await self._on_leader(command, token)
+        except NoLeader as error:
+            if FROZEN.reason not in str(error) or before.stage == "handed-over":
+                raise
+        await self._hold_while_frozen(before)
+        return await self._on_leader(command, token)
+
+    async def _on_leader(self, command: Command, token: str) -> Any:
         try:
             return await self.here.write(command, token)
         except (NotLeader, *TEMPORARY_REFUSALS):
@@ -71,6 +89,17 @@ class WriteRouter:
             token=token,
             refusal_for_1_0=partial(self.refusal_for_1_0, command),
         )
+
+    async def _hold_while_frozen(self, before: Freeze) -> None:
+        """A client doubles its wait after each error, so early errors would prolong its pause."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self.forwarding.hold_timeout_s):
+                # A follower may not have applied the freeze yet.
+                while self.machine.freeze == before or self.machine.freeze.stage == "frozen":
+                    with self.machine.topics.waiting((FREEZE_TOPIC,)) as changed:
+                        await changed.event.wait()
+        if self.machine.freeze.stage == "handed-over":
+            await asyncio.sleep(SUCCESSORS_KNOWN_S)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from registry.cli.to_consul import beside
-from registry.cli.to_consul.handover import PLAN_KEY
+from registry.cli.to_consul.arrival import Arrivals, finish
+from registry.cli.to_consul.handover import PLAN_KEY, Plan
 from registry.client import ApiError
 from registry.testing.agent_cluster import loopback_address, rpc_address
 from registry.testing.process import AgentProcess
@@ -122,8 +123,8 @@ def test_locks_deletions_and_revocations_go_back_although_each_step_is_killed(si
         run_with_kills(ours, ["to-consul", "run", *words], BACK_STEPS)
     check()
     assert consul.client.get("/v1/status/peers").json() == [rpc_address(consul)]
-    nodes = consul.client.get("/v1/catalog/nodes").json()
-    assert "ours" not in [each["Node"] for each in nodes]
+    nodes = consul.client.get("/v1/catalog/service/consul").json()
+    assert [each["Node"] for each in nodes] == ["fresh"]
 
     ours.start()
     for method in ("GET", "PUT"):
@@ -191,3 +192,18 @@ def test_our_servers_stay_if_no_client_reaches_consul(site: Site, tmp_path: Path
     site.to_consul("abort", "-force")
     eventually(partial(client.client.kv_put, "a", b""), "a write of the client")
     assert ours.client.kv_get(PLAN_KEY) is None
+
+
+def test_a_coordinate_counts_as_a_call_and_an_absent_client_fails(site: Site) -> None:
+    consul = site.consul("fresh", {}, ("-dev", "-grpc-port=-1")).start().client
+    clients = {name: f"{loopback_address()}:1" for name in ("calls", "dead")}
+    for name in clients:
+        consul.put("/v1/catalog/register", json_body={"Node": name, "Address": "10.0.0.1"})
+    plan = Plan(datacenter="dc1", servers=(), version="", clients=clients)
+    arrivals = Arrivals(consul, plan)
+    consul.put("/v1/coordinate/update", json_body={"Node": "calls", "Coord": {"Vec": [0] * 8}})
+    arrivals.await_first(60)
+    assert arrivals.unseen == {"dead"}
+    assert not finish(consul, plan, arrivals, wait_s=0.001)
+    assert "dead" not in consul.get("/v1/health/state/passing").text
+    assert "dead" in consul.get("/v1/health/state/critical").text

@@ -43,7 +43,8 @@ from registry.cli.to_consul.handover import (
 )
 from registry.client import ApiError, Client, key_path
 from registry.membership.addresses import format_address
-from registry.membership.agent_tags import read_server
+from registry.membership.agent_tags import is_consul_server, read_server
+from registry.values.members import MemberStatus
 
 #: How long our servers stay without a sign of any client. Their stale answers age meanwhile.
 OVERLAP_S = 3.0
@@ -122,6 +123,10 @@ class Beside:
         seeds = comparison.sample(list(plan.clients.values()), SEEDS_MAX)
         if seeds and (error := join_error(self.consul, seeds)):
             raise CommandError(f"Consul cannot join: {error.strip()}\nOpen the gossip port.")
+        # Gossip may miss the leader for 30 s, and a client has no `serfHealth` until it arrives.
+        for each in members_of(self.consul):
+            if is_consul_server(each.tags) and each.status is MemberStatus.ALIVE:
+                join_error(self.consul, [format_address((each.address, each.port))])
 
     def _await_first_call(self, arrivals: Arrivals) -> None:
         """If clients are seen to fail, our servers stay, and go on answering DNS."""
@@ -145,6 +150,12 @@ class Beside:
             if peer["Address"] in addresses:
                 with suppress(ApiError):  # its leader may have been faster
                     consul.delete("/v1/operator/raft/peer", {"id": peer["ID"]}, timeout=TIMEOUT_S)
+        # The restore has removed Consul's own service, and its leader may take a minute to see it.
+        listed = {each["Node"] for each in read(consul, "/v1/catalog/service/consul")}
+        for server in (each for each in plan.consuls if each.name not in listed):
+            node = {"Node": server.name, "Address": server.host, "SkipNodeUpdate": True}
+            body = node | {"Service": {"Service": "consul", "Port": server.port}}
+            consul.put("/v1/catalog/register", json_body=body, timeout=TIMEOUT_S)
         for server in plan.servers:
             consul.put("/v1/catalog/deregister", json_body={"Node": server.name}, timeout=TIMEOUT_S)
         self.old.await_commands()

@@ -102,8 +102,8 @@ def check(call: Invocation) -> int:
     flags_anywhere=True,
 )
 def run(call: Invocation) -> int:
-    """Switches from the servers at -http-addr to the fresh Consul servers at URL, or with
-    -in-place to Consul on the same servers. Writes pause for some seconds. Sessions, locks
+    """Switches from the servers at -http-addr to the fresh Consul servers at URL, or to Consul
+    on the same servers (-in-place). Writes pause for some seconds. Sessions, locks
     and tokens come along. Read `registry docs from-consul` first.
 
     The exit status is 0 when all clients have called Consul, and 2 if only some have. After

@@ -30,7 +30,7 @@ from registry.cli.from_consul.clusters import (
 )
 from registry.cli.from_consul.steps import OldServer
 from registry.cli.output import say_now, say_outline
-from registry.client import AgentUnreachable, ApiError, Client
+from registry.client import AgentUnreachable, ApiError, Client, Response
 from registry.errors import RegistryError
 from registry.values.consul_report import ConsulReport
 
@@ -123,12 +123,14 @@ class Handover:
 
     def set_stage(self, stage: str) -> None:
         change = {"stage": stage, "cas": self.index}
+        self.stage, self.index = stage, self._put(FREEZE_PATH, change).json()["ModifyIndex"]
+
+    def _put(self, path: str, parameters: dict[str, object], body: bytes = b"") -> Response:
         try:
-            answer = self.ours.put(FREEZE_PATH, change, timeout=TIMEOUT_S)
+            return self.ours.put(path, parameters, body=body, timeout=TIMEOUT_S)
         except ApiError:
             self.validate_claim()
             raise
-        self.stage, self.index = stage, answer.json()["ModifyIndex"]
 
     def validate_claim(self) -> None:
         if self._read(consistent=True)[1] != self.index:
@@ -152,7 +154,7 @@ class Handover:
         """Freeze, and hand over after the block. An error in the block ends the freeze."""
         say_outline("Freezing writes")
         if self.stage == "none":
-            self.ours.put(PLAN_PATH, body=msgspec.json.encode(plan), timeout=TIMEOUT_S)
+            self._put(PLAN_PATH, {}, msgspec.json.encode(plan))
             self._paused_at = time.monotonic()
         self.set_stage("frozen")
         try:

@@ -38,8 +38,8 @@ from registry.membership.agent_tags import build_of, is_client, read_any_server
 from registry.values import consul_report
 from registry.values.acl import ANONYMOUS_ACCESSOR
 
-#: From the end of the copy until Consul takes writes: the join, or its start.
-JOIN_S, START_S = 1.0, 2.0
+#: From the end of the copy until Consul takes writes: the join and the retries, or its start.
+JOIN_S, START_S = 3.0, 2.0
 
 
 class Survey:

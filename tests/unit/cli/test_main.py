@@ -262,7 +262,10 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "to-consul client": ("accept check consul-version format start-command undo", CLIENT_FLAGS),
     "to-consul abort": ("force", CLIENT_FLAGS),
     "to-consul check": (f"format {TO_CONSUL_FLAGS}", CLIENT_FLAGS),
-    "to-consul run": (f"ignore-differences stop-command swap-command wait {TO_CONSUL_FLAGS}", CLIENT_FLAGS),
+    "to-consul run": (
+        f"ignore-differences stop-command swap-command wait {TO_CONSUL_FLAGS}",
+        CLIENT_FLAGS,
+    ),
     "to-consul status": ("format", CLIENT_FLAGS),
     "undrain": ("id node zone reason", SERVER_FLAGS),
     "override list": ("format", SERVER_FLAGS),

@@ -41,11 +41,14 @@ def test_a_write_behind_the_freeze_in_one_batch_is_not_applied() -> None:
 
 async def test_each_stage_refuses_more_and_a_restart_keeps_it(tmp_path: Path) -> None:
     server = ("-server", "-bootstrap")
+    hasty = {"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "200ms"}}
     async with (
-        agent_in_process(arguments=server, data_dir=tmp_path) as agent,
+        agent_in_process(arguments=server, data_dir=tmp_path, config=hasty) as agent,
         asyncio.TaskGroup() as group,
     ):
         http = agent.http
+        while not (await http.get("/v1/catalog/services")).is_success:
+            pass  # each try waits for the election
         await http.put("/v1/catalog/register", json={"Node": "n", "Address": "10.0.0.1"})
         created = await http.put(
             "/v1/session/create", json={"Node": "n", "Checks": [], "TTL": "1m"}
@@ -90,6 +93,16 @@ async def test_a_leader_with_another_configured_token_can_thaw(tmp_path: Path) -
             await set_stage(agent, stage)
             answer = await agent.http.get(FREEZE, headers={"X-Consul-Token": configured})
             assert answer.json()["Stage"] == stage
+
+
+async def test_a_write_waits_for_the_end_of_a_short_freeze() -> None:
+    patient = {"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "1m"}}
+    async with agent_in_process(config=patient) as agent, asyncio.TaskGroup() as group:
+        await set_stage(agent, "frozen")
+        write = group.create_task(agent.http.put("/v1/kv/a"))
+        assert (await agent.http.get("/v1/kv/a?consistent")).status_code == 404
+        await set_stage(agent, "none")
+        assert (await write).is_success
 
 
 async def test_the_tasks_of_the_leader_pause_and_start_again() -> None:
