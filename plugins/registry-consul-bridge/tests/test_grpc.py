@@ -183,7 +183,7 @@ async def test_resuming_at_any_index_and_a_restore(scene: Scene) -> None:
     server, first = scene.server, scene.view()
     await first.next()
     saved = (await server.send("GET snapshot")).content
-    views = [scene.view(index=index) for index in (1, first.index, 1 << 60)]
+    views = [scene.view(index=index) for index in (1, first.index - 1, 1 << 60)]
     views.append(View(scene.call(message({1: 1, 2: "web", 3: ROOT})), 0))  # as Consul 1.10 asks
     assert [(await each.next(), each.index) for each in views] == [({"a/web"}, first.index)] * 4
     await server.register("b", "web")
@@ -192,6 +192,21 @@ async def test_resuming_at_any_index_and_a_restore(scene: Scene) -> None:
     await server.http.put("/v1/snapshot", content=saved, headers=AS_ROOT)
     assert [await each.next() for each in views] == [{"a/web"}] * 4
     assert views[0].index > before
+
+
+async def test_a_current_list_is_reset_only_if_the_token_may_see_less(scene: Scene) -> None:
+    """From a reset to the end of its snapshot, a client answers with an empty list."""
+    server = scene.server
+    await server.register("b", "web")
+    await (first := scene.view()).next()
+    kept = scene.view(index=first.index)
+    assert (await kept.next(), kept.index) == ({"a/web", "b/web", "of/another server"}, first.index)
+    token = await server.token(service=":read", node="a:read")
+    assert await scene.view(token=token, index=first.index).next() == {"a/web"}
+    await (anonymous := scene.view(token="")).next()
+    assert await scene.view(token="", index=anonymous.index).next() == set()
+    await server.ok("PUT catalog/deregister", body={"Node": "a"})
+    assert "a/web" not in await kept.next()
 
 
 async def test_the_token_decides(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:

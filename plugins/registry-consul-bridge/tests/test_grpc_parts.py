@@ -105,6 +105,18 @@ async def test_windows_a_reset_and_a_server_that_stops() -> None:
     assert type(peer.events[-1]) is events.ConnectionTerminated
 
 
+async def test_snapshots_are_sent_one_after_the_other() -> None:
+    async with served() as peer:
+        await peer.receives(peer.open(WINDOW), WINDOW)
+        streams = [peer.open(50_000) for _ in range(3)]
+        await until(lambda: peer.calls == 4)
+        peer.http2.increment_flow_control_window(1 << 20)
+        peer.flush()
+        await peer.receives(streams[-1], 50_000)
+    order = [each.stream_id for each in peer.events if type(each) is events.DataReceived]
+    assert order == sorted(order)
+
+
 async def test_stalled_streams_end(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "STALL_S_MAX", 0.01)
     async with served() as peer:

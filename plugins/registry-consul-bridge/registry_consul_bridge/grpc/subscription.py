@@ -2,8 +2,8 @@
 
 A client agent answers its own callers from the list that it builds of these events. If their wait
 ends, it returns that list as it is, without an error: empty before the end of a snapshot, and old
-while it has no stream. So a reset is sent only together with its snapshot, no stream ends with the
-status ABORTED (which is a reset too), and a server that may be outdated ends its streams.
+while it has no stream. So a reset is sent only if needed, and together with its snapshot. No stream
+ends with the status ABORTED (a reset too), and a server that may be outdated ends its streams.
 """
 
 from __future__ import annotations
@@ -21,6 +21,8 @@ from .transport import Send
 
 #: By topic. The other topics are used only within Consul's servers.
 _PATHS: Final = {1: "/v1/health/service/", 2: "/v1/health/connect/"}
+
+_FILTERED: Final = {"x-consul-results-filtered-by-acls", "x-registry-results-may-be-filtered"}
 
 #: The wait of one query. Changed rules and a lost leader do not wake it, so they show at its end.
 WAIT_S = 30.0
@@ -58,7 +60,7 @@ class _Subscription:
         #: The index of the client's list, or 0 if it has none.
         self._index = index
         self._listing = Listing()
-        self._has_sent = False
+        self._has_sent = self._is_filtered = False
 
     async def run(self) -> None:
         retry_at_s = time.monotonic() + RETRY_S
@@ -75,6 +77,10 @@ class _Subscription:
     async def _send_snapshot(self) -> None:
         index, events = await self._read()
         self._has_sent = True
+        if index == self._index and not self._is_filtered:
+            # Whatever its token could see before, the client has no instance that must go.
+            await self._send(list(_batches(events, index, index)))
+            return
         reset = [event(resets=True)] if self._index else []
         await self._send([*reset, *_batches(events), event(index=index, ends_snapshot=True)])
         self._index = index
@@ -103,6 +109,7 @@ class _Subscription:
                 # This server lags, or the index is of another state. Only the leader can tell.
                 reply = await call.get(self._path, name)
             self._listing, events = await self._listing.next(reply.response)
+        self._is_filtered = not _FILTERED.isdisjoint(reply.response.headers)
         return max(reply.meta["Index"], 1), events
 
 

@@ -103,7 +103,7 @@ class Transport:
         self._http2 = _Http2()
         self._streams: dict[int, _Stream] = {}
         self._held_bytes = self._unsent_bytes = self._unanswered_pings = 0
-        #: Streams take turns with their frames. Only one waits for the window of the connection.
+        #: One stream sends at a time: a client has an empty list until its snapshot is complete.
         self._turn, self._has_room = asyncio.Lock(), asyncio.Event()
         self._has_output, self._is_flushed = asyncio.Event(), asyncio.Event()
         self._tasks = asyncio.TaskGroup()
@@ -221,23 +221,24 @@ class Transport:
         data = memoryview(b"".join(_PREFIX.pack(False, len(each)) + each for each in messages))
         self._hold(stream, unsent_bytes=(size := len(data)))
         try:
-            while data:
-                data = data[await self._send_frame(stream, data) :]
+            while data := await self._send_frames(stream, data):
+                await _wait(stream.has_room, "the client does not read this stream")
         finally:
             self._hold(stream, unsent_bytes=-size)
 
-    async def _send_frame(self, stream: _Stream, data: memoryview) -> int:
-        """Send as much as fits, or wait for room. Return the number of bytes sent."""
+    async def _send_frames(self, stream: _Stream, data: memoryview) -> memoryview:
+        """Send what fits into the window of the stream, and return the rest."""
         async with self._turn:
-            while self._http2.outbound_flow_control_window <= 0:
-                await _wait(self._has_room, "the client does not read")
-            if (room := self._http2.local_flow_control_window(stream.id)) > 0:
+            while data:
+                while self._http2.outbound_flow_control_window <= 0:
+                    await _wait(self._has_room, "the client does not read")
+                if (room := self._http2.local_flow_control_window(stream.id)) <= 0:
+                    break
                 frame = bytes(data[: min(room, _FRAME_BYTES_MAX)])
                 self._http2.send_data(stream.id, frame)
                 await self._flush()
-                return len(frame)
-        await _wait(stream.has_room, "the client does not read this stream")
-        return 0
+                data = data[len(frame) :]
+        return data
 
     def _begin_reply(self, stream: _Stream) -> None:
         if not stream.has_replied:
