@@ -135,3 +135,11 @@ def test_a_single_server_goes_back_twice_with_each_kind_of_registration(
     with consul:
         assert registered() == before
         assert consul.client.get("/v1/kv/", {"keys": True}).json() == ["of-consul", "of-ours"]
+
+
+def test_a_client_stays_while_the_bridge_is_off(tmp_path: Path) -> None:
+    with AgentCluster(tmp_path, servers=1, clients=1) as cluster:
+        (client,) = cluster.clients
+        printed = client.run("to-consul", "client", "-consul-version=1.8", status=1)
+        assert "The bridge is off at server1" in printed
+        assert not client.client.get(PATH).json()["Written"]

@@ -204,6 +204,6 @@ def test_a_coordinate_counts_as_a_call_and_an_absent_client_fails(site: Site) ->
     consul.put("/v1/coordinate/update", json_body={"Node": "calls", "Coord": {"Vec": [0] * 8}})
     arrivals.await_first(60)
     assert arrivals.unseen == {"dead"}
-    assert not finish(consul, plan, arrivals, wait_s=0.001)
+    assert not finish(consul, arrivals, wait_s=0.001)
     assert "dead" not in consul.get("/v1/health/state/passing").text
     assert "dead" in consul.get("/v1/health/state/critical").text

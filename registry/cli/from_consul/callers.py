@@ -10,11 +10,10 @@ import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from registry.cli.from_consul.clusters import members_of, profiles_of
+from registry.cli.from_consul.clusters import Target, members_of, profiles_of
 from registry.cli.from_consul.findings import some
 from registry.cli.from_consul.stopping import polls
 from registry.cli.output import say_now
-from registry.client import Client
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import is_client, is_consul
 from registry.values.consul_report import PLAN_KEY
@@ -109,7 +108,7 @@ def calls_of(
     return Calls(by_client, recent - {each.address for each in members}, servers)
 
 
-def await_calls(target: Client, seeds: Collection[str], wait_s: float) -> Calls:
+def await_calls(target: Target, seeds: Collection[str], wait_s: float) -> Calls:
     """Return as soon as all clients have called, or after `wait_s`."""
     members = members_of(target)
     alive = (each for each in members if each.status is MemberStatus.ALIVE)
@@ -121,5 +120,7 @@ def await_calls(target: Client, seeds: Collection[str], wait_s: float) -> Calls:
             break
         if calls.is_unused and not has_said and time.monotonic() - began >= ALARM_S:
             has_said = True
-            say_now(f"No client has called yet. {OPEN_THE_PORT}\n{FREE_WAY_BACK}")
+            say_now(f"No client has called yet. {OPEN_THE_PORT}")
+            if not target.written_key():  # applications may use the servers' own HTTP API
+                say_now(FREE_WAY_BACK)
     return calls

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import subprocess
+from collections.abc import Iterator
 
 import msgspec
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.from_consul.clusters import facts_of, runs_consul
-from registry.cli.from_consul.findings import Finding
+from registry.cli.from_consul.findings import Finding, bridge_finding
 from registry.cli.from_consul.report import ACCEPT, report_findings, validate_findings
+from registry.cli.from_consul.server_port import greet
 from registry.cli.from_consul.steps import OldServer
 from registry.cli.from_consul.stopping import STOP_TIMEOUT_S, OldServers, polls
 from registry.cli.output import say_now, say_outline
 from registry.cli.processes import exit_text, outliving_the_terminal
 from registry.client import Client
 from registry.errors import RegistryError
+from registry.membership.agent_tags import read_server
 from registry.values.goflags import Flag, switch
+from registry.values.members import Member, MemberStatus
 
 PATH = "/v1/agent/consul-files"
 
@@ -48,7 +52,7 @@ def client(call: Invocation) -> int:
     if not call["consul-version"] and not call["undo"]:
         raise CommandError("Missing -consul-version: what `consul version` shows, such as 1.21.")
     agent, version = call.client, {"version": call["consul-version"]}
-    with fails_as("Error querying the agent (if it has stopped already, start Consul)"):
+    with fails_as("Error querying the agent (if it has stopped, start it and run this again)"):
         facts = facts_of(agent)
     if runs_consul(facts):
         say_now("This node runs Consul.")
@@ -61,6 +65,7 @@ def client(call: Invocation) -> int:
             say_now("The agent accepts registrations.")
             return 0
         findings = msgspec.convert(agent.get(PATH, version).json()["Findings"], list[Finding])
+        findings += _bridge_findings(agent)
         if call["check"]:
             return report_findings(call, findings)
         validate_findings(call, findings)
@@ -70,6 +75,18 @@ def client(call: Invocation) -> int:
         _await_end(agent, OldServer(member["Name"], member["Addr"], member["Port"]))
         _start_consul(agent, call["start-command"])
     return 0
+
+
+def _bridge_findings(agent: Client) -> Iterator[Finding]:
+    """It finds nothing at servers that the token cannot see, or this machine cannot reach."""
+    members = msgspec.convert(agent.get("/v1/agent/members").json(), list[Member])
+    if off := [
+        each.name
+        for each in members
+        if each.status is MemberStatus.ALIVE and (server := read_server(each.tags))
+        if greet(each.address, server.port, has_tls="use_tls" in each.tags).is_served is False
+    ]:
+        yield bridge_finding(off)
 
 
 def _await_end(agent: Client, gossip: OldServer) -> None:

@@ -398,6 +398,11 @@ def firewall_findings(blocked: Mapping[str, Sequence[str]]) -> Iterator[Finding]
     )
 
 
+def bridge_finding(off: Collection[str]) -> Finding:
+    remedy = "Install registry-consul-bridge, and set plugins.settings.consul-bridge.enabled."
+    return Finding(Level.BLOCKER, "bridge", f"The bridge is off at {some(off)}.", remedy)
+
+
 def _bridges(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
     """Whether Consul's clients can use the new servers. After the join it is too late to learn."""
     if not any(is_client(each.tags) and not each.status.is_gone for each in source.members):
@@ -405,8 +410,7 @@ def _bridges(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
     yield from firewall_findings(target.blocked)
     greetings = target.greetings.items()
     if off := [name for name, new in greetings if new.is_served is False]:
-        remedy = "Install registry-consul-bridge, and set plugins.settings.consul-bridge.enabled."
-        yield Finding(Level.BLOCKER, "bridge", f"The bridge is off at {some(off)}.", remedy)
+        yield bridge_finding(off)
     if hidden := [name for name, new in greetings if new.is_served is None]:
         text = f"This machine cannot connect to the RPC port of {some(hidden)}."
         remedy = "See that all client agents can, and that the bridge is on there."

@@ -184,6 +184,9 @@ def _relay(pipe: int) -> None:
 
 def command_line(template: str, server: OldServer) -> str:
     """Fill in `{name}` and `{address}`. A member chooses its own name, so both are quoted."""
+    for field, word in ("{name}", server.name), ("{address}", server.host):
+        if field in template and word.startswith("-"):
+            raise CommandError(f"The command would take the server {word!r} for an option.")
     host = shlex.quote(server.host)
     parts = [part.replace("{address}", host) for part in template.split("{name}")]
     return shlex.quote(server.name).join(parts)

@@ -97,24 +97,23 @@ class Arrivals:
                 return
 
 
-def finish(consul: Client, plan: Plan, arrivals: Arrivals, wait_s: float) -> bool:
+def finish(consul: Client, arrivals: Arrivals, wait_s: float) -> bool:
     """Return whether all clients have called. Raises `CommandError` if none has."""
     say_outline("Waiting for the client agents")
     if wait_s:
         arrivals.await_all(wait_s)
         if arrivals.has_none:
             raise arrivals.error()
-    _fail_absent_nodes(consul, plan)
+    _fail_absent_nodes(consul, arrivals.unseen)
     consul.delete(PLAN_PATH, timeout=TIMEOUT_S)
     if is_partial := bool(wait_s and arrivals.unseen):
         warn(f"These client agents were not seen to call: {some(arrivals.unseen)}. {_REMEDY}")
     return not is_partial
 
 
-def _fail_absent_nodes(consul: Client, plan: Plan) -> None:
+def _fail_absent_nodes(consul: Client, unseen: set[str]) -> None:
     """The copy has no passing `serfHealth`, so a node that has died since would stay healthy."""
-    agents = {*plan.clients, *(server.name for server in plan.servers)}
-    absent = agents - {member.name for member in members_of(consul)}
+    absent = unseen - {member.name for member in members_of(consul)}
     check = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "critical"}
     for node in read(consul, "/v1/catalog/nodes") if absent else ():
         if node["Node"] in absent:

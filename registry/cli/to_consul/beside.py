@@ -88,7 +88,7 @@ class Beside:
             handover.report_pause()
         self._await_first_call(arrivals)
         self._remove_our_servers(plan)
-        return finish(consul, plan, arrivals, self.wait_s)
+        return finish(consul, arrivals, self.wait_s)
 
     def _copy(self, handover: Handover, plan: Plan) -> None:
         ours, consul = handover.ours, self.consul

@@ -156,7 +156,7 @@ def _switch(call: Invocation, consul: Client | None, handover: Handover | None) 
 
 @command(
     "to-consul abort [options]",
-    switch("force", "Accept the loss of all that Consul has taken since the hand-over."),
+    switch("force", "Accept the loss of all that Consul has taken. In place: skip dead servers."),
     http="client",
 )
 def abort(call: Invocation) -> None:
@@ -168,7 +168,7 @@ def abort(call: Invocation) -> None:
     with fails_as("Error ending the freeze"):
         stored = plan_in(call.client, stale=True)
         if handover.stage == "handed-over" and stored and stored.plan.apis:
-            undo(handover, stored.plan)
+            undo(handover, stored.plan, is_forced=call["force"])
         elif handover.stage == "handed-over":
             _validate_return(stored.plan if stored else None, is_forced=call["force"])
             handover.thaw()

@@ -45,7 +45,10 @@ THAWED = "The registry's servers take writes again, and nothing is lost."
 
 class Overtaken(CommandError):
     def __init__(self) -> None:
-        super().__init__("Another `to-consul` command has taken over. Leave the switch to it.")
+        super().__init__(
+            "Another `to-consul` command has taken over, or an answer was lost. If no other one "
+            "runs, run this again: writes may be frozen."
+        )
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -158,7 +161,9 @@ class Handover:
             self._paused_at = time.monotonic()
         self.set_stage("frozen")
         try:
-            self.plan(plan.consuls)
+            # Until the freeze, a weaker token could put its own addresses there, and get ours.
+            if msgspec.structs.replace(self.plan(plan.consuls), clients=plan.clients) != plan:
+                raise CommandError(f"The key {PLAN_KEY} had another plan. Run this again.")
             self.await_stage_at(self.ours)  # the comparison makes stale reads
             yield
         except (CommandError, RegistryError, OSError, KeyboardInterrupt) as error:

@@ -17,7 +17,7 @@ from registry.cli.from_consul.client_back import PATH
 from registry.cli.from_consul.clusters import SNAPSHOT_TIMEOUT_S, TIMEOUT_S
 from registry.cli.from_consul.comparison import sample
 from registry.cli.from_consul.findings import some
-from registry.cli.from_consul.steps import OldServer
+from registry.cli.from_consul.steps import OldServer, has_quorum
 from registry.cli.from_consul.stopping import BY_HAND_TIMEOUT_S, STOP_TIMEOUT_S, command_line, polls
 from registry.cli.from_consul.switch import SEEDS_MAX, join_error, patiently
 from registry.cli.output import say_now, say_outline
@@ -66,7 +66,7 @@ class InPlace:
             self._swap(plan, settled_programs(_apis(self.entry, plan)))
         if plan.clients:  # only to save time: Consul has the members in its files
             join_error(self.entry, sample(list(plan.clients.values()), SEEDS_MAX))
-        return finish(self.entry, plan, Arrivals(self.entry, plan), self.wait_s)
+        return finish(self.entry, Arrivals(self.entry, plan), self.wait_s)
 
     def _write_and_swap(self, handover: Handover) -> None:
         plan = handover.plan(consuls=())
@@ -128,18 +128,22 @@ def _write(server: Client, handover: Handover, plan: Plan) -> object:
     return answer["Index"], answer["Servers"]
 
 
-def undo(handover: Handover, plan: Plan) -> None:
-    """End the freeze, once Consul can start on no server."""
+def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> None:
+    """End the freeze, once Consul can start on no server; if forced, on too few for a quorum."""
     apis = _apis(handover.ours, plan)
-    if others := [name for name, api in apis.items() if program_at(api) != "registry"]:
+    programs = {name: program_at(api) for name, api in apis.items()}
+    ours = frozenset(name for name in apis if programs[name] == "registry")
+    can_force = has_quorum(plan.servers, ours) and "consul" not in programs.values()
+    if (others := apis.keys() - ours) and not (is_forced and can_force):
         raise CommandError(
             f"The registry does not run on {some(others)}. If Consul has not run there, start the "
             "registry again. Otherwise finish the switch, and then move over from Consul."
+            + (" To do without it, add -force, and never start Consul there." if can_force else "")
         )
     handover.set_stage("frozen")  # no run can write the directories again
-    for api in apis.values():
-        handover.await_stage_at(api)
-        api.delete(PATH, timeout=TIMEOUT_S)
+    for name in ours:
+        handover.await_stage_at(apis[name])
+        apis[name].delete(PATH, timeout=TIMEOUT_S)
     handover.thaw()
 
 

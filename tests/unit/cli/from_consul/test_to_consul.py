@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
+import msgspec
 import pytest
 
+from registry.cli.command import CommandError
 from registry.cli.from_consul.findings import AgentSettings, Level
 from registry.cli.from_consul.server_port import Greeting
+from registry.cli.from_consul.steps import OldServer
+from registry.cli.from_consul.stopping import command_line
+from registry.cli.to_consul import arrival, handover, in_place
 from registry.cli.to_consul.expectations import unexplained
 from registry.cli.to_consul.findings import Cluster, FreshConsul, of_consul, of_our_side
 from registry.values.consul_report import ConsulReport, Finding
@@ -75,3 +82,57 @@ def test_only_announced_differences_pass(lines: list[str], is_explained: bool) -
         skipped=[Finding("secret values", "", 1)], warnings=[Finding("tokens", "", 1)]
     )
     assert unexplained(lines, lambda: report) == ([] if is_explained else lines)
+
+
+PLAN = handover.Plan(
+    datacenter="dc1",
+    version="1.8",
+    servers=tuple(OldServer(name, "10.0.0.1", 8300) for name in "abc"),
+    apis={name: (f"http://{name}:8500", "") for name in "abc"},
+    clients={"dead": "10.0.0.2:8301", "late": "10.0.0.3:8301"},
+)
+
+
+def test_a_plan_that_was_replaced_before_the_freeze_thaws(monkeypatch: pytest.MonkeyPatch) -> None:
+    forged = msgspec.structs.replace(PLAN, apis={"a": ("http://thief", "")})
+    monkeypatch.setattr(handover, "plan_in", Mock(return_value=Mock(plan=forged)))
+    request = Mock(return_value=Mock(json=lambda: {"Stage": "none", "ModifyIndex": 1}))
+    freeze = handover.Handover(Mock(get=request, put=request))
+    with pytest.raises(CommandError, match="another plan"), freeze.frozen(PLAN):
+        pass
+    assert freeze.stage == "none"
+
+
+@pytest.mark.parametrize(("name", "host"), [("-oProxyCommand=x", "a"), ("a", "-oProxyCommand=x")])
+def test_a_server_cannot_add_an_option_to_a_command(name: str, host: str) -> None:
+    with pytest.raises(CommandError, match="option"):
+        command_line("ssh {name} {address}", OldServer(name, host, 8300))
+
+
+@pytest.mark.parametrize(
+    ("others", "is_forced", "thaws"),
+    [
+        (("registry", ""), True, True),
+        (("registry", ""), False, False),
+        (("registry", "consul"), True, False),
+        (("", ""), True, False),
+    ],
+)
+def test_an_abort_can_do_without_a_dead_minority(
+    monkeypatch: pytest.MonkeyPatch, others: tuple[str, str], is_forced: bool, thaws: bool
+) -> None:
+    apis = {name: Mock(runs=it) for name, it in zip("abc", ("registry", *others), strict=True)}
+    monkeypatch.setattr(in_place, "_apis", lambda *_: apis)
+    monkeypatch.setattr(in_place, "program_at", lambda api: api.runs)
+    with suppress(CommandError):
+        in_place.undo(freeze := Mock(), PLAN, is_forced=is_forced)
+    assert [api.delete.called for api in apis.values()] == [thaws, thaws, False]
+    assert freeze.thaw.called == thaws
+
+
+def test_agents_that_are_known_to_run_keep_their_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Gossip may report them later than they answer."""
+    monkeypatch.setattr(arrival, "members_of", lambda _: [CONSUL_SERVER])
+    monkeypatch.setattr(arrival, "read", lambda *_: [{"Node": it} for it in (*"ab", *PLAN.clients)])
+    arrival.finish(consul := Mock(), Mock(unseen={"dead"}), 0)
+    assert [each.kwargs["json_body"]["Node"] for each in consul.put.call_args_list] == ["dead"]
