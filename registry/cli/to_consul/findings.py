@@ -24,6 +24,9 @@ from registry.cli.from_consul.server_port import Greeting
 from registry.membership.agent_tags import is_client, is_consul, is_consul_server, is_server
 from registry.values.members import Member, MemberStatus
 
+#: From the end of the copy: the join and the clients' retries, or the start of Consul.
+TAKE_OVER_S = 3.0
+
 START_EMPTY = "Start Consul's servers with empty data directories, joined only to each other."
 
 
@@ -93,8 +96,7 @@ def of_our_side(ours: Cluster) -> Iterator[Finding]:
         )
 
 
-def of_copy(trial: Trial, *, start_s: float) -> Iterator[Finding]:
-    """`start_s` is how long Consul needs after the copy."""
+def of_copy(trial: Trial, *, is_in_place: bool) -> Iterator[Finding]:
     report = trial.report
     taken = ", ".join(f"{kind} {count:,}" for kind, count in report.taken.items())
     yield Finding(Level.NOTE, "snapshot", f"These come along: {taken}.")
@@ -105,7 +107,8 @@ def of_copy(trial: Trial, *, start_s: float) -> Iterator[Finding]:
             topic = f"{word} {each.kind}".replace(" ", "-")
             yield Finding(Level.WARNING, topic, f"{word.capitalize()}: {each.count:,} {each}.")
     copy_s = sum(report.taken.values()) / RECORDS_PER_S + trial.size_bytes / BYTES_PER_S
-    yield pause_finding(copy_s + start_s)
+    more = ", and then for Consul's first election: 5 to 10 s by default" if is_in_place else ""
+    yield pause_finding(copy_s + TAKE_OVER_S, more)
 
 
 def of_consul(ours: Cluster, fresh: FreshConsul) -> Iterator[Finding]:
@@ -180,9 +183,11 @@ def of_directories(found: Mapping[str, Sequence[Finding] | None]) -> Iterator[Fi
         text = f"The HTTP API of {some(unasked)} does not answer at the port of -http-addr."
         remedy = "All servers must run, with their own address in client_addr."
         yield Finding(Level.BLOCKER, "reach", text, remedy)
-    for name, findings in found.items():
-        for each in findings or ():
-            yield Finding(each.level, each.topic, f"{name}: {each.text}", each.remedy)
-    text = "Consul's first election takes 5 to 10 s by default, and adds to the pause."
-    remedy = "With performance.raft_multiplier = 1 in its files, it takes 1 to 2 s."
+    for findings in found.values():
+        yield from findings or ()
+    text = (
+        "Until its first election, Consul answers no DNS, and since 1.10 it ends a short blocking "
+        "query of health with an empty list. Holders of locks may give up."
+    )
+    remedy = "With performance.raft_multiplier = 1 in its files, the election takes 1 to 2 s."
     yield Finding(Level.NOTE, "election", text, remedy)

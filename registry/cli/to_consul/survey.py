@@ -38,9 +38,6 @@ from registry.membership.agent_tags import build_of, is_client, read_any_server
 from registry.values import consul_report
 from registry.values.acl import ANONYMOUS_ACCESSOR
 
-#: From the end of the copy until Consul takes writes: the join and the retries, or its start.
-JOIN_S, START_S = 3.0, 2.0
-
 
 class Survey:
     """`plan` is complete once `in_place` or `beside` has run."""
@@ -63,7 +60,7 @@ class Survey:
         with tempfile.TemporaryFile() as file:
             save_copy(self._ours, self.plan.version, file)
             trial = Trial(size_bytes=file.tell(), report=report_in(file))
-        self.found += findings.of_copy(trial, start_s=START_S if self.plan.apis else JOIN_S)
+        self.found += findings.of_copy(trial, is_in_place=bool(self.plan.apis))
 
     def in_place(self) -> None:
         found: dict[str, list[Finding] | None] = {each.name: None for each in self.plan.servers}

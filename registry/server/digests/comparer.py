@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from registry.calls.base import CallHandlers
-from registry.errors import NotLeader, RegistryError, Rejected, StorageError, Unavailable
+from registry.errors import NoLeader, NotLeader, RegistryError, Rejected, StorageError, Unavailable
 from registry.runtime.single_flight import SingleFlight
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
@@ -41,6 +41,7 @@ from registry.server.digests.findings import (
 from registry.server.digests.local import LocalDigests
 from registry.server.peers.peers import Peers
 from registry.state.digest import MARK
+from registry.state.freeze import FROZEN, freeze_of
 from registry.storage.keys import AGENT, encode_parts
 from registry.storage.store import Batch, Store
 
@@ -139,6 +140,8 @@ class Comparer:
     def _validate_leader(self) -> None:
         if not self.consensus.is_leader:
             raise NotLeader(self.consensus.leader_id)
+        if freeze_of(self.store).is_on:
+            raise NoLeader(FROZEN.reason)  # `lead` is paused
 
     # The leader's task
 

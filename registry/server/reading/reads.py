@@ -231,7 +231,7 @@ class Reads:
         access = self._access if given is None else None
         # Both waits below need a leader, and the views of a restarted server do without one.
         may_wait = options.max_stale_ms != NEVER_MS
-        own_checks = self._has_own_checks if may_wait else None
+        own_checks = self._has_own_checks if may_wait and not self._machine.freeze.is_on else None
         if (
             own_checks
             and not own_checks.is_set()

@@ -8,6 +8,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from registry.errors import NoLeader
 from registry.hooks import LeaderTask, hookimpl
 from registry.raft.messages import Entry, EntryKind
 from registry.state.freeze import FROZEN, SetFreeze
@@ -15,6 +16,7 @@ from registry.state.kv import KvSet, get_entry
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
 from registry.testing.in_process import InProcessAgent, agent_in_process
+from support.agents.servers import cluster_of
 
 FREEZE = "/v1/operator/freeze"
 
@@ -60,6 +62,7 @@ async def test_each_stage_refuses_more_and_a_restart_keeps_it(tmp_path: Path) ->
         watch = group.create_task(http.get(f"/v1/kv/a?index={index}"))
         assert is_retried(await http.put("/v1/kv/a", content="2"))
         assert is_retried(await http.put(renewal))
+        assert is_retried(await http.put("/v1/operator/compare"))
         for mode in ("", "", "&consistent"):  # the second one is cached
             assert (await http.get(f"/v1/kv/a?raw{mode}")).text == "1"
         assert (await http.put(f"{FREEZE}?stage=none&cas={index - 1}")).status_code == 409
@@ -103,6 +106,18 @@ async def test_a_write_waits_for_the_end_of_a_short_freeze() -> None:
         assert (await agent.http.get("/v1/kv/a?consistent")).status_code == 404
         await set_stage(agent, "none")
         assert (await write).is_success
+
+
+async def test_the_freeze_outlasts_an_election() -> None:
+    async with cluster_of(3) as cluster:
+        first = await cluster.leader()
+        await first.server.write(SetFreeze(stage="handed-over"))
+        await cluster.kill(first)
+        follower = (await cluster.follower()).server
+        with pytest.raises(NoLeader, match="frozen"):
+            await follower.write(KvSet(key=b"a", value=b""))
+        await follower.write(SetFreeze(stage="none"))
+        assert await (await cluster.leader()).server.write(KvSet(key=b"a", value=b""))
 
 
 async def test_the_tasks_of_the_leader_pause_and_start_again() -> None:
