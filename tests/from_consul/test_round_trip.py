@@ -27,6 +27,8 @@ from support.loads.fleet_readers import SERVICE, FleetReaders
 
 pytestmark = [pytest.mark.campaign, pytest.mark.slow, pytest.mark.timeout(900)]
 
+_ALIVE_OR_LEAVING = (1, 2)
+
 with_and_without_kills = pytest.mark.parametrize("kills", [False, True], ids=["plain", "killed"])
 
 
@@ -48,6 +50,8 @@ class Applications:
         print(f"{time.strftime('%X')} {name}")
         step()
         self.load.wait_until_served()
+        # A Consul client whose registration meets a dead server repeats it only after minutes.
+        eventually(self._are_stopped_servers_dropped, "gossip drops the stopped servers")
         served = time.monotonic()
         self.readers.wait_until_served()
         lag_s = time.monotonic() - served
@@ -59,6 +63,15 @@ class Applications:
         )
         failures = self.failures()
         assert not failures, "\n".join(failures[:30])
+
+    def _are_stopped_servers_dropped(self) -> bool:
+        fleet = self.fleet
+        stopped = {e.name for e in (*fleet.old.servers, *fleet.new.servers) if not e.is_running}
+        return not any(
+            member["Name"] in stopped and member["Status"] in _ALIVE_OR_LEAVING
+            for client in fleet.clients
+            for member in client.client.get("/v1/agent/members").json()
+        )
 
     def change(self) -> None:
         """Make the changes that an outdated state would undo."""

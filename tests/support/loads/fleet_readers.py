@@ -24,8 +24,8 @@ _READERS: dict[str, dict[str, Any]] = {
     "cached reader": {"cached": True},
 }
 
-#: After errors, the cache of a Consul agent waits for up to two minutes before it asks again.
-_FRESH_LIMIT_S = 150
+#: After errors, the cache of a Consul agent waits for some seconds before it asks again.
+_FRESH_LIMIT_S = 20
 
 
 class FleetReaders:
