@@ -16,6 +16,7 @@ from support.from_consul.consul import (
     ConsulAgent,
     ConsulCluster,
     FleetSecurity,
+    consul_version,
     the_consul,
     use_token,
 )
@@ -85,6 +86,9 @@ def test_a_single_server(
     with ConsulAgent(tmp_path) as consul:
         session, before = hold_lock(consul), voters(consul)
         index = consul.client.get("/v1/kv/lock/test-node").json()[0]["ModifyIndex"]
+        if consul_version() >= (1, 22):  # from then on, the entry gets a virtual IP
+            wait_until(lambda: "virtual IP" in consul.log_tail(), consul.log_tail)
+        consul.client.put("/v1/config", json_body={"Kind": "service-defaults", "Name": "db"})
     ours = successor(consul, "-bootstrap")
     start = ("agent", "-server", f"-config-dir={ours.config_dir}")
     with monkeypatch.context() as image:
@@ -96,6 +100,7 @@ def test_a_single_server(
     with ours:
         assert (holders(ours), voters(ours)) == ({session}, before)
         assert "db" in ours.client.get("/v1/agent/services").json()
+        assert ours.client.get("/v1/config/service-defaults").json()
         ours.client.put("/v1/kv/later")
 
     again = subprocess.run([*the_consul().command, *start], capture_output=True, timeout=60)

@@ -18,7 +18,10 @@ import shlex
 import shutil
 import socket
 import subprocess
+import threading
 import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -121,19 +124,47 @@ def _run(program: str, scratch: Path) -> str:
         # A version that does not know this store must fail, and not begin an empty log.
         config["raft_logstore"] = {"backend": "wal"}
     (file := scratch / "config.json").write_text(json.dumps(config))
+    inherited = {name: it for name, it in os.environ.items() if not name.startswith("CONSUL_")}
     try:
-        return subprocess.run(
-            [program, "agent", f"-config-file={file}"],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            # If the program is ours after all, it must not start itself in turn.
-            env=os.environ | {PROGRAM_VARIABLE: os.devnull},
-            timeout=_RUN_LIMIT_S,
-            check=False,
-        ).stdout.decode(errors="replace")
+        with _agent_api() as address:
+            return subprocess.run(
+                [program, "agent", f"-config-file={file}"],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                # If the program is ours after all, it must not start itself in turn.
+                env=inherited | {PROGRAM_VARIABLE: os.devnull, "CONSUL_HTTP_ADDR": address},
+                timeout=_RUN_LIMIT_S,
+                check=False,
+            ).stdout.decode(errors="replace")
     except subprocess.TimeoutExpired:
         return f"==> it has not ended after {_RUN_LIMIT_S} s"
+
+
+@contextmanager
+def _agent_api() -> Iterator[str]:
+    """Answer `/v1/agent/self` at the yielded address.
+
+    Consul 1.22 and later ask there for their bind address when an entry needs a virtual IP. Without
+    an answer, the recovery drops that entry, and still succeeds.
+    """
+
+    def serve() -> None:
+        with suppress(OSError):
+            while True:
+                caller, _ = listener.accept()
+                with caller, suppress(OSError):
+                    caller.settimeout(10)
+                    caller.recv(4096)
+                    caller.sendall(b'HTTP/1.0 200 OK\r\n\r\n{"Config": {"BindAddr": "127.0.0.1"}}')
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=serve, daemon=True).start()
+        try:
+            yield f"127.0.0.1:{listener.getsockname()[1]}"
+        finally:
+            with suppress(OSError):
+                listener.shutdown(socket.SHUT_RDWR)  # ends `accept`
 
 
 def _failure(program: str, output: str) -> StorageError:

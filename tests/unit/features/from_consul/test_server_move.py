@@ -143,3 +143,18 @@ def test_our_own_consul_command_is_not_taken_for_consul(
 def test_the_servers_in_consuls_output(servers: str, expected: object) -> None:
     line = f"[INFO]  agent.server.raft: initial configuration: index=1 servers={servers}\n"
     assert consul_log.servers_in(line) == expected
+
+
+def test_consul_can_ask_for_its_address_while_it_applies_the_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("CONSUL_HTTP_SSL", "true")
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "agent").write_text(
+        "import http.client, os\n"
+        "assert 'CONSUL_HTTP_SSL' not in os.environ\n"
+        "api = http.client.HTTPConnection(os.environ['CONSUL_HTTP_ADDR'])\n"
+        "api.request('GET', '/v1/agent/self')\n"
+        "print(api.getresponse().read())"
+    )
+    assert '"BindAddr": "127.0.0.1"' in consul_log._run(sys.executable, tmp_path)
