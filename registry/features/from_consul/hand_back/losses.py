@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import msgspec
 
 from registry.agent.facade import AgentFacade
-from registry.agent.records import FROM_FILE, LocalCheck
-from registry.config.loading import examine_flags
+from registry.agent.local.preparing import service_checks
+from registry.agent.records import FROM_FILE
+from registry.config.files import ConfigSource
+from registry.config.loading import LoadedConfig, examine_flags
 from registry.features.from_consul.hand_back.formats import can_run, lost_members
 from registry.features.from_consul.hand_back.keeper import Records
 from registry.state.backup.consul.versions import Version
@@ -53,7 +55,7 @@ _WARNINGS = {
     "definition-fields": ("Consul does not have these fields", "See that nothing depends on them."),
     "plugin-services": ("these services of plugins end", "Register them over HTTP or in a file."),
     "check-states": (
-        "as at each of its starts, Consul makes these checks critical until they have run",
+        "as at each of its starts, Consul makes these checks critical until their next result",
         "Their services leave discovery for up to an interval, and sessions that name them end.",
     ),
     "agent-tokens": (
@@ -78,9 +80,10 @@ def losses_of(agent: AgentFacade, records: Records, version: Version) -> list[Lo
     """Blocks: it reads the configuration files."""
     kept = records.kept(agent.config.data_dir)
     kept_ids = {each.definition.id for each in kept.services}
+    loaded, sources, _, _ = examine_flags(agent.flags, agent.plugins)
     found = [
-        *_of_configuration(agent),
-        *_of_checks(kept.checks, version),
+        *_of_configuration(agent, loaded, sources),
+        *_of_checks(kept, loaded, version),
         *_of_fields(kept, version),
         *(("agent-tokens", kind) for kind in _lost_tokens(agent, version)),
         *(
@@ -101,8 +104,9 @@ def _listed(names: Sequence[str]) -> str:
     return ", ".join(names[:_NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")
 
 
-def _of_configuration(agent: AgentFacade) -> Iterator[tuple[str, str]]:
-    loaded, sources, _, _ = examine_flags(agent.flags, agent.plugins)
+def _of_configuration(
+    agent: AgentFacade, loaded: LoadedConfig, sources: Sequence[ConfigSource]
+) -> Iterator[tuple[str, str]]:
     if agent.flags.plugin_dirs:
         yield "config-keys", "-plugin-dir"
     for watch in loaded.watches:
@@ -122,10 +126,14 @@ def _of_configuration(agent: AgentFacade) -> Iterator[tuple[str, str]]:
                 yield "config-keys", f"{key} ({source.locate(key)})"
 
 
-def _of_checks(checks: Iterable[LocalCheck], version: Version) -> Iterator[tuple[str, str]]:
-    for check in checks:
+def _of_checks(
+    records: Records, loaded: LoadedConfig, version: Version
+) -> Iterator[tuple[str, str]]:
+    embedded = {check.id for service in loaded.services for check in service_checks(service)}
+    for check in records.checks:
         is_filed, definition = check.source == FROM_FILE, check.definition
-        keeps_state = definition.ttl_ns or (is_filed and definition.status == PASSING)
+        is_restored = definition.ttl_ns and definition.id not in embedded
+        keeps_state = is_restored or (is_filed and definition.status == PASSING)
         if not can_run(check, version):
             name = f"check {definition.id} ({check.type_name})"
             yield "config-keys" if is_filed else "check-types", name

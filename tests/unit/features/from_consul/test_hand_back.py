@@ -136,6 +136,15 @@ async def test_losses_are_named_and_leave_no_service_unchecked(tmp_path: Path) -
     assert checks["service:udp"]["ChkType"] is None
 
 
+async def test_a_ttl_check_within_the_service_of_a_file_loses_its_state(tmp_path: Path) -> None:
+    within, beside = ({"id": name, "name": name, "ttl": "1h"} for name in ("within", "beside"))
+    async with client(tmp_path, service={"name": "db", "check": within}, check=beside) as agent:
+        for name in ("within", "beside"):
+            await agent.http.put(f"/v1/agent/check/pass/{name}")
+        (found,) = (await agent.http.get(PATH)).json()["Findings"]
+    assert (found["Topic"], found["Text"].split(": ")[1]) == ("check-states", "within.")
+
+
 async def test_a_server_withdraws_its_snapshot_before_it_takes_writes_again(tmp_path: Path) -> None:
     (tmp_path / "server_metadata.json").write_text('{"last_seen_unix": 1}')
     async with server(tmp_path) as agent:
