@@ -39,13 +39,16 @@ def awaits_move(data_dir: str) -> bool:
     """Whether the state in the directory is that of a Consul server, and not ours."""
     if not data_dir or not has_consul_log(data_dir) or own_directory(data_dir) == Path(data_dir):
         return False
-    return not fence_text(data_dir).startswith(MOVED)
+    return not (fence_text(data_dir).startswith(MOVED) or awaits_consul(data_dir))
 
 
 def awaits_consul(data_dir: str | Path) -> bool:
-    """Whether the agent has written Consul's files, and Consul has not run since."""
+    """Whether the agent has written Consul's files, and Consul has not run since.
+
+    A server that could not read them leaves an empty log. It has served nobody, and does not count.
+    """
     marks = (Path(data_dir, name) for name in (HANDED_BACK_FILE, CANARY_FILE))
-    return all(map(os.path.exists, marks)) and not has_consul_log(data_dir)
+    return all(map(os.path.exists, marks))
 
 
 def has_consul_run(data_dir: str | Path) -> bool:

@@ -1,7 +1,8 @@
 """The freeze keeps the state as it is, so that another cluster can take over an exact copy.
 
     frozen        no command is applied, and no session is renewed; reads are still true
-    handed-over   the other cluster may take writes, so only stale reads are answered
+    handed-over   the other cluster may take writes, so only stale reads are answered,
+                  and after a restart not even those
 
 It is a row of the state, so it outlasts elections and restarts. A restore does not bring it.
 Clients get the error of a cluster without a leader, after which they retry. The leader's tasks

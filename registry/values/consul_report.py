@@ -11,6 +11,8 @@ from registry.values.quote import quote
 
 #: The key with the plan of a switch to new servers, in both clusters. Consul's state keeps it.
 PLAN_KEY: Final = "registry-from-consul"
+#: The same for a switch back. Servers that have handed over still show it.
+HANDOVER_KEY: Final = "registry-to-consul"
 
 #: A finding names this many of its records, each with this many characters.
 NAMES_MAX: Final = 5

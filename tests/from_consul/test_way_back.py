@@ -12,10 +12,11 @@ import pytest
 
 from registry.cli.to_consul import beside
 from registry.cli.to_consul.arrival import Arrivals, finish
-from registry.cli.to_consul.handover import PLAN_KEY, Plan
+from registry.cli.to_consul.handover import Plan
 from registry.client import ApiError
 from registry.testing.agent_cluster import loopback_address, rpc_address
-from registry.testing.process import AgentProcess
+from registry.testing.process import AgentProcess, wait_until
+from registry.values.consul_report import HANDOVER_KEY
 from support.agents.commands import command
 from support.from_consul.consul import MASTER_TOKEN, ConsulAgent, FleetSecurity, joining, use_token
 from support.from_consul.consul_fleet import BRIDGE
@@ -127,9 +128,9 @@ def test_locks_deletions_and_revocations_go_back_although_each_step_is_killed(si
     assert [each["Node"] for each in nodes] == ["fresh"]
 
     ours.start()
-    for method in ("GET", "PUT"):
+    for method, path in ("GET", "kv/leader"), ("PUT", "kv/leader"), ("GET", "acl/token/self"):
         with pytest.raises(ApiError, match="No cluster leader"):
-            ours.client.request(method, "/v1/kv/leader")
+            ours.client.request(method, f"/v1/{path}", {"stale": True})
     assert "stop Consul on fresh" in site.to_consul("abort", "-force", status=1)
 
 
@@ -140,6 +141,11 @@ def test_a_server_goes_back_in_place_although_each_step_is_killed(site: Site) ->
     printed = site.to_consul("run", *words, "-swap-command=echo oops; false", status=1)
     assert "failed: exit status 1. oops" in printed
     assert "handed over" in site.to_consul("status", status=2)
+    ours.kill()
+    (ours.data_dir / "raft/snapshots/from-registry/state.bin").write_text("of a later version")
+    consul.start(wait=False)
+    wait_until(lambda: not consul.is_running, "the end of Consul")
+    ours.start()
     site.to_consul("abort")
     check()
     with shell_command(lambda _: swap(ours, consul)) as line:
@@ -191,7 +197,7 @@ def test_our_servers_stay_if_no_client_reaches_consul(site: Site, tmp_path: Path
     assert "add -force" in site.to_consul("abort", status=1)
     site.to_consul("abort", "-force")
     eventually(partial(client.client.kv_put, "a", b""), "a write of the client")
-    assert ours.client.kv_get(PLAN_KEY) is None
+    assert ours.client.kv_get(HANDOVER_KEY) is None
 
 
 def test_a_coordinate_counts_as_a_call_and_an_absent_client_fails(site: Site) -> None:

@@ -34,7 +34,6 @@ from registry.cli.output import say_outline
 from registry.cli.to_consul.arrival import Arrivals, finish
 from registry.cli.to_consul.expectations import unexplained
 from registry.cli.to_consul.handover import (
-    PLAN_KEY,
     Handover,
     Plan,
     plan_in,
@@ -44,6 +43,7 @@ from registry.cli.to_consul.handover import (
 from registry.client import ApiError, Client, key_path
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import is_consul_server, read_server
+from registry.values.consul_report import HANDOVER_KEY
 from registry.values.members import MemberStatus
 
 #: How long our servers stay without a sign of any client. Their stale answers age meanwhile.
@@ -115,7 +115,7 @@ class Beside:
             )
         if not stored.is_final:
             self.consul.kv_put(
-                PLAN_KEY, msgspec.json.encode(plan), cas=stored.modify_index, flags=1
+                HANDOVER_KEY, msgspec.json.encode(plan), cas=stored.modify_index, flags=1
             )
 
     def _join(self, plan: Plan) -> None:

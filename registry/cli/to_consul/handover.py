@@ -1,7 +1,7 @@
 """Our side of the switch: the plan, and the stages of the freeze (`registry.state.freeze`).
 
 **No write is lost.** The copy is made while our servers are frozen. Clients can reach Consul only
-after the hand-over, and from then on our servers answer only stale reads, also after a restart.
+after the hand-over, and from then on our servers answer at most stale reads.
 
 **A run can be killed at any time.** It keeps nothing on its own machine. The plan is a key, which
 the copy carries to Consul. Before the hand-over a run makes a new copy, and afterwards never.
@@ -32,10 +32,9 @@ from registry.cli.from_consul.steps import OldServer
 from registry.cli.output import say_now, say_outline
 from registry.client import AgentUnreachable, ApiError, Client, Response
 from registry.errors import RegistryError
-from registry.values.consul_report import ConsulReport
+from registry.values.consul_report import HANDOVER_KEY, ConsulReport
 
-PLAN_KEY = "registry-to-consul"
-PLAN_PATH = f"/v1/kv/{PLAN_KEY}"
+PLAN_PATH = f"/v1/kv/{HANDOVER_KEY}"
 FREEZE_PATH = "/v1/operator/freeze"
 
 NO_TOKEN = {"X-Consul-Token": ""}
@@ -79,7 +78,9 @@ def plan_in(cluster: Client, *, stale: bool = False) -> StoredPlan | None:
     try:
         plan = msgspec.json.decode(base64.b64decode(entries[0]["Value"] or ""), type=Plan)
     except msgspec.MsgspecError as error:
-        raise CommandError(f"The switch needs the key {PLAN_KEY}. Move its value away.") from error
+        raise CommandError(
+            f"The switch needs the key {HANDOVER_KEY}. Move its value away."
+        ) from error
     return StoredPlan(plan, entries[0]["ModifyIndex"], bool(entries[0]["Flags"]))
 
 
@@ -163,7 +164,7 @@ class Handover:
         try:
             # Until the freeze, a weaker token could put its own addresses there, and get ours.
             if msgspec.structs.replace(self.plan(plan.consuls), clients=plan.clients) != plan:
-                raise CommandError(f"The key {PLAN_KEY} had another plan. Run this again.")
+                raise CommandError(f"The key {HANDOVER_KEY} had another plan. Run this again.")
             self.await_stage_at(self.ours)  # the comparison makes stale reads
             yield
         except (CommandError, RegistryError, OSError, KeyboardInterrupt) as error:

@@ -103,7 +103,10 @@ class InPlace:
                     output.seek(0)
                     reason = f"{exit_text(statuses[failed] or 0)}.\n{output.read(4096)}".strip()
                     raise CommandError(f"The swap command for {failed.name} failed: {reason}")
-        raise CommandError(f"Consul does not run on {some([it.name for it in left])}. See its log.")
+        raise CommandError(
+            f"Consul does not run on {some([it.name for it in left])}. See its log. If it is older "
+            f"than {plan.version}, start the registry there again, and abort."
+        )
 
     def _start(self, server: OldServer, output: int) -> subprocess.Popen[bytes] | None:
         """The command outlives this run: half of it would leave a server without any program."""

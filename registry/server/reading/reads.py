@@ -37,6 +37,7 @@ from registry.state.catalog.health import ChecksInState, NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.state.catalog.records import WARM_TOPIC, get_node, shows_checks, shows_many_nodes
 from registry.state.freeze import FROZEN, GetFreeze
+from registry.state.kv import KvGet
 from registry.state.machine import StateMachine, encode_query
 from registry.state.memory_query import MemoryQuery
 from registry.state.pages import Pages
@@ -44,6 +45,7 @@ from registry.state.recent import LEADERSHIP
 from registry.state.subjects import subject_index
 from registry.state.topics import Topic, Waiter
 from registry.values import limits
+from registry.values.consul_report import HANDOVER_KEY
 from registry.values.publisher import Publisher
 
 #: After a reboot, how long reads of health wait until the catalog has the agent's own checks.
@@ -57,7 +59,6 @@ REST_MAX_S = 3.0
 
 _SHARED = ReadOptions(mode="stale", takes_pages=True)
 _OF_ONE_NODE = NodeServices, NodeChecks
-_FOR_THAWING = GetFreeze, ResolveToken
 
 
 def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
@@ -70,6 +71,11 @@ def _needs_leader(options: ReadOptions) -> bool:
     """Whether a read must fail where no changes arrive. So must a watch that limits its age."""
     has_limit = options.max_stale_ms is not None and options.max_stale_ms < NEVER_MS
     return options.mode != "stale" or (has_limit and options.min_index > 0)
+
+
+def _is_for_thawing(query: Query, options: ReadOptions) -> bool:
+    is_plan = type(query) is KvGet and query.key == HANDOVER_KEY.encode()
+    return (is_plan and options.mode == "stale") or type(query) in (GetFreeze, ResolveToken)
 
 
 async def _from_cache(
@@ -108,7 +114,7 @@ class Reads:
         """
         self._access = access
         self._acl_mode_check = acl_mode_check if access is None else None
-        self._machine = machine
+        self._machine, self._freeze_at_start = machine, machine.freeze
         self._first_slice = FirstSlice(machine.reader)
         lists = ListCache(machine, self._first_slice)
         catalog = NodeList(machine), CheckLists(machine), ServiceList(machine)
@@ -241,7 +247,7 @@ class Reads:
             await is_set_within(own_checks, OWN_CHECKS_WAIT_S)
         while True:
             mode = await self.admit(options)
-            if self._is_handed_over(options) and type(query) not in _FOR_THAWING:
+            if self._is_handed_over(options) and not _is_for_thawing(query, options):
                 raise NoLeader(FROZEN.reason)
             if mode == "consistent" and not options.min_index:
                 await continue_in_turn(query)
@@ -347,7 +353,10 @@ class Reads:
         return is_current and self._acl_mode_error() is None
 
     def _is_handed_over(self, options: ReadOptions) -> bool:
-        return self._machine.freeze.stage == "handed-over" and _needs_leader(options)
+        if (freeze := self._machine.freeze).stage != "handed-over":
+            return False
+        # After a restart the state may be days old, with tokens that were revoked since.
+        return _needs_leader(options) or freeze == self._freeze_at_start
 
     @property
     def records_lost_at_s(self) -> float | None:

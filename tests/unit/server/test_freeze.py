@@ -79,6 +79,8 @@ async def test_each_stage_refuses_more_and_a_restart_keeps_it(tmp_path: Path) ->
     async with agent_in_process(arguments=server, data_dir=tmp_path) as agent:
         http = agent.http
         assert is_retried(await http.put("/v1/kv/a", content="2"))
+        for path in ("kv/a?stale", "health/service/consul?stale", "health/service/consul?cached"):
+            assert is_retried(await http.get(f"/v1/{path}"))
         assert "handed over" in (await http.get("/v1/operator/findings")).text
         await set_stage(agent, "none")
         assert (await http.put(renewal)).is_success

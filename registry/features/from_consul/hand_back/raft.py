@@ -18,7 +18,7 @@ from typing import IO, Any
 
 import msgspec
 
-from registry.config.data_dir import FENCE_FILE, MOVED, fence_text
+from registry.config.data_dir import FENCE_FILE, MOVED, fence_text, has_consul_log
 from registry.features.from_consul.hand_back.directory import new_replaced_folder
 from registry.runtime.background import Unthrottled
 from registry.runtime.private_files import (
@@ -87,6 +87,10 @@ def withdraw(data_dir: Path) -> None:
         for path in list(raft.iterdir()):
             if path.stem != "peers":
                 shutil.move(path, aside)
+    elif has_consul_log(data_dir):  # of a start that failed
+        aside = new_replaced_folder(data_dir)
+        for path in filter(Path.exists, (raft / "wal", data_dir / _BARRIER)):
+            shutil.move(path, aside)
     for each in (raft, data_dir / _BARRIER):
         make_private_directory(each)
     sync_directory(raft)

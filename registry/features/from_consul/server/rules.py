@@ -86,7 +86,8 @@ def next_step(
             if answer.cluster_id == former_cluster:
                 return Wait(
                     f"{address} still runs the cluster that this server had before Consul ran "
-                    "here; stop it, or, to return to it, rename `raft` in data_dir and restart"
+                    "here, which lacks Consul's writes. Start Consul here again, finish "
+                    "`registry to-consul run`, and then move all servers"
                 )
             if is_seeded(answer.cluster_id):
                 return Follow(answer.cluster_id, answer.peers)

@@ -59,6 +59,11 @@ def test_the_next_step(b: Answer, c: Answer, step: type) -> None:
     assert type(next_step(offer("a", 5), {"b": b, "c": c}, (), "seeded-1")) is step
 
 
+def test_half_a_way_back_is_finished_because_consul_may_have_taken_writes() -> None:
+    step = next_step(offer("a", 5), {"c": running("former")}, (), "former")
+    assert "Start Consul here again" in str(step)
+
+
 def test_an_operator_can_give_up_only_a_minority() -> None:
     assert next_step(offer("a", 5), {"b": offer("b", 4)}, {"c"}) == Fence(is_founder=True)
     assert isinstance(next_step(offer("a", 5), {}, {"b", "c"}), Wait)
