@@ -31,6 +31,7 @@ from registry.rpc.server import RpcServer
 from registry.rpc.stream import Hello
 from registry.runtime.tasks import task_group
 from registry.server.cluster.bootstrap import ANSWER_TIMEOUT_S
+from registry.state.level import announced_level
 from registry.values.recorder import NullRecorder
 
 logger = logging.getLogger("registry.agent")
@@ -48,7 +49,9 @@ class Meeting:
     def __init__(self, config: AgentConfig, own: Path, offer: Callable[[], Offer]) -> None:
         """`own` is the agent's directory. Raises `ConfigError`."""
         self._config, self._offer = config, offer
-        self._hello = Hello(config.datacenter, config.node_name, offer().server_id)
+        self._hello = Hello(
+            config.datacenter, config.node_name, offer().server_id, sent_level=announced_level(0)
+        )
         ring = open_keyring(lan_settings(config, offer().server_id, own, NullRecorder()), logger)
         keys = ring.keys if ring else ()
         self._security = RpcSecurity(security_rules(config), lambda: keys, tuple, asyncio.Event())

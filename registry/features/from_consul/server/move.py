@@ -198,6 +198,11 @@ class _Move:
 
     def _validate_id(self) -> None:
         own = self._offer
+        if any(each.id == each.address for each in own.servers):
+            raise StorageError(
+                "Consul's log has servers without ids: first run Consul with raft_protocol = 3 on "
+                "all servers, or move to new servers with `registry from-consul run`"
+            )
         listed = [each.id for each in own.servers if each.address == own.address]
         if listed and all(each.id != own.server_id for each in own.servers):
             raise StorageError(

@@ -80,7 +80,8 @@ def next_step(
     This server belonged to `former_cluster` before it went back to Consul.
     """
     offers = related_offers(own, answers)
-    known = {server.id for offer in offers.values() for server in offer.servers}
+    # Consul also lists former servers of ours that return to its pool, but never with a vote.
+    known = {own.server_id}.union(*(offer.voters for offer in offers.values()))
     for address, answer in answers.items():
         if isinstance(answer, PeersAnswer) and known & {each.id for each in answer.peers}:
             if answer.cluster_id == former_cluster:

@@ -35,9 +35,9 @@ class Directory:
         self.flags = ["-server", "-bind=127.0.0.1", f"-data-dir={path}", port]
         _, self.plugins, self.loaded = read_startup(self.flags, builtins.load())
 
-    def move(self, *records: Record, index: int = LAST_INDEX) -> None:
+    def move(self, *records: Record, index: int = LAST_INDEX, server_id: str = ID) -> None:
         (state := self.path / "state.bin").write_bytes(b"".join(state_parts(records)))
-        log = consul_log.ConsulLog(LogPosition(2, index), (Peer(ID, "127.0.0.1:1"),), state)
+        log = consul_log.ConsulLog(LogPosition(2, index), (Peer(server_id, "127.0.0.1:1"),), state)
         assert awaits_move(str(self.path))
         with patch.object(move, "read_log", return_value=log):
             move.move_server(self.loaded, self.plugins)
@@ -98,6 +98,11 @@ def test_a_loss_must_be_accepted(directory: Directory) -> None:
     (accepted := directory.path / "move-despite-losses").touch()
     directory.move((12, {}))
     assert not accepted.exists()
+
+
+def test_a_log_without_ids_is_refused(directory: Directory) -> None:
+    with pytest.raises(StorageError, match="raft_protocol = 3"):
+        directory.move(server_id="127.0.0.1:1")
 
 
 def test_a_log_in_use_is_refused(directory: Directory) -> None:

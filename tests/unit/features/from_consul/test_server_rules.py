@@ -17,7 +17,7 @@ from registry.features.from_consul.server.rules import (
     Offer,
     next_step,
 )
-from registry.raft.messages import LogPosition, Peer
+from registry.raft.messages import LogPosition, Peer, VotingRole
 from registry.server.cluster.bootstrap import Wait
 
 
@@ -62,6 +62,11 @@ def test_the_next_step(b: Answer, c: Answer, step: type) -> None:
 def test_half_a_way_back_is_finished_because_consul_may_have_taken_writes() -> None:
     step = next_step(offer("a", 5), {"c": running("former")}, (), "former")
     assert "Start Consul here again" in str(step)
+
+
+def test_a_former_cluster_that_consul_lists_without_votes_is_not_followed() -> None:
+    own = replace(offer("a", 5), servers=(Peer("a", "a"), Peer("b", "b", VotingRole.LEARNER)))
+    assert isinstance(next_step(own, {"b": running("seeded-1", "bcd")}), Missing)
 
 
 def test_an_operator_can_give_up_only_a_minority() -> None:
