@@ -128,8 +128,8 @@ def _parse_address(address: str) -> tuple[str, str]:
     return f"{parts.scheme}://{host}:{port}{prefix}", ""
 
 
-def _fixed_headers(settings: Settings) -> dict[str, str]:
-    headers = {}
+def token_of(settings: Settings) -> str:
+    """Return the token that requests have, or "". Raises `ConfigError`."""
     token_file = settings.token_file or environment("HTTP_TOKEN_FILE")
     token = settings.token or environment("HTTP_TOKEN")
     if token_file:
@@ -141,7 +141,12 @@ def _fixed_headers(settings: Settings) -> dict[str, str]:
             raise ConfigError(f"Error loading token file: open {token_file}: {reason}") from error
         except UnicodeDecodeError as error:
             raise ConfigError(f"Error loading token file: {token_file}: {error}") from error
-    if token:
+    return token
+
+
+def _fixed_headers(settings: Settings) -> dict[str, str]:
+    headers = {}
+    if token := token_of(settings):
         if not (token.isascii() and token.isprintable()):
             raise ConfigError("the ACL token contains invalid characters")
         headers["X-Consul-Token"] = token

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from registry.cli.command import CommandError
+from registry.cli.from_consul.signing import ForeignPlan, is_signed, signed
 from registry.cli.from_consul.steps import Leader, OldServer, Plan
 from registry.client import AgentUnreachable, ApiError, Client, Response, Settings
 from registry.errors import RegistryError, RemoteProtocolError
@@ -35,6 +36,10 @@ PROBE_TIMEOUT_S = 3.0
 SNAPSHOT_TIMEOUT_S = 600.0
 
 PLAN_PATH = f"/v1/kv/{PLAN_KEY}"
+
+NO_TOKEN = {"X-Consul-Token": ""}
+#: For client agents that the operator has not named. Any of those machines could keep a secret.
+NO_CREDENTIALS = NO_TOKEN | {"Authorization": ""}
 
 START_EMPTY = (
     "Keep clients away from the new servers, and start them again with empty data directories, "
@@ -68,10 +73,12 @@ def profiles_of(client: Client) -> list[ServerProfile]:
     return sorted(msgspec.convert(profiles, list[ServerProfile]), key=lambda each: each.name)
 
 
-def stale_plan_of(client: Client) -> Plan | None:
-    """Return the plan as one server has it, which needs no leader."""
+def stale_plan_of(client: Client, signer: Settings | None = None) -> Plan | None:
+    """Return the plan as one server has it, which needs no leader; None if not of `signer`."""
     answer = client.get(PLAN_PATH, {"stale": True}, accept=(200, 404), timeout=TIMEOUT_S)
-    return _read_plan(answer)[0]
+    with suppress(ForeignPlan):
+        return _read_plan(answer, signer)[0]
+    return None
 
 
 def peers_of(client: Client) -> tuple[OldServer, ...]:
@@ -168,14 +175,16 @@ def _leads(facts: Mapping[str, Any]) -> bool:
     return bool(facts["Stats"].get("raft", {}).get("state") == "Leader")
 
 
-def _read_plan(answer: Response) -> tuple[Plan | None, int]:
+def _read_plan(answer: Response, signer: Settings | None) -> tuple[Plan | None, int]:
     if answer.status == 404:
         return None, 0
     entry = answer.json()[0]
     try:
-        plan = msgspec.json.decode(base64.b64decode(entry["Value"] or ""), type=Plan)
+        plan = msgspec.json.decode(value := base64.b64decode(entry["Value"] or ""), type=Plan)
     except msgspec.MsgspecError as error:
         raise CommandError(f"The switch needs the key {PLAN_KEY}. Move its value away.") from error
+    if signer and not is_signed(value, plan, signer):
+        raise ForeignPlan(PLAN_KEY)
     return plan, entry["ModifyIndex"]
 
 
@@ -222,7 +231,7 @@ class Source:
     def _as_leader(self, client: Client, facts: Mapping[str, Any]) -> Leader:
         raft = facts["Stats"]["raft"]
         is_idle = raft["fsm_pending"] == "0" and raft["applied_index"] == raft["commit_index"]
-        plan = stale_plan_of(client)
+        plan = stale_plan_of(client, client.settings)
         self.direct = client
         return Leader(
             name=facts["Config"]["NodeName"],
@@ -236,7 +245,7 @@ class Source:
         )
 
     def write_plan(self, plan: Plan) -> None:
-        self.direct.put(PLAN_PATH, body=msgspec.json.encode(plan), timeout=TIMEOUT_S)
+        self.direct.put(PLAN_PATH, body=signed(plan, self.client.settings), timeout=TIMEOUT_S)
 
     def save(self, file: BinaryIO) -> None:
         """Fill the file with a snapshot of the server's own state, which needs no leader."""
@@ -252,6 +261,7 @@ class Target(Client):
 
     def __init__(self, settings: Settings, source: Settings) -> None:
         super().__init__(settings)
+        self._signer = source
         restored = settings._replace(token=source.token, token_file=source.token_file)
         self._clients: Sequence[Client] = (Client(settings), Client(restored))
 
@@ -272,7 +282,8 @@ class Target(Client):
     def plan(self) -> tuple[Plan | None, int]:
         """Return the plan and its modify index."""
         consistent = {"consistent": True}
-        return _read_plan(self.get(PLAN_PATH, consistent, accept=(200, 404), timeout=TIMEOUT_S))
+        answer = self.get(PLAN_PATH, consistent, accept=(200, 404), timeout=TIMEOUT_S)
+        return _read_plan(answer, self._signer)
 
     def written_key(self) -> str:
         """Return a key that a client has written since the plan or the restore, or ""."""
@@ -290,7 +301,7 @@ class Target(Client):
                 f"A client has written to the new servers, such as the key {key}. {START_EMPTY}"
             )
         # A write that changes nothing would keep the index, so the flags count the writes.
-        value = base64.b64encode(msgspec.json.encode(plan)).decode()
+        value = base64.b64encode(signed(plan, self._signer)).decode()
         write = {"Verb": "cas", "Key": PLAN_KEY, "Value": value, "Index": index, "Flags": index + 1}
         answer = self.put(
             "/v1/txn", json_body=[{"KV": write}], accept=(200, 409), timeout=TIMEOUT_S

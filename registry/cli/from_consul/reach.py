@@ -13,7 +13,7 @@ from functools import partial
 from urllib.parse import urlsplit
 
 from registry.cli.command import CommandError, fails_as
-from registry.cli.from_consul.clusters import PROBE_TIMEOUT_S, TIMEOUT_S, facts_of
+from registry.cli.from_consul.clusters import NO_CREDENTIALS, PROBE_TIMEOUT_S, TIMEOUT_S, facts_of
 from registry.cli.from_consul.comparison import sample
 from registry.cli.from_consul.steps import OldServer
 from registry.client import ApiError, Client, key_path
@@ -24,9 +24,6 @@ from registry.values.members import Member, MemberStatus
 
 #: How many clients are tried without being named.
 GUESSES_MAX = 32
-
-#: Any client machine could keep the management token, so only the named ones get it.
-_ANONYMOUS = {"X-Consul-Token": ""}
 
 
 def blocked_servers(
@@ -46,7 +43,7 @@ def blocked_servers(
     if (url := urlsplit(entry.url)).port is not None:
         for name in sample(list(clients), GUESSES_MAX):
             address = f"{url.scheme}://{format_address((clients[name], url.port))}"
-            agents[name] = Client(entry.settings._replace(address=address)), _ANONYMOUS
+            agents[name] = Client(entry.settings._replace(address=address)), NO_CREDENTIALS
     if (name := facts_of(entry)["Config"]["NodeName"]) in clients:
         agents[name] = entry, {}
     for address in urls:

@@ -10,6 +10,7 @@ import msgspec
 
 from registry.cli.command import CommandError
 from registry.cli.from_consul.clusters import (
+    NO_TOKEN,
     TIMEOUT_S,
     Source,
     Target,
@@ -93,7 +94,7 @@ def _tokens_in_use(client: Client, settings: AgentSettings) -> frozenset[str]:
         return frozenset()
     kinds = set()
     with suppress(ApiError):
-        own = client.get("/v1/acl/token/self", headers={"X-Consul-Token": ""}, timeout=TIMEOUT_S)
+        own = client.get("/v1/acl/token/self", headers=NO_TOKEN, timeout=TIMEOUT_S)
         if own.json()["AccessorID"] != ANONYMOUS_ACCESSOR:
             kinds.add("default")
     # The leader registers a node without these. The agent adds them, which needs node:write.

@@ -7,12 +7,19 @@ from contextlib import suppress
 from typing import Any
 
 from registry.cli.command import CommandError
-from registry.cli.from_consul.clusters import PROBE_TIMEOUT_S, TIMEOUT_S, guesses, members_of, read
+from registry.cli.from_consul.clusters import (
+    NO_CREDENTIALS,
+    PROBE_TIMEOUT_S,
+    TIMEOUT_S,
+    guesses,
+    members_of,
+    read,
+)
 from registry.cli.from_consul.comparison import sample
 from registry.cli.from_consul.findings import some
 from registry.cli.from_consul.stopping import polls
 from registry.cli.output import say_outline, warn
-from registry.cli.to_consul.handover import NO_TOKEN, PLAN_PATH, Plan, program_at
+from registry.cli.to_consul.handover import PLAN_PATH, Plan, program_at
 from registry.client import Client
 from registry.errors import RegistryError
 from registry.membership.addresses import parse_address
@@ -82,12 +89,12 @@ class Arrivals:
         if any(server.host == host for server in (*plan.servers, *plan.consuls)):
             return  # the server would answer
         for api in guesses(self._consul, host, f"client.{plan.datacenter}.consul"):
-            if program_at(api) == "consul":
+            if program_at(api, NO_CREDENTIALS) == "consul":
                 try:
                     api.get(
                         PLAN_PATH,
                         {"consistent": True, "keys": True},
-                        headers=NO_TOKEN,  # a member chooses its address
+                        headers=NO_CREDENTIALS,
                         accept=(200, 403, 404),
                         timeout=PROBE_TIMEOUT_S,
                     )

@@ -15,8 +15,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import BinaryIO
 
-import msgspec
-
 from registry.cli.command import CommandError
 from registry.cli.from_consul import comparison
 from registry.cli.from_consul.clusters import (
@@ -40,7 +38,7 @@ from registry.cli.to_consul.handover import (
     report_in,
     save_copy,
 )
-from registry.client import ApiError, Client, key_path
+from registry.client import ApiError, Client, Settings, key_path
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import is_consul_server, read_server
 from registry.values.consul_report import HANDOVER_KEY
@@ -61,6 +59,8 @@ def consul_servers(consul: Client) -> tuple[OldServer, ...]:
 @dataclass(frozen=True, kw_only=True)
 class Beside:
     consul: Client
+    #: With the token that has signed the plan.
+    ours: Settings
     old: OldServers
     #: Returns the plan, or raises `CommandError` if the switch must not begin.
     check: Callable[[Handover], Plan]
@@ -69,19 +69,19 @@ class Beside:
 
     def run(self, handover: Handover | None) -> bool:
         """`handover` is None if our server has stopped. Returns whether all clients have called."""
-        consul = self.consul
+        consul, plan = self.consul, None
         if handover is not None:
             if handover.stage != "handed-over":
                 with handover.frozen(plan := self.check(handover)):
                     self._copy(handover, plan)
-            self._mark_final(handover)
+            plan = self._mark_final(handover)
         stored = patiently(lambda: plan_in(consul))
         if stored is None or not stored.is_final:
             former = [each for each in members_of(consul) if read_server(each.tags)]
             if stored or not former or self.old.running(servers_in(former, of_consul=False)):
                 raise CommandError("No server of the registry answers at -http-addr.")
             return True  # an earlier run has finished
-        plan = stored.plan
+        plan = plan or stored.verified(self.ours)
         arrivals = Arrivals(consul, plan)
         self._join(plan)
         if handover is not None:
@@ -104,7 +104,7 @@ class Beside:
             found = unexplained(found, lambda: report_in(file))
         comparison.report(found, is_ignored=self.ignores_differences)
 
-    def _mark_final(self, handover: Handover) -> None:
+    def _mark_final(self, handover: Handover) -> Plan:
         """With the mark, a run needs none of our servers, and no other switch overwrites Consul."""
         plan = handover.plan(consul_servers(self.consul))
         stored = patiently(lambda: plan_in(self.consul))
@@ -114,9 +114,8 @@ class Beside:
                 "it has taken over already, stop them. Otherwise it has lost its copy."
             )
         if not stored.is_final:
-            self.consul.kv_put(
-                HANDOVER_KEY, msgspec.json.encode(plan), cas=stored.modify_index, flags=1
-            )
+            self.consul.kv_put(HANDOVER_KEY, stored.value, cas=stored.modify_index, flags=1)
+        return plan
 
     def _join(self, plan: Plan) -> None:
         say_outline("Joining the pool of the client agents")

@@ -53,8 +53,8 @@ _NEXT = {
         "run it again, or `registry to-consul abort`."
     ),
     "handed-over": (
-        "The registry's servers have handed over, and answer only stale reads. To finish, repeat "
-        "`to-consul run`. To stay with the registry, see `registry to-consul abort`."
+        "The registry's servers have handed over, and answer at most stale reads. To finish, "
+        "repeat `to-consul run`. To stay with the registry, see `registry to-consul abort`."
     ),
     "unfinished": "Consul has the data. To finish, repeat `to-consul run`.",
     "consul": "This agent runs Consul, and no switch is under way.",
@@ -147,6 +147,7 @@ def _switch(call: Invocation, consul: Client | None, handover: Handover | None) 
     with OldServers(call["stop-command"], program="`registry agent`") as old:
         return Beside(
             consul=consul,
+            ours=call.client.settings,
             old=old,
             check=checked,
             ignores_differences=call["ignore-differences"],

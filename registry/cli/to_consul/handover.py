@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import base64
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import BinaryIO, NamedTuple
 
@@ -23,21 +23,21 @@ import msgspec
 from registry.cli.command import CommandError
 from registry.cli.commands.snapshot import verify_file
 from registry.cli.from_consul.clusters import (
+    NO_TOKEN,
     PROBE_TIMEOUT_S,
     SNAPSHOT_TIMEOUT_S,
     TIMEOUT_S,
     read,
 )
+from registry.cli.from_consul.signing import ForeignPlan, is_signed, signed
 from registry.cli.from_consul.steps import OldServer
 from registry.cli.output import say_now, say_outline
-from registry.client import AgentUnreachable, ApiError, Client, Response
+from registry.client import AgentUnreachable, ApiError, Client, Response, Settings
 from registry.errors import RegistryError
 from registry.values.consul_report import HANDOVER_KEY, ConsulReport
 
 PLAN_PATH = f"/v1/kv/{HANDOVER_KEY}"
 FREEZE_PATH = "/v1/operator/freeze"
-
-NO_TOKEN = {"X-Consul-Token": ""}
 
 THAWED = "The registry's servers take writes again, and nothing is lost."
 
@@ -70,24 +70,31 @@ class StoredPlan(NamedTuple):
     modify_index: int
     #: Only in Consul: whether our servers have handed over to this copy.
     is_final: bool
+    value: bytes
+
+    def verified(self, operator: Settings) -> Plan:
+        """For a plan that anybody may have changed. Raises `ForeignPlan`."""
+        if not is_signed(self.value, self.plan, operator):
+            raise ForeignPlan(HANDOVER_KEY)
+        return self.plan
 
 
 def plan_in(cluster: Client, *, stale: bool = False) -> StoredPlan | None:
     if not (entries := read(cluster, PLAN_PATH, stale=stale)):
         return None
     try:
-        plan = msgspec.json.decode(base64.b64decode(entries[0]["Value"] or ""), type=Plan)
+        plan = msgspec.json.decode(value := base64.b64decode(entries[0]["Value"] or ""), type=Plan)
     except msgspec.MsgspecError as error:
         raise CommandError(
             f"The switch needs the key {HANDOVER_KEY}. Move its value away."
         ) from error
-    return StoredPlan(plan, entries[0]["ModifyIndex"], bool(entries[0]["Flags"]))
+    return StoredPlan(plan, entries[0]["ModifyIndex"], bool(entries[0]["Flags"]), value)
 
 
-def program_at(agent: Client) -> str:
+def program_at(agent: Client, headers: Mapping[str, str] = NO_TOKEN) -> str:
     """Return "registry", "consul", or "" without an answer. It needs no token and no leader."""
     try:
-        agent.request("OPTIONS", FREEZE_PATH, headers=NO_TOKEN, timeout=PROBE_TIMEOUT_S)
+        agent.request("OPTIONS", FREEZE_PATH, headers=headers, timeout=PROBE_TIMEOUT_S)
     except AgentUnreachable:
         return ""
     except ApiError as error:
@@ -151,18 +158,18 @@ class Handover:
             raise CommandError(
                 "The servers are frozen, but not for this switch. See `registry to-consul status`."
             )
-        return stored.plan
+        # It was verified before the hand-over, and cannot have changed since.
+        return stored.plan if self.stage == "handed-over" else stored.verified(self.ours.settings)
 
     @contextmanager
     def frozen(self, plan: Plan) -> Iterator[None]:
         """Freeze, and hand over after the block. An error in the block ends the freeze."""
         say_outline("Freezing writes")
         if self.stage == "none":
-            self._put(PLAN_PATH, {}, msgspec.json.encode(plan))
+            self._put(PLAN_PATH, {}, signed(plan, self.ours.settings))
             self._paused_at = time.monotonic()
         self.set_stage("frozen")
         try:
-            # Until the freeze, a weaker token could put its own addresses there, and get ours.
             if msgspec.structs.replace(self.plan(plan.consuls), clients=plan.clients) != plan:
                 raise CommandError(f"The key {HANDOVER_KEY} had another plan. Run this again.")
             self.await_stage_at(self.ours)  # the comparison makes stale reads

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from registry.cli.command import CommandError
 from registry.cli.from_consul.client_back import PATH
-from registry.cli.from_consul.clusters import SNAPSHOT_TIMEOUT_S, TIMEOUT_S
+from registry.cli.from_consul.clusters import SNAPSHOT_TIMEOUT_S, TIMEOUT_S, read
 from registry.cli.from_consul.comparison import sample
 from registry.cli.from_consul.findings import some
 from registry.cli.from_consul.steps import OldServer, has_quorum
@@ -46,12 +46,15 @@ class InPlace:
             if handover.stage != "handed-over":
                 with handover.frozen(self.check(handover)):
                     pass  # a server writes the copy only when it has handed over
-            self._write_and_swap(handover)
+            plan = self._write_and_swap(handover)
         say_outline("Waiting for Consul's leader")
         try:
             stored = patiently(lambda: plan_in(self.entry))
         except RegistryError as error:
-            raise CommandError(f"{error}\nSee that Consul runs on all servers.") from error
+            raise CommandError(
+                f"{error}\nIf a server still runs the registry, repeat this with its -http-addr. "
+                "Otherwise see that Consul runs on all servers."
+            ) from error
         if stored is None:
             deleted_at = self.entry.get(PLAN_PATH, accept=(404,), timeout=TIMEOUT_S).index
             if handover is not None and deleted_at < handover.index:
@@ -59,20 +62,25 @@ class InPlace:
                     "Consul lacks the copy. Stop it at once, and check its data_dir."
                 )
             return True  # another run has finished
-        plan = stored.plan
         if handover is not None:
             handover.report_pause()
         else:
+            plan = stored.verified(self.entry.settings)
             self._swap(plan, settled_programs(_apis(self.entry, plan)))
         if plan.clients:  # only to save time: Consul has the members in its files
             join_error(self.entry, sample(list(plan.clients.values()), SEEDS_MAX))
         return finish(self.entry, Arrivals(self.entry, plan), self.wait_s)
 
-    def _write_and_swap(self, handover: Handover) -> None:
+    def _write_and_swap(self, handover: Handover) -> Plan:
         plan = handover.plan(consuls=())
         apis = _apis(self.entry, plan)
         programs = settled_programs(apis)
-        if "consul" not in programs.values():
+        if swapped := [name for name in apis if programs[name] == "consul"]:
+            # Perhaps by hand, before all had written. A server that has written changes nothing.
+            for name in swapped:
+                _validate_not_alone(name, apis[name], plan)
+            apis = {name: api for name, api in apis.items() if programs[name] == "registry"}
+        if apis:
             say_outline("Writing Consul's data directories")
             try:
                 with ThreadPoolExecutor(len(apis)) as pool:
@@ -80,11 +88,14 @@ class InPlace:
                 if any(each != written[0] for each in written):
                     raise CommandError("The servers have written different snapshots.")
             except (CommandError, RegistryError) as error:
+                if "consul" in settled_programs(apis).values():  # by an earlier run's command
+                    return self._write_and_swap(handover)
                 with suppress(CommandError, RegistryError):
                     undo(handover, plan)
                 advice = THAWED if handover.stage == "none" else "All servers must run."
                 raise CommandError(f"{error}\n{advice}") from error
         self._swap(plan, programs)
+        return plan
 
     def _swap(self, plan: Plan, programs: Mapping[str, str]) -> None:
         apis = _apis(self.entry, plan)
@@ -104,8 +115,8 @@ class InPlace:
                     reason = f"{exit_text(statuses[failed] or 0)}.\n{output.read(4096)}".strip()
                     raise CommandError(f"The swap command for {failed.name} failed: {reason}")
         raise CommandError(
-            f"Consul does not run on {some([it.name for it in left])}. See its log. If it is older "
-            f"than {plan.version}, start the registry there again, and abort."
+            f"Consul does not answer at the address of {some([it.name for it in left])}. See its "
+            f"log. If it is older than {plan.version}, start the registry there again, and abort."
         )
 
     def _start(self, server: OldServer, output: int) -> subprocess.Popen[bytes] | None:
@@ -122,6 +133,16 @@ class InPlace:
             stderr=output,
             start_new_session=True,
         )
+
+
+def _validate_not_alone(name: str, consul: Client, plan: Plan) -> None:
+    """A blank Consul has no peers, and gets the copy from the others, unless it bootstraps."""
+    with suppress(RegistryError):
+        if len(read(consul, "/v1/status/peers") or ()) == 1 < len(plan.servers):
+            raise CommandError(
+                f"Consul on {name} has begun a cluster without the copy. Stop it at once, rename "
+                "its directory raft, and start it without -bootstrap."
+            )
 
 
 def _write(server: Client, handover: Handover, plan: Plan) -> object:
@@ -143,10 +164,16 @@ def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> None:
             "registry again. Otherwise finish the switch, and then move over from Consul."
             + (" To do without it, add -force, and never start Consul there." if can_force else "")
         )
-    handover.set_stage("frozen")  # no run can write the directories again
-    for name in ours:
-        handover.await_stage_at(apis[name])
-        apis[name].delete(PATH, timeout=TIMEOUT_S)
+
+    def withdraw_files() -> None:
+        for name in ours:
+            handover.await_stage_at(apis[name])
+            apis[name].delete(PATH, timeout=TIMEOUT_S)
+
+    handover.validate_claim()
+    withdraw_files()  # after a kill, an abort that finds the servers frozen only thaws
+    handover.set_stage("frozen")
+    withdraw_files()  # until now, another run could write them again
     handover.thaw()
 
 

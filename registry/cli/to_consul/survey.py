@@ -13,6 +13,7 @@ from registry.cli.command import CommandError
 from registry.cli.from_consul import steps
 from registry.cli.from_consul.client_back import PATH
 from registry.cli.from_consul.clusters import (
+    NO_TOKEN,
     PROBE_TIMEOUT_S,
     TIMEOUT_S,
     facts_of,
@@ -30,7 +31,7 @@ from registry.cli.from_consul.server_port import greet
 from registry.cli.from_consul.survey import residents, settings_of
 from registry.cli.to_consul import findings
 from registry.cli.to_consul.beside import consul_servers
-from registry.cli.to_consul.handover import NO_TOKEN, Plan, plan_in, report_in, save_copy
+from registry.cli.to_consul.handover import Plan, plan_in, report_in, save_copy
 from registry.client import Client
 from registry.errors import RegistryError
 from registry.membership.addresses import format_address

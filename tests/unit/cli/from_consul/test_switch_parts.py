@@ -121,6 +121,18 @@ def test_a_claim_keeps_another_run_from_writing_and_restoring(
     assert target.written_key() == ""
 
 
+def test_a_plan_counts_only_if_this_token_has_written_it(target: Target) -> None:
+    own, other = (Target(target.settings, Settings(token=it)) for it in ("own", "other"))
+    index = own.replace_plan(PLAN, target.plan()[1])
+    assert own.plan() == (PLAN, index)
+    with pytest.raises(CommandError, match="another token"):
+        other.plan()
+    value = target.get(PLAN_PATH, {"raw": True}).body
+    target.put(PLAN_PATH, body=value.replace(b"a:8500", b"thief:8500"))
+    with pytest.raises(CommandError, match="another token"):
+        own.plan()
+
+
 class Answering(Source):
     """A Consul whose leader gives these answers, the last one for ever."""
 

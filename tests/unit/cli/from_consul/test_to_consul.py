@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -15,9 +16,10 @@ from registry.cli.from_consul.findings import AgentSettings, Level
 from registry.cli.from_consul.server_port import Greeting
 from registry.cli.from_consul.steps import OldServer
 from registry.cli.from_consul.stopping import command_line
-from registry.cli.to_consul import arrival, handover, in_place
+from registry.cli.to_consul import arrival, beside, handover, in_place
 from registry.cli.to_consul.expectations import unexplained
 from registry.cli.to_consul.findings import Cluster, FreshConsul, of_consul, of_our_side
+from registry.client import Client, Settings
 from registry.values.consul_report import ConsulReport, Finding
 from registry.values.members import Member, MemberStatus
 
@@ -95,9 +97,11 @@ PLAN = handover.Plan(
 
 def test_a_plan_that_was_replaced_before_the_freeze_thaws(monkeypatch: pytest.MonkeyPatch) -> None:
     forged = msgspec.structs.replace(PLAN, apis={"a": ("http://thief", "")})
-    monkeypatch.setattr(handover, "plan_in", Mock(return_value=Mock(plan=forged)))
+    monkeypatch.setattr(
+        handover, "plan_in", Mock(return_value=handover.StoredPlan(forged, 1, False, b""))
+    )
     request = Mock(return_value=Mock(json=lambda: {"Stage": "none", "ModifyIndex": 1}))
-    freeze = handover.Handover(Mock(get=request, put=request))
+    freeze = handover.Handover(Mock(get=request, put=request, settings=Settings()))
     with pytest.raises(CommandError, match="another plan"), freeze.frozen(PLAN):
         pass
     assert freeze.stage == "none"
@@ -136,3 +140,55 @@ def test_agents_that_are_known_to_run_keep_their_sessions(monkeypatch: pytest.Mo
     monkeypatch.setattr(arrival, "read", lambda *_: [{"Node": it} for it in (*"ab", *PLAN.clients)])
     arrival.finish(consul := Mock(), Mock(unseen={"dead"}), 0)
     assert [each.kwargs["json_body"]["Node"] for each in consul.put.call_args_list] == ["dead"]
+
+
+def test_an_abort_leaves_no_files_for_a_repetition_that_finds_the_servers_frozen(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    apis = {name: Mock() for name in "abc"}
+    monkeypatch.setattr(in_place, "_apis", lambda *_: apis)
+    with pytest.raises(SystemExit):
+        in_place.undo(Mock(set_stage=Mock(side_effect=SystemExit)), PLAN)
+    assert all(api.delete.called for api in apis.values())
+
+
+@pytest.mark.parametrize(("peers", "swaps"), [([], True), (["a", "b", "c"], True), (["a"], False)])
+def test_the_others_write_their_files_although_consul_was_started_early(
+    monkeypatch: pytest.MonkeyPatch, peers: list[str], swaps: bool
+) -> None:
+    request = Mock(return_value=Mock(json=lambda: {"Index": 1, "Servers": []}))
+    early = Mock(get=Mock(return_value=Mock(status=200, json=lambda: peers)))
+    apis = {"a": early, "b": Mock(put=request), "c": Mock(put=request)}
+    monkeypatch.setattr(in_place, "_apis", lambda *_: apis)
+    monkeypatch.setattr(in_place, "program_at", lambda it: "consul" if it is early else "registry")
+    with suppress(CommandError):
+        in_place.InPlace._write_and_swap(run := Mock(), Mock(plan=lambda consuls: PLAN))
+    assert (request.call_count, run._swap.called) == (2 * swaps, swaps)
+
+
+def test_a_later_run_refuses_a_plan_that_another_token_wrote_into_consul() -> None:
+    entry = {"Value": base64.b64encode(msgspec.json.encode(PLAN)), "ModifyIndex": 1, "Flags": 1}
+    request = Mock(return_value=Mock(status=200, json=lambda: [entry]))
+    consul = Mock(get=request, settings=Settings(token="management"))
+    for run in (
+        beside.Beside(
+            consul=consul,
+            ours=consul.settings,
+            old=Mock(),
+            check=Mock(),
+            ignores_differences=False,
+            wait_s=0,
+        ),
+        in_place.InPlace(entry=consul, check=Mock(), swap_command="false", wait_s=0),
+    ):
+        with pytest.raises(CommandError, match="another token"):
+            run.run(None)
+
+
+def test_clients_get_no_credentials(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CONSUL_HTTP_AUTH", "user:password")
+    monkeypatch.setattr("http.client.HTTPConnection.connect", Mock())
+    monkeypatch.setattr("http.client.HTTPConnection.request", sent := Mock(side_effect=OSError))
+    monkeypatch.setattr(arrival.Arrivals, "_coordinates", lambda _: {})
+    arrival.Arrivals(Client(Settings("127.0.0.1:1", token="management")), PLAN).await_first(0)
+    assert {it for each in sent.call_args_list for it in each.args[3].values()} == {""}

@@ -1,0 +1,42 @@
+"""Signs the plan of a switch with the operator's token.
+
+A plan is a key, which weaker tokens may write. But it says where a later run sends the management
+token, and on which hosts it runs the operator's command.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+from functools import cache
+
+import msgspec
+
+from registry.cli.command import CommandError
+from registry.client import Settings
+from registry.client.connector import token_of
+
+
+class ForeignPlan(CommandError):
+    def __init__(self, key: str) -> None:
+        super().__init__(
+            f"The key {key} was written with another token. Use the token of the first run. If "
+            "this is that one, somebody has changed the key."
+        )
+
+
+def signed(plan: msgspec.Struct, operator: Settings) -> bytes:
+    """Return the plan as JSON, with one more member."""
+    signature = hmac.digest(_key(token_of(operator)), msgspec.json.encode(plan), "sha256")
+    return msgspec.json.encode(msgspec.structs.asdict(plan) | {"signature": signature})
+
+
+def is_signed(value: bytes, plan: msgspec.Struct, operator: Settings) -> bool:
+    """`plan` was decoded from `value`. Without a token, anybody has the operator's permissions."""
+    return not token_of(operator) or hmac.compare_digest(value, signed(plan, operator))
+
+
+@cache
+def _key(token: str) -> bytes:
+    """Slow, because whoever reads the plan can try guesses of the token."""
+    return hashlib.pbkdf2_hmac("sha256", token.encode(), b"plan of a switch", 100_000)
