@@ -53,6 +53,7 @@ BACK_IN_PLACE_STEPS = (
     "Writing Consul's data directories",
     "Swapping",
     "Waiting for Consul's leader",
+    "Waiting for the client agents",
 )
 #: In the log of a server that moves in place.
 IN_PLACE_STEPS = ("read Consul's log", "Consul can no longer start", "moved from Consul")
