@@ -19,6 +19,8 @@ CANARY_ID, CANARY_FILE = "handed-back", "checks/8ac50926e699c7cbf9d3d327deddc4c9
 MEMBERS_FILE = "serf/local.snapshot"
 #: In a Consul server's directory. It begins with `MOVED` once our store has replaced Consul's log.
 FENCE_FILE, MOVED = "raft/peers.json", b"Moved to the registry."
+#: Consul's log. As a directory, it keeps Consul from starting without the state of our server.
+BARRIER = "raft/raft.db"
 
 
 def has_consul_log(data_dir: str | Path) -> bool:

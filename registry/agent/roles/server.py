@@ -7,7 +7,7 @@ import logging
 import sys
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from registry.agent.autopilot import configured_autopilot
@@ -35,6 +35,7 @@ from registry.calls.findings import (
     OwnFindingsCall,
     OwnProfileCall,
 )
+from registry.config.data_dir import BARRIER, awaits_consul, has_consul_log
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Overloaded, RegistryError
 from registry.hooks import ExternalLog
@@ -47,7 +48,7 @@ from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap, holds_raft_state, stored_identity
 from registry.raft.shell.reports import LogStatus
 from registry.rpc.security import RpcSecurity
-from registry.runtime.private_files import remove_tree
+from registry.runtime.private_files import make_private_directory, remove_tree
 from registry.server.acl.bound import BoundBackend
 from registry.server.acl.observer import PermissionsObserver
 from registry.server.build import build_server
@@ -314,7 +315,16 @@ def _open_state(
     if data_dir is not None:
         continue_from_1_0(store, machine.applied_index)
         recover_from_file(data_dir / "raft", store, machine, node_id)
+        _keep_consul_out(Path(config.data_dir))
     return machine
+
+
+def _keep_consul_out(data_dir: Path) -> None:
+    """After a rollback of the image, Consul would lead with an empty state."""
+    if not (has_consul_log(data_dir) or awaits_consul(data_dir)):
+        with suppress(OSError):  # we may only own our subdirectory
+            for each in (data_dir / "raft", data_dir / BARRIER):
+                make_private_directory(each)
 
 
 def _server_pools(

@@ -66,7 +66,7 @@ class Arrivals:
     def error(self) -> CommandError:
         return CommandError(
             f"No client agent was seen to reach Consul's servers: {some(self.unseen)}. {_REMEDY} "
-            "Then run this again; with -wait=0 if you know that they do."
+            "Then run this again; with -wait=0 if you know that they do, or are down."
         )
 
     def _look(self) -> None:
@@ -109,9 +109,9 @@ def finish(consul: Client, arrivals: Arrivals, wait_s: float) -> bool:
     say_outline("Waiting for the client agents")
     if wait_s:
         arrivals.await_all(wait_s)
-        if arrivals.has_none:
-            raise arrivals.error()
     _fail_absent_nodes(consul, arrivals.unseen)
+    if wait_s and arrivals.has_none:
+        raise arrivals.error()
     consul.delete(PLAN_PATH, timeout=TIMEOUT_S)
     if is_partial := bool(wait_s and arrivals.unseen):
         warn(f"These client agents were not seen to call: {some(arrivals.unseen)}. {_REMEDY}")

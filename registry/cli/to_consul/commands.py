@@ -129,7 +129,8 @@ def run(call: Invocation) -> int:
         except (CommandError, RegistryError, OSError, KeyboardInterrupt) as error:
             if isinstance(error, Overtaken) or handover is None or handover.stage == "none":
                 raise
-            advice = textwrap.fill(_NEXT[handover.stage], WIDTH)
+            stage = "unfinished" if program_at(call.client) == "consul" else handover.stage
+            advice = textwrap.fill(_NEXT[stage], WIDTH)
             raise CommandError(f"{str(error) or 'Interrupted.'}\n{advice}") from error
         say_now("The switch is complete." if is_complete else "Consul has taken over.")
         if consul:

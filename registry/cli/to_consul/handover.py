@@ -168,6 +168,8 @@ class Handover:
         if self.stage == "none":
             self._put(PLAN_PATH, {}, signed(plan, self.ours.settings))
             self._paused_at = time.monotonic()
+        else:
+            self.plan(plan.consuls)  # an error must not end the freeze of somebody else
         self.set_stage("frozen")
         try:
             if msgspec.structs.replace(self.plan(plan.consuls), clients=plan.clients) != plan:

@@ -110,7 +110,7 @@ class _Import(ConsulImport):
         if config.server and not config.dev_mode and awaits_move(config.data_dir):
             from registry.features.from_consul.server.move import preview_move
 
-            findings += preview_move(config, plugins)
+            findings += preview_move(loaded, plugins)
         return findings
 
     def converter_of(self, agent: AgentFacade) -> ConvertState:

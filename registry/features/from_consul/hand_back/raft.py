@@ -18,7 +18,7 @@ from typing import IO, Any
 
 import msgspec
 
-from registry.config.data_dir import FENCE_FILE, MOVED, fence_text, has_consul_log
+from registry.config.data_dir import BARRIER, FENCE_FILE, MOVED, fence_text, has_consul_log
 from registry.features.from_consul.hand_back.directory import new_replaced_folder
 from registry.runtime.background import Unthrottled
 from registry.runtime.private_files import (
@@ -32,7 +32,6 @@ from registry.state.backup.consul.exporter import Target
 from registry.state.backup.consul.versions import Version
 from registry.state.backup.dump import StateDump
 
-_BARRIER = "raft/raft.db"
 _SNAPSHOT = "raft/snapshots/from-registry"
 
 #: Consul keeps its term in the log's database, so its first leader has this one.
@@ -73,7 +72,7 @@ def write(
     replace_private_file(folder / "meta.json", msgspec.json.encode(meta))
     for each in (folder, folder.parent, data_dir / "raft"):
         sync_directory(each)
-    (data_dir / _BARRIER).rmdir()
+    (data_dir / BARRIER).rmdir()
     sync_directory(data_dir / "raft")
 
 
@@ -89,9 +88,9 @@ def withdraw(data_dir: Path) -> None:
                 shutil.move(path, aside)
     elif has_consul_log(data_dir):  # of a start that failed
         aside = new_replaced_folder(data_dir)
-        for path in filter(Path.exists, (raft / "wal", data_dir / _BARRIER)):
+        for path in filter(Path.exists, (raft / "wal", data_dir / BARRIER)):
             shutil.move(path, aside)
-    for each in (raft, data_dir / _BARRIER):
+    for each in (raft, data_dir / BARRIER):
         make_private_directory(each)
     sync_directory(raft)
     if is_fenced:
@@ -102,7 +101,7 @@ def withdraw(data_dir: Path) -> None:
 def peers(data_dir: Path) -> list[dict[str, Any]]:
     """Return the servers with which Consul would start; none if it cannot start."""
     meta = data_dir / _SNAPSHOT / "meta.json"
-    if (data_dir / _BARRIER).exists() or not meta.exists():
+    if (data_dir / BARRIER).exists() or not meta.exists():
         return []
     return list(msgspec.json.decode(meta.read_bytes())["Configuration"]["Servers"])
 

@@ -72,7 +72,7 @@ def move_server(loaded: LoadedConfig, plugins: Plugins) -> None:
     """See `ConsulImport.move_server`."""
     config, source = loaded.config, Path(loaded.config.data_dir)
     try:
-        program = _validated_program(config, plugins)
+        program = _validated_program(loaded, plugins)
         with locked_log(source), ExitStack() as stack:
             own = prepare_data_directory(source)
             for abandoned in own.glob(f"{_SCRATCH}*"):
@@ -97,17 +97,26 @@ def move_server(loaded: LoadedConfig, plugins: Plugins) -> None:
     logger.info("moved from Consul; the way back is `registry to-consul`")
 
 
-def preview_move(config: AgentConfig, plugins: Plugins) -> list[Finding]:
+def preview_move(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
     """Return what `move_server` needs on this host. Consul may still run."""
+    config = loaded.config
     try:
-        program = _validated_program(config, plugins)
+        program = _validated_program(loaded, plugins)
     except (StorageError, OSError) as error:
         return [Finding(Verdict.FAILS, "data_dir", str(error), config.data_dir)]
     found = Finding(Verdict.WORKS, f"move of a Consul server in place, with {program}")
     return [each._replace(place=config.data_dir) for each in (found, *_warnings(config, plugins))]
 
 
-def _validated_program(config: AgentConfig, plugins: Plugins) -> str:
+def _validated_program(loaded: LoadedConfig, plugins: Plugins) -> str:
+    config, bridge = loaded.config, loaded.plugin_settings.get("consul-bridge")
+    lacks_roots = getattr(bridge, "enabled", False) and not getattr(bridge, "client_ca_file", "")
+    if lacks_roots and config.auto_encrypt.allow_tls and not is_fenced(Path(config.data_dir)):
+        raise StorageError(
+            "the clients' certificates from auto_encrypt would not be trusted. Nothing was "
+            "changed. While Consul runs, save each RootCert of its /v1/connect/ca/roots in a file, "
+            "and name that in plugins.settings.consul-bridge.client_ca_file"
+        )
     if not plugins.storage_engine(config.engine_name).durable:
         raise StorageError(f"the storage engine {config.engine_name} would lose Consul's state")
     return find_program(Path(config.data_dir))

@@ -192,3 +192,20 @@ def test_clients_get_no_credentials(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(arrival.Arrivals, "_coordinates", lambda _: {})
     arrival.Arrivals(Client(Settings("127.0.0.1:1", token="management")), PLAN).await_first(0)
     assert {it for each in sent.call_args_list for it in each.args[3].values()} == {""}
+
+
+def test_a_dead_client_fails_also_if_no_other_has_called(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(arrival, "members_of", lambda _: [CONSUL_SERVER])
+    monkeypatch.setattr(arrival, "read", lambda *_: [{"Node": "dead"}])
+    with pytest.raises(CommandError):
+        arrival.finish(consul := Mock(), Mock(unseen={"dead"}, error=lambda: CommandError("")), 1)
+    assert consul.put.called
+
+
+def test_a_freeze_of_somebody_else_stays(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(handover, "plan_in", Mock(return_value=None))
+    request = Mock(return_value=Mock(json=lambda: {"Stage": "frozen", "ModifyIndex": 1}))
+    freeze = handover.Handover(Mock(get=request, put=request))
+    with pytest.raises(CommandError, match="not for this switch"), freeze.frozen(PLAN):
+        pass
+    assert freeze.stage == "frozen"

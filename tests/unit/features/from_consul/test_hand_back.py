@@ -161,6 +161,17 @@ async def test_a_server_withdraws_its_snapshot_before_it_takes_writes_again(tmp_
     assert not paths(tmp_path, "raft/snapshots/*")
 
 
+async def test_consul_cannot_start_blank_in_the_directory_of_a_server(data_dir: Path) -> None:
+    async with server(data_dir):
+        assert (data_dir / "raft/raft.db").is_dir()
+
+
+def test_the_log_of_a_stray_consul_is_set_aside(tmp_path: Path) -> None:
+    raft.withdraw(directory_with(tmp_path, "raft/wal/1"))
+    assert os.listdir(tmp_path / "raft") == ["raft.db"]
+    assert paths(tmp_path, "replaced-*/wal/1")
+
+
 def has_crashed(step: int, work: Any, data_dir: Path) -> bool:
     """Run `work`, and end it before this one of its changes to a directory."""
     steps = count()

@@ -5,9 +5,10 @@ from __future__ import annotations
 import sys
 from contextlib import closing
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
+from msgspec.structs import replace
 
 from registry import builtins
 from registry.agent.process.startup import read_startup
@@ -105,6 +106,16 @@ def test_a_log_without_ids_is_refused(directory: Directory) -> None:
         directory.move(server_id="127.0.0.1:1")
 
 
+def test_the_bridge_must_trust_the_clients_of_auto_encrypt(directory: Directory) -> None:
+    config, bridge = directory.loaded.config, Mock(enabled=True, client_ca_file="")
+    config = replace(config, auto_encrypt=replace(config.auto_encrypt, allow_tls=True))
+    loaded = replace(directory.loaded, config=config, plugin_settings={"consul-bridge": bridge})
+    with pytest.raises(StorageError, match="client_ca_file"):
+        move.move_server(loaded, directory.plugins)
+    bridge.client_ca_file = "roots.pem"
+    assert "client_ca_file" not in str(move.preview_move(loaded, directory.plugins))
+
+
 def test_a_log_in_use_is_refused(directory: Directory) -> None:
     with locked_log(directory.path), pytest.raises(StorageError, match="still uses"):
         directory.move()
@@ -129,7 +140,7 @@ def test_our_own_consul_command_is_not_taken_for_consul(
     script.chmod(0o755)
     monkeypatch.delenv(consul_log.PROGRAM_VARIABLE)
     monkeypatch.setenv("PATH", str(directory.path))
-    (finding,) = move.preview_move(directory.loaded.config, directory.plugins)
+    (finding,) = move.preview_move(directory.loaded, directory.plugins)
     assert "docker run" in finding.reason
 
 
