@@ -377,6 +377,7 @@ QUERIES = {
     "/v1/internal/ui/origins": "node=x",
     "/v1/kv/": "keys",
     "/v1/operator/ok-to-stop": "node=x",
+    "/v1/snapshot/consul": "version=1.8.4",
     "/v1/stream": "topic=services",
 }
 
