@@ -11,16 +11,15 @@ from registry.cli.command import FORMAT, CommandError, Invocation, command, fail
 from registry.cli.from_consul.clusters import facts_of, runs_consul
 from registry.cli.from_consul.findings import Finding, bridge_finding
 from registry.cli.from_consul.report import ACCEPT, report_findings, validate_findings
-from registry.cli.from_consul.server_port import greet
+from registry.cli.from_consul.server_port import greet_our_servers
 from registry.cli.from_consul.steps import OldServer
 from registry.cli.from_consul.stopping import STOP_TIMEOUT_S, OldServers, polls
 from registry.cli.output import say_now, say_outline
 from registry.cli.processes import exit_text, outliving_the_terminal
 from registry.client import Client
 from registry.errors import RegistryError
-from registry.membership.agent_tags import read_server
 from registry.values.goflags import Flag, switch
-from registry.values.members import Member, MemberStatus
+from registry.values.members import Member
 
 PATH = "/v1/agent/consul-files"
 
@@ -80,12 +79,7 @@ def client(call: Invocation) -> int:
 def _bridge_findings(agent: Client) -> Iterator[Finding]:
     """It finds nothing at servers that the token cannot see, or this machine cannot reach."""
     members = msgspec.convert(agent.get("/v1/agent/members").json(), list[Member])
-    if off := [
-        each.name
-        for each in members
-        if each.status is MemberStatus.ALIVE and (server := read_server(each.tags))
-        if greet(each.address, server.port, has_tls="use_tls" in each.tags).is_served is False
-    ]:
+    if off := [name for name, it in greet_our_servers(members).items() if it.is_served is False]:
         yield bridge_finding(off)
 
 

@@ -142,6 +142,11 @@ def facts_of(client: Client, timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
     return facts
 
 
+def client_at(entry: Client, address: str, tls_name: str) -> Client:
+    """Return a client for another agent, with the token and the certificates of `entry`."""
+    return Client(entry.settings._replace(address=address, tls_server_name=tls_name))
+
+
 def guesses(entry: Client, host: str, tls_name: str) -> list[Client]:
     """Return clients for the agent at `host`, if it has the HTTP port of `entry`.
 
@@ -153,8 +158,8 @@ def guesses(entry: Client, host: str, tls_name: str) -> list[Client]:
     names = [entry.settings.tls_server_name]
     if url.scheme == "https":
         names += [tls_name, url.hostname or ""]
-    settings = entry.settings._replace(address=f"{url.scheme}://{format_address((host, url.port))}")
-    return [Client(settings._replace(tls_server_name=name)) for name in dict.fromkeys(names)]
+    address = f"{url.scheme}://{format_address((host, url.port))}"
+    return [client_at(entry, address, name) for name in dict.fromkeys(names)]
 
 
 def key_written_since(client: Client, since: int) -> str:
@@ -200,16 +205,13 @@ class Source:
         """Return the server that leads, or else the one that the plan names, if it answers."""
         clients = [self.direct, self.client]
         if plan is not None:
-            clients.insert(1, self._client_for(plan.leader_url, plan.leader_tls_name))
+            clients.insert(1, client_at(self.client, plan.leader_url, plan.leader_tls_name))
         for client in {each.settings: each for each in clients}.values():
             # A server that has restarted without a quorum knows no token, and reads no key.
             with suppress(AgentUnreachable, ApiError):
                 if leader := self._leader_through(client, plan):
                     return leader
         return None
-
-    def _client_for(self, address: str, tls_name: str) -> Client:
-        return Client(self.client.settings._replace(address=address, tls_server_name=tls_name))
 
     def _leader_through(self, client: Client, plan: Plan | None) -> Leader | None:
         timeout_s = PROBE_TIMEOUT_S if plan else TIMEOUT_S  # nothing is stopped without a plan

@@ -41,6 +41,7 @@ from registry.cli.output import print_json, say_now, say_outline, say_styled, ta
 from registry.cli.processes import ended_by_signals, outliving_the_terminal
 from registry.client import ApiError, Settings
 from registry.errors import RegistryError
+from registry.values.durations import SECOND
 from registry.values.goflags import Flag, switch
 
 #: The flags of the client that exist for the source too, and Consul's variable for each.
@@ -160,7 +161,7 @@ def _switch(call: Invocation, source: Source, target: Target) -> int:
             ignores_differences=call["ignore-differences"],
             trusts_copy=call["trust-copy"],
             snapshot=snapshot,
-            wait_s=call["wait"] / 1e9,
+            wait_s=call["wait"] / SECOND,
         )
         try:
             is_complete = switching.run()

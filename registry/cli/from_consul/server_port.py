@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import socket
 import ssl
+from collections.abc import Iterable
 from dataclasses import dataclass
+
+from registry.membership.agent_tags import read_server
+from registry.values.members import Member, MemberStatus
 
 #: The first byte of a connection names its protocol.
 _TLS, _YAMUX = b"\x03", b"\x04"
@@ -23,6 +27,15 @@ class Greeting:
     issuer: str = ""
     #: The DNS names in that certificate.
     names: frozenset[str] = frozenset()
+
+
+def greet_our_servers(members: Iterable[Member]) -> dict[str, Greeting]:
+    """Greet each live server of this program. The keys are their names."""
+    return {
+        each.name: greet(each.address, server.port, has_tls="use_tls" in each.tags)
+        for each in members
+        if each.status is MemberStatus.ALIVE and (server := read_server(each.tags))
+    }
 
 
 def greet(host: str, port: int, *, has_tls: bool) -> Greeting:

@@ -23,14 +23,12 @@ from registry.cli.from_consul.clusters import (
     runs_consul,
 )
 from registry.cli.from_consul.findings import AgentSettings, SourceSurvey, TargetSurvey, Trial
-from registry.cli.from_consul.server_port import greet
+from registry.cli.from_consul.server_port import greet, greet_our_servers
 from registry.cli.from_consul.stopping import OldServers
 from registry.client import AgentUnreachable, ApiError, Client
 from registry.membership.addresses import parse_address
-from registry.membership.agent_tags import read_server
 from registry.values.acl import ANONYMOUS_ACCESSOR
 from registry.values.findings import Finding
-from registry.values.members import MemberStatus
 
 
 def survey_source(source: Source, snapshot: BinaryIO) -> SourceSurvey:
@@ -171,11 +169,7 @@ def survey_target(target: Target) -> TargetSurvey:
         settings=settings,
         members=members,
         has_leader=has_leader,
-        greetings={
-            member.name: greet(member.address, server.port, has_tls="use_tls" in member.tags)
-            for member in members
-            if member.status is MemberStatus.ALIVE and (server := read_server(member.tags))
-        },
+        greetings=greet_our_servers(members),
         profiles=profiles_of(target),
         own_findings=msgspec.convert(read(target, "/v1/operator/findings"), list[Finding]),
         token=read(target, "/v1/acl/token/self") if settings.has_acls and has_leader else None,

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from registry.cli.command import CommandError
 from registry.cli.from_consul.client_back import PATH
-from registry.cli.from_consul.clusters import SNAPSHOT_TIMEOUT_S, TIMEOUT_S, read
+from registry.cli.from_consul.clusters import SNAPSHOT_TIMEOUT_S, TIMEOUT_S, client_at, read
 from registry.cli.from_consul.comparison import sample
 from registry.cli.from_consul.findings import some
 from registry.cli.from_consul.steps import OldServer, has_quorum
@@ -186,7 +186,4 @@ def settled_programs(apis: Mapping[str, Client]) -> dict[str, str]:
 
 
 def _apis(entry: Client, plan: Plan) -> dict[str, Client]:
-    return {
-        name: Client(entry.settings._replace(address=url, tls_server_name=tls_name))
-        for name, (url, tls_name) in plan.apis.items()
-    }
+    return {name: client_at(entry, url, tls_name) for name, (url, tls_name) in plan.apis.items()}

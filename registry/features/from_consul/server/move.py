@@ -12,7 +12,6 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing
-from functools import partial
 from pathlib import Path
 from typing import IO
 
@@ -21,6 +20,7 @@ from msgspec.structs import replace
 from registry.agent import identity
 from registry.agent.data_directory import prepare_data_directory
 from registry.agent.roles.server import open_store
+from registry.agent.snapshot_file import pieces
 from registry.config.data_dir import MOVED
 from registry.config.findings import Finding, Verdict
 from registry.config.loading import LoadedConfig
@@ -48,7 +48,6 @@ from registry.server.cluster.seeding import seed_follower, seed_founder
 from registry.state import kv
 from registry.state.backup.consul.importer import Destination
 from registry.state.backup.dump import read_dump
-from registry.state.backup.restore import PIECE_BYTES
 from registry.state.indexes import last_indexes
 from registry.values.consul_report import PLAN_KEY, ConsulReport
 
@@ -169,7 +168,7 @@ def _set_store_aside(own: Path) -> None:
 
 def _has_plan(dump: IO[bytes]) -> bool:
     """Rewinds the dump."""
-    rows = read_dump(iter(partial(dump.read, PIECE_BYTES), b""))
+    rows = read_dump(pieces(dump))
     is_found = kv.ENTRIES + PLAN_KEY.encode() in (key for key, _ in rows)
     dump.seek(0)
     return is_found
