@@ -22,7 +22,8 @@ from support.from_consul.consul import (
     use_token,
 )
 
-pytestmark = pytest.mark.slow
+# CI's Consul is too old. There, the tests of the bridge make the call with a gRPC client.
+pytestmark = [pytest.mark.campaign, pytest.mark.slow]
 
 Pair = tuple[AgentProcess, ConsulAgent]
 

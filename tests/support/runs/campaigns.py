@@ -189,7 +189,7 @@ CAMPAIGNS = {
     ),
     "from-consul": Campaign(
         "Consul fleets with Patroni move over, back and over again; also with each step killed",
-        lambda _scale: [f"pytest {_files_with('consul_fleet', 'tests/from_consul')} -s"],
+        lambda _scale: [f"pytest {_files_with('consul_fleet|streaming', 'tests/from_consul')} -s"],
     ),
     "fuzz": Campaign(
         "20,000 requests made out of the API's document, most of them nonsense",

@@ -137,7 +137,7 @@ def _of_checks(
         if not can_run(check, version):
             name = f"check {definition.id} ({check.type_name})"
             yield "config-keys" if is_filed else "check-types", name
-        elif check.status != CRITICAL and not keeps_state:
+        elif (check.status != CRITICAL or check.awaits_state) and not keeps_state:
             yield "check-states", definition.id
 
 

@@ -145,6 +145,16 @@ async def test_a_ttl_check_within_the_service_of_a_file_loses_its_state(tmp_path
     assert (found["Topic"], found["Text"].split(": ")[1]) == ("check-states", "within.")
 
 
+async def test_a_check_whose_state_only_the_catalog_knows_loses_it(tmp_path: Path) -> None:
+    async with client(tmp_path) as agent:
+        await register(agent, "web", TCP="127.0.0.1:1", Interval="1h", FailuresBeforeCritical=9)
+        await agent.http.put(PATH)
+    (tmp_path / CANARY_FILE).unlink()  # as Consul does
+    async with client(tmp_path) as agent:
+        (found,) = (await agent.http.get(PATH)).json()["Findings"]
+    assert (found["Topic"], found["Text"].split(": ")[1]) == ("check-states", "service:web.")
+
+
 async def test_a_server_withdraws_its_snapshot_before_it_takes_writes_again(tmp_path: Path) -> None:
     (tmp_path / "server_metadata.json").write_text('{"last_seen_unix": 1}')
     async with server(tmp_path) as agent:
