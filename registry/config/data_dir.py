@@ -20,6 +20,8 @@ MEMBERS_FILE = "serf/local.snapshot"
 #: In a Consul server's directory. It begins with `MOVED` once our store has replaced Consul's log.
 FENCE_FILE, MOVED = "raft/peers.json", b"Moved to the registry."
 #: Consul's log. As a directory, it keeps Consul from starting without the state of our server.
+#: It cannot replace the fence: a move must keep the log. Nor can the fence replace it: where Consul
+#: never ran, `peers.json` is for our own recovery, and a Consul that fails on it leaves a new log.
 BARRIER = "raft/raft.db"
 
 

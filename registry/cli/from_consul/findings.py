@@ -343,19 +343,20 @@ def _new_servers(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding
             else "The new servers have no leader."
         )
         yield Finding(Level.BLOCKER, "health", text, "Start all of them, joined to each other.")
-    names = {each.name.lower() for each in source.members}
-    ids = {each.tags.get("id") for each in source.members} - {None}
-    if twins := [
-        each.name
-        for each in target.members
-        if each.name.lower() in names or each.tags.get("id") in ids
-    ]:
+    if twins := namesakes(target.members, source.members):
         yield Finding(
             Level.BLOCKER,
             "names",
             f"Consul's pool already has the name or the node id of {some(twins)}.",
             "Start those servers with another node_name and an empty data directory.",
         )
+
+
+def namesakes(joining: Sequence[Member], pool: Sequence[Member]) -> list[str]:
+    """Return those of `joining` whose name or node id is taken in the pool."""
+    names = {each.name.lower() for each in pool}
+    ids = {each.tags.get("id") for each in pool} - {None}
+    return [it.name for it in joining if it.name.lower() in names or it.tags.get("id") in ids]
 
 
 #: The self-checks that count. The others are about data and tokens, which the restore brings.

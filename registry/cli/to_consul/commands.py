@@ -170,17 +170,16 @@ def abort(call: Invocation) -> None:
     with fails_as("Error ending the freeze"):
         stored = plan_in(call.client, stale=True)
         if handover.stage == "handed-over" and stored and stored.plan.apis:
-            undo(handover, stored.plan, is_forced=call["force"])
+            print(undo(handover, stored.plan, is_forced=call["force"]))
         elif handover.stage == "handed-over":
             _validate_return(stored.plan if stored else None, is_forced=call["force"])
             handover.thaw()
             print(
                 "The registry's servers take writes again. Never start those Consul servers again."
             )
-            return
         else:
             handover.thaw()
-    print(THAWED)
+            print(THAWED)
 
 
 def _validate_return(plan: Plan | None, *, is_forced: bool) -> None:

@@ -16,6 +16,7 @@ from registry.cli.from_consul.findings import (
     certificate_findings,
     firewall_findings,
     is_management,
+    namesakes,
     pause_finding,
     some,
     unequal_settings,
@@ -128,8 +129,7 @@ def of_consul(ours: Cluster, fresh: FreshConsul) -> Iterator[Finding]:
         text = "The token for Consul does not have the policy global-management."
         yield Finding(Level.BLOCKER, "token", text, "Give -consul-token one that has it.")
     present = [each for each in ours.members if not each.status.is_gone]
-    taken = {word for each in present for word in (each.name.lower(), each.tags.get("id"))} - {None}
-    if twins := [it.name for it in consul.members if taken & {it.name.lower(), it.tags.get("id")}]:
+    if twins := namesakes(consul.members, present):
         text = f"The pool already has the name or the node id of {some(twins)}."
         yield Finding(Level.BLOCKER, "names", text, "Choose another node_name, or use -in-place.")
     yield from _settings(ours, fresh)

@@ -152,8 +152,11 @@ def _write(server: Client, handover: Handover, plan: Plan) -> object:
     return answer["Index"], answer["Servers"]
 
 
-def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> None:
-    """End the freeze, once Consul can start on no server; if forced, on too few for a quorum."""
+def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> str:
+    """End the freeze, once Consul can start on no server; if forced, on too few for a quorum.
+
+    Returns the outcome, as a sentence.
+    """
     apis = _apis(handover.ours, plan)
     programs = {name: program_at(api) for name, api in apis.items()}
     ours = frozenset(name for name in apis if programs[name] == "registry")
@@ -163,6 +166,17 @@ def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> None:
             f"The registry does not run on {some(others)}. If Consul has not run there, start the "
             "registry again. Otherwise finish the switch, and then move over from Consul."
             + (" To do without it, add -force, and never start Consul there." if can_force else "")
+        )
+
+    def is_outdated(name: str) -> bool:
+        handover.await_stage_at(apis[name])
+        return bool(apis[name].get(PATH, timeout=TIMEOUT_S).json()["Outdated"])
+
+    if (outdated := sorted(filter(is_outdated, ours))) and not is_forced:
+        raise CommandError(
+            f"Consul may have taken writes on {some(outdated)}. To keep them, stop the registry "
+            "there, put Consul's directory raft back in place of the new one, start Consul, and "
+            "finish the switch. To lose them, add -force."
         )
 
     def withdraw_files() -> None:
@@ -175,6 +189,7 @@ def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> None:
     handover.set_stage("frozen")
     withdraw_files()  # until now, another run could write them again
     handover.thaw()
+    return "The registry's servers take writes again, without Consul's." if outdated else THAWED
 
 
 def settled_programs(apis: Mapping[str, Client]) -> dict[str, str]:

@@ -4,6 +4,7 @@
     client/    the data directory of a Consul client
     server/    the log of a Consul server that moves in place
     hand_back/ writes a data directory in which Consul can start again
+    replaced   sets outdated files aside
     snapshot/  the `state.bin` of a Consul snapshot
 
 The move from Consul has two more parts: the commands in `registry.cli.from_consul`, and the plugin

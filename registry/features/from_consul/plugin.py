@@ -47,7 +47,7 @@ def registry_server(server: ServerParts) -> ServerExtension:
     from registry.features.from_consul.hand_back.guard import thaw_guard
 
     data_dir = server.settings.data_dir
-    return ServerExtension(guards=[thaw_guard(data_dir)] if data_dir else [])
+    return ServerExtension(guards=[thaw_guard(data_dir, server.state.machine)] if data_dir else [])
 
 
 @agent_hook
@@ -56,6 +56,7 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
 
 
 async def _keep_consul_files(agent: AgentFacade) -> None:
+    await agent.local.is_held.wait()
     from registry.features.from_consul.hand_back.keeper import HandBack
 
     await agent.part(HandBack).run(agent)

@@ -1,8 +1,9 @@
 """Writes an agent's data directory in Consul's layout, so that Consul can start in its place.
 
     endpoints  `/v1/agent/consul-files`
+    answers    its JSON objects
     keeper     begins and undoes a hand-back, and keeps the files current meanwhile; start here
-    guard      keeps the freeze while Consul could start in the leader's directory
+    guard      keeps the freeze while Consul could start in the leader's directory, or has run there
     losses     what Consul could not run
     formats    Consul's files of services, checks and states
     directory  writes these, and prepares our next start after Consul has run

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import tempfile
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -32,10 +30,12 @@ from registry.config.data_dir import (
 from registry.errors import Corrupt, StorageError
 from registry.features.from_consul.client.formats import CHECKS, SERVICES, STATES
 from registry.features.from_consul.client.reading import read_files
+from registry.features.from_consul.replaced import set_aside
 from registry.runtime.checksummed_files import crc_path, write_checksummed
 from registry.runtime.private_files import (
     make_private_directory,
     open_private,
+    replace_private_file,
     sync_directory,
 )
 from registry.state.backup.consul.versions import Version
@@ -62,12 +62,16 @@ _OWN = (
     "plugins",
     "registrations",
     "registrations.crc",
+    "serf/federated",
     "store",
     "views",
 )
 
 #: With the last one, a Consul server refuses to start after `server_rejoin_age_max`.
 _OUTDATED = (SERVICES, CHECKS, "server_metadata.json")
+
+#: In our directory: the former `HANDED_BACK_FILE`, once Consul has run on those files.
+_USED_FILE = "consul-has-run"
 
 _CANARY = {"Check": {"CheckID": CANARY_ID, "ServiceID": CANARY_ID}, "Source": "remote"}
 
@@ -90,29 +94,32 @@ def stored_handover(data_dir: Path) -> Handover:
         raise Corrupt(f"{path} is damaged; write Consul's files again, or undo that") from error
 
 
+def was_used(data_dir: Path, index: int) -> bool:
+    """Whether Consul has run on the files of the freeze with this index."""
+    try:
+        content = (data_dir / SUBDIRECTORY / _USED_FILE).read_bytes()
+        return msgspec.json.decode(content, type=Handover).index == index
+    except FileNotFoundError:
+        return False
+    except ValueError:
+        return True
+
+
+def forget_use(data_dir: Path) -> None:
+    (data_dir / SUBDIRECTORY / _USED_FILE).unlink(missing_ok=True)
+
+
 def begin(data_dir: Path, handover: Handover) -> None:
     """Mark the directory, and set aside what Consul has left there. It can be repeated."""
     if not (data_dir / HANDED_BACK_FILE).exists():
-        _set_aside(data_dir)
+        set_aside(data_dir, (data_dir / name for name in _OUTDATED))
+        if own_directory(data_dir) != data_dir:
+            set_aside(data_dir, (data_dir / name for name in _SHARED), shutil.copy)
     for folder in (SERVICES, CHECKS, STATES, "serf"):
         make_private_directory(data_dir / folder)
     write_files(data_dir, {CANARY_FILE: msgspec.json.encode(_CANARY)})
     sync_directory(data_dir)  # the mark without the canary would say that Consul has run
     write_files(data_dir, {HANDED_BACK_FILE: msgspec.json.encode(handover)})
-
-
-def _set_aside(data_dir: Path) -> None:
-    shared = _SHARED if own_directory(data_dir) != data_dir else ()
-    if found := [name for name in (*_OUTDATED, *shared) if (data_dir / name).exists()]:
-        aside = new_replaced_folder(data_dir)
-        for name in found:
-            keep = shutil.copy if name in shared else os.rename
-            keep(data_dir / name, aside / Path(name).name)
-
-
-def new_replaced_folder(data_dir: Path) -> Path:
-    """Create a folder for outdated files of Consul. Only the user deletes them."""
-    return Path(tempfile.mkdtemp(prefix=time.strftime("replaced-%Y%m%d-%H%M%S-"), dir=data_dir))
 
 
 def shared_files(data_dir: Path) -> dict[str, bytes]:
@@ -153,7 +160,9 @@ def undo(data_dir: Path) -> None:
     if (own := own_directory(data_dir)) != data_dir:
         digests = {name: digest_of(raw) for name, raw in read_files(data_dir).items()}
         write_checksummed(own / IMPORTED_FILE, msgspec.json.encode(digests))
-    _unmark(data_dir)
+    (data_dir / HANDED_BACK_FILE).unlink(missing_ok=True)
+    sync_directory(data_dir)
+    (data_dir / CANARY_FILE).unlink(missing_ok=True)
 
 
 def take_back(data_dir: Path) -> None:
@@ -168,8 +177,10 @@ def take_back(data_dir: Path) -> None:
             _move_own_files(data_dir, own)
         crc_path(own / IMPORTED_FILE).unlink(missing_ok=True)
         (own / IMPORTED_FILE).unlink(missing_ok=True)
+        replace_private_file(own / _USED_FILE, (data_dir / HANDED_BACK_FILE).read_bytes())
         sync_directory(own)
-        _unmark(data_dir)
+        (data_dir / HANDED_BACK_FILE).unlink()
+        sync_directory(data_dir)
     except OSError as error:
         raise StorageError(f"cannot take over Consul's data directory: {error}") from error
 
@@ -177,13 +188,8 @@ def take_back(data_dir: Path) -> None:
 def _move_own_files(data_dir: Path, own: Path) -> None:
     for name in _SHARED:
         crc_path(data_dir / name).unlink(missing_ok=True)
+    make_private_directory(own / "serf")
     for name in (*_OWN, LAYOUT_FILE):
         with suppress(FileNotFoundError):
             (data_dir / name).rename(own / name)
             sync_directory(data_dir)
-
-
-def _unmark(data_dir: Path) -> None:
-    (data_dir / HANDED_BACK_FILE).unlink(missing_ok=True)
-    sync_directory(data_dir)
-    (data_dir / CANARY_FILE).unlink(missing_ok=True)

@@ -1,21 +1,18 @@
-"""`/v1/agent/consul-files`: prepares this agent's data directory for Consul."""
+"""`/v1/agent/consul-files`: prepares this agent's data directory for Consul.
+
+Most agents never get such a request, so the handlers import what they need.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from pathlib import Path
-from typing import Any
-
-import msgspec
 
 from registry.agent.facade import AgentFacade
-from registry.features.from_consul.hand_back import raft
-from registry.features.from_consul.hand_back.keeper import HandBack, Records
-from registry.features.from_consul.hand_back.losses import Loss, losses_of
+from registry.features.from_consul.hand_back.answers import ConsulFilesObject, ConsulFilesReport
 from registry.http.api import ApiRequest, Routes
 from registry.http.endpoints.agent_info import AGENT_WRITE
 from registry.http.operations import ErrorResponse, Parsed, QueryFlag
-from registry.state.backup.consul.versions import OLDEST, Version, parse_version
+from registry.state.backup.consul.versions import OLDEST, parse_version
 
 routes = Routes()
 
@@ -31,22 +28,21 @@ _NO_VERSION = ErrorResponse(400, "Missing version")
 _NO_DIRECTORY = ErrorResponse(400, "This agent has no data directory")
 
 
-class ConsulFilesObject(msgspec.Struct, frozen=True, rename="pascal"):
-    #: Whether Consul can start in the directory.
-    written: bool
-    #: The index and the peers in a server's snapshot.
-    index: int
-    servers: list[dict[str, Any]]
-    findings: list[Loss]
-
-
 @routes.get(_PATH, _VERSION, _NO_DIRECTORY, AGENT_WRITE)
-async def consul_files(request: ApiRequest) -> ConsulFilesObject:
+async def consul_files(request: ApiRequest) -> ConsulFilesReport:
     """Tell whether Consul's files are written, and what Consul could not run in this agent's place.
 
     All three methods also need `operator:write`.
     """
-    return await _report(await _agent_of(request), _VERSION.of(request) or OLDEST)
+    from registry.features.from_consul.hand_back.keeper import HandBack, Records, is_outdated
+    from registry.features.from_consul.hand_back.losses import losses_of
+
+    agent, version = await _agent_of(request), _VERSION.of(request) or OLDEST
+    losses = await asyncio.to_thread(losses_of, agent, Records.of(agent), version)
+    files = await agent.part(HandBack).files(agent)
+    return ConsulFilesReport(
+        files.written, files.index, files.servers, await is_outdated(agent), losses
+    )
 
 
 @routes.put(
@@ -57,6 +53,8 @@ async def write_consul_files(request: ApiRequest) -> ConsulFilesObject:
 
     A server must have handed over (`/v1/operator/freeze`), and also writes its state.
     """
+    from registry.features.from_consul.hand_back.keeper import HandBack
+
     agent = await _agent_of(request)
     version, stops = _VERSION.of(request) or OLDEST, _STOP.of(request)
     if agent.config.server and not _VERSION.of(request):
@@ -64,15 +62,20 @@ async def write_consul_files(request: ApiRequest) -> ConsulFilesObject:
     await agent.part(HandBack).write(agent, version)
     if not agent.config.server:
         await agent.sync_local()  # Consul would lack the tokens of the last deregistrations
-    report = await _report(agent, version)
+    files = await agent.part(HandBack).files(agent)
     if stops:
         agent.stop_for_restart()
-    return report
+    return files
 
 
 @routes.delete(_PATH, _NO_DIRECTORY, AGENT_WRITE)
 async def withdraw_consul_files(request: ApiRequest) -> None:
-    """Accept registrations again. On a server, Consul can no longer start in the directory."""
+    """Accept registrations again. On a server, Consul can no longer start in the directory.
+
+    It also clears `Outdated`, which gives up the writes that Consul has taken.
+    """
+    from registry.features.from_consul.hand_back.keeper import HandBack
+
     agent = await _agent_of(request)
     await agent.part(HandBack).undo(agent)
 
@@ -83,12 +86,3 @@ async def _agent_of(request: ApiRequest) -> AgentFacade:
     if agent.config.dev_mode or not agent.config.data_dir:
         raise _NO_DIRECTORY.error()
     return agent
-
-
-async def _report(agent: AgentFacade, version: Version) -> ConsulFilesObject:
-    losses = await asyncio.to_thread(losses_of, agent, Records.of(agent), version)
-    peers = await asyncio.to_thread(raft.peers, Path(agent.config.data_dir))
-    handover = agent.part(HandBack).handover
-    if handover is None or (agent.config.server and not peers):
-        return ConsulFilesObject(False, 0, [], losses)
-    return ConsulFilesObject(True, handover.index, peers, losses)

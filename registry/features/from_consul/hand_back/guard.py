@@ -1,4 +1,4 @@
-"""Keeps the freeze while Consul could start in the leader's directory, and lose later writes."""
+"""Keeps the freeze while Consul could start in the leader's directory, or has run there."""
 
 from __future__ import annotations
 
@@ -8,14 +8,19 @@ from pathlib import Path
 from registry.config.data_dir import awaits_consul
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state.base import Refused
-from registry.state.freeze import SetFreeze
+from registry.state.freeze import SetFreeze, freeze_of
+from registry.state.machine import StateMachine
 
 _WRITTEN = Refused("Consul's files are written; use `registry to-consul abort`", "conflict")
 
 
-def thaw_guard(data_dir: Path) -> WriteStep:
+def thaw_guard(data_dir: Path, machine: StateMachine) -> WriteStep:
     async def refuse_if_written(write: Write, proceed: Proceed) -> object:
+        from registry.features.from_consul.hand_back import raft  # most servers never need it
+
         assert isinstance(write.command, SetFreeze)
+        if await asyncio.to_thread(raft.is_outdated, data_dir, freeze_of(machine.reader)):
+            return Refused(raft.OUTDATED, "conflict")
         if write.command.stage == "none" and await asyncio.to_thread(awaits_consul, data_dir):
             return _WRITTEN
         return await proceed(write)

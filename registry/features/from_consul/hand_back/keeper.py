@@ -18,6 +18,7 @@ from registry.agent.records import FROM_API, FROM_FILE, LocalCheck, LocalService
 from registry.calls.cluster import FactsCall
 from registry.errors import CommandRefused, StorageError
 from registry.features.from_consul.hand_back import directory, formats, raft
+from registry.features.from_consul.hand_back.answers import ConsulFilesObject
 from registry.features.from_consul.hand_back.directory import Handover
 from registry.features.from_consul.hand_back.formats import File
 from registry.runtime.tasks import wait_despite_cancellation
@@ -32,6 +33,7 @@ logger = logging.getLogger("registry.agent")
 T = TypeVar("T")
 
 #: Heartbeats, tokens, keys and members still change. After a kill, their files are at most so old.
+#: It is a timer, because the expiry in the file of a TTL check also moves without any event.
 REFRESH_S = 0.5
 
 
@@ -81,6 +83,8 @@ class HandBack:
             handover = Handover(version, freeze.modify_index)
             snapshot = machine.snapshot()
             with StateDump(handover.index, 0, machine.dump(snapshot), snapshot.close) as dump:
+                if await is_outdated(agent):
+                    raise CommandRefused(raft.OUTDATED, "conflict")
                 peers = await _on_disk(partial(raft.peers, data_dir))
                 if peers and handover == self.handover:
                     return  # Consul may run on other servers by now, with these peers
@@ -88,9 +92,16 @@ class HandBack:
                 await self._write_local(agent, handover)
                 await _on_disk(partial(raft.write, data_dir, dump, servers, version))
 
+    async def files(self, agent: AgentFacade) -> ConsulFilesObject:
+        peers = await asyncio.to_thread(raft.peers, Path(agent.config.data_dir))
+        if self.handover is None or (agent.config.server and not peers):
+            return ConsulFilesObject(False, 0, [])
+        return ConsulFilesObject(True, self.handover.index, peers)
+
     async def undo(self, agent: AgentFacade) -> None:
         async with self._lock:
             await self._undo(agent)
+            await _on_disk(partial(directory.forget_use, Path(agent.config.data_dir)))
 
     async def run(self, agent: AgentFacade) -> None:
         """Refresh the files of a hand-back, a last time when the agent stops. Raises nothing."""
@@ -151,6 +162,14 @@ class HandBack:
         await _on_disk(partial(directory.undo, data_dir))
         agent.local.is_held.clear()
         logger.info("the way back to Consul was undone")
+
+
+async def is_outdated(agent: AgentFacade) -> bool:
+    """See `raft.is_outdated`."""
+    if (machine := _machine(agent)) is None:
+        return False
+    data_dir, freeze = Path(agent.config.data_dir), freeze_of(machine.reader)
+    return await _on_disk(partial(raft.is_outdated, data_dir, freeze))
 
 
 def _machine(agent: AgentFacade) -> StateMachine | None:

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-import msgspec
-
 from registry.agent.facade import AgentFacade
 from registry.agent.local.preparing import service_checks
 from registry.agent.records import FROM_FILE
 from registry.config.files import ConfigSource
 from registry.config.loading import LoadedConfig, examine_flags
+from registry.features.from_consul.hand_back.answers import Loss
 from registry.features.from_consul.hand_back.formats import can_run, lost_members
 from registry.features.from_consul.hand_back.keeper import Records
 from registry.state.backup.consul.versions import Version
@@ -65,15 +64,6 @@ _WARNINGS = {
 }
 
 _NAMES_SHOWN = 20
-
-
-class Loss(msgspec.Struct, frozen=True, rename="pascal"):
-    """A finding, as the commands print it."""
-
-    level: str
-    topic: str
-    text: str
-    remedy: str
 
 
 def losses_of(agent: AgentFacade, records: Records, version: Version) -> list[Loss]:

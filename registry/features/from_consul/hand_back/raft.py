@@ -18,8 +18,9 @@ from typing import IO, Any
 
 import msgspec
 
-from registry.config.data_dir import BARRIER, FENCE_FILE, MOVED, fence_text, has_consul_log
-from registry.features.from_consul.hand_back.directory import new_replaced_folder
+from registry.config.data_dir import BARRIER, FENCE_FILE, MOVED, awaits_consul, fence_text
+from registry.features.from_consul.hand_back.directory import was_used
+from registry.features.from_consul.replaced import set_aside
 from registry.runtime.background import Unthrottled
 from registry.runtime.private_files import (
     make_private_directory,
@@ -31,6 +32,9 @@ from registry.runtime.private_files import (
 from registry.state.backup.consul.exporter import Target
 from registry.state.backup.consul.versions import Version
 from registry.state.backup.dump import StateDump
+from registry.state.freeze import Freeze
+
+OUTDATED = "Consul may have taken writes that this server lacks; see `registry to-consul abort`"
 
 _SNAPSHOT = "raft/snapshots/from-registry"
 
@@ -82,20 +86,24 @@ def withdraw(data_dir: Path) -> None:
     # After a move in place, Consul's former log is still here. Its fence, `peers.json`, goes last.
     is_fenced = fence_text(data_dir).startswith(MOVED)
     if is_fenced:
-        aside = new_replaced_folder(data_dir)
-        for path in list(raft.iterdir()):
-            if path.stem != "peers":
-                shutil.move(path, aside)
-    elif has_consul_log(data_dir):  # of a start that failed
-        aside = new_replaced_folder(data_dir)
-        for path in filter(Path.exists, (raft / "wal", data_dir / BARRIER)):
-            shutil.move(path, aside)
+        log = [path for path in raft.iterdir() if path.stem != "peers"]
+    else:  # of a start that failed
+        log = [raft / "wal", *filter(Path.is_file, [data_dir / BARRIER])]
+    set_aside(data_dir, log, shutil.move)  # `raft` may be a volume of its own
     for each in (raft, data_dir / BARRIER):
         make_private_directory(each)
     sync_directory(raft)
     if is_fenced:
-        shutil.move(data_dir / FENCE_FILE, aside)
+        (data_dir / FENCE_FILE).unlink()
     remove_tree(data_dir / _SNAPSHOT, ignore_errors=False)
+
+
+def is_outdated(data_dir: Path, freeze: Freeze) -> bool:
+    """Whether Consul has run on the snapshot of this freeze, or somebody has taken that away."""
+    if freeze.stage != "handed-over":
+        return False
+    is_here = any((data_dir / name).is_dir() for name in (BARRIER, _SNAPSHOT))
+    return was_used(data_dir, freeze.modify_index) or (awaits_consul(data_dir) and not is_here)
 
 
 def peers(data_dir: Path) -> list[dict[str, Any]]:

@@ -7,13 +7,13 @@ would start without data. All functions raise `OSError`.
 from __future__ import annotations
 
 import fcntl
-import itertools
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from registry.config.data_dir import FENCE_FILE, MOVED, fence_text
 from registry.errors import StorageError
+from registry.features.from_consul.replaced import set_aside
 from registry.runtime.private_files import replace_private_file, sync_directory
 
 MOVING = b"Moving to the registry."
@@ -34,19 +34,11 @@ def write_fence(data_dir: Path, step: bytes) -> None:
     """`step` is `MOVING` or `MOVED`."""
     file = data_dir / FENCE_FILE
     if not is_fenced(data_dir):
-        set_aside(file)
+        set_aside(file.parent, [file])
     if not (info := file.with_name("peers.info")).exists():
         info.touch()  # otherwise Consul deletes the fence unread
     replace_private_file(file, b"%s\n%s\n" % (step, _ADVICE[step]))
     sync_directory(file.parent)
-
-
-def set_aside(path: Path) -> None:
-    """Rename a file or directory, if it exists."""
-    if path.exists():
-        names = (path.with_name(f"{path.name}.outdated-{n}") for n in itertools.count(1))
-        path.rename(next(name for name in names if not name.exists()))
-        sync_directory(path.parent)
 
 
 @contextmanager

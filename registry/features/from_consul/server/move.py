@@ -27,15 +27,10 @@ from registry.config.loading import LoadedConfig
 from registry.config.values import AgentConfig
 from registry.errors import StorageError
 from registry.features.from_consul.client.directory import error_text, import_directory
+from registry.features.from_consul.replaced import set_aside
 from registry.features.from_consul.server import rules
 from registry.features.from_consul.server.consul_log import ConsulLog, find_program, read_log
-from registry.features.from_consul.server.fence import (
-    MOVING,
-    is_fenced,
-    locked_log,
-    set_aside,
-    write_fence,
-)
+from registry.features.from_consul.server.fence import MOVING, is_fenced, locked_log, write_fence
 from registry.features.from_consul.server.meeting import Meeting
 from registry.features.from_consul.snapshot.dump import convert, log_losses
 from registry.membership.addresses import format_address
@@ -61,6 +56,7 @@ _ACCEPT = "move-despite-losses"
 _NO_LOSS = {"records of the mesh's CA", "federation states", "virtual IPs", "coordinates"}
 _SCRATCH = "consul-copy-"
 
+#: No event tells that another server has opened its port, or that an operator has created a file.
 #: The pause between rounds of questions is a tenth of the time without news, within these bounds.
 _PAUSE_MIN_S, _PAUSE_MAX_S = 0.05, 1.0
 #: After this time without news, servers are also sought at other addresses than those in the log.
@@ -162,8 +158,7 @@ def _former_cluster(config: AgentConfig, plugins: Plugins, own: Path, log: Consu
 
 
 def _set_store_aside(own: Path) -> None:
-    for name in ("store", "raft"):
-        set_aside(own / name)
+    set_aside(own, [own / "store", own / "raft"])
 
 
 def _has_plan(dump: IO[bytes]) -> bool:

@@ -95,6 +95,19 @@ PLAN = handover.Plan(
 )
 
 
+def server_api(runs: str = "registry", *, is_outdated: bool = False) -> Mock:
+    return Mock(runs=runs, get=Mock(return_value=Mock(json=lambda: {"Outdated": is_outdated})))
+
+
+def test_only_a_forced_abort_gives_up_consuls_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    apis = {name: server_api(is_outdated=name != "a") for name in "abc"}
+    monkeypatch.setattr(in_place, "_apis", lambda *_: apis)
+    with pytest.raises(CommandError, match="taken writes on b"):
+        in_place.undo(Mock(), PLAN)
+    assert not any(api.delete.called for api in apis.values())
+    assert "without Consul's" in in_place.undo(Mock(), PLAN, is_forced=True)
+
+
 def test_a_plan_that_was_replaced_before_the_freeze_thaws(monkeypatch: pytest.MonkeyPatch) -> None:
     forged = msgspec.structs.replace(PLAN, apis={"a": ("http://thief", "")})
     monkeypatch.setattr(
@@ -125,7 +138,7 @@ def test_a_server_cannot_add_an_option_to_a_command(name: str, host: str) -> Non
 def test_an_abort_can_do_without_a_dead_minority(
     monkeypatch: pytest.MonkeyPatch, others: tuple[str, str], is_forced: bool, thaws: bool
 ) -> None:
-    apis = {name: Mock(runs=it) for name, it in zip("abc", ("registry", *others), strict=True)}
+    apis = {name: server_api(it) for name, it in zip("abc", ("registry", *others), strict=True)}
     monkeypatch.setattr(in_place, "_apis", lambda *_: apis)
     monkeypatch.setattr(in_place, "program_at", lambda api: api.runs)
     with suppress(CommandError):
@@ -145,7 +158,7 @@ def test_agents_that_are_known_to_run_keep_their_sessions(monkeypatch: pytest.Mo
 def test_an_abort_leaves_no_files_for_a_repetition_that_finds_the_servers_frozen(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    apis = {name: Mock() for name in "abc"}
+    apis = {name: server_api() for name in "abc"}
     monkeypatch.setattr(in_place, "_apis", lambda *_: apis)
     with pytest.raises(SystemExit):
         in_place.undo(Mock(set_stage=Mock(side_effect=SystemExit)), PLAN)

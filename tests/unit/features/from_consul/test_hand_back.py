@@ -171,6 +171,23 @@ async def test_a_server_withdraws_its_snapshot_before_it_takes_writes_again(tmp_
     assert not paths(tmp_path, "raft/snapshots/*")
 
 
+@pytest.mark.parametrize("has_run", [True, False])
+async def test_renaming_raft_does_not_hide_consuls_writes(data_dir: Path, has_run: bool) -> None:
+    async with server(data_dir) as agent:
+        await agent.http.put(FREEZE + "handed-over")
+        await agent.http.put(PATH + "?version=1.8")
+    if has_run:
+        (data_dir / CANARY_FILE).unlink()
+        directory.take_back(data_dir)  # by a start that has waited to move
+    (data_dir / "raft").rename(data_dir / "renamed")
+    async with server(data_dir) as agent:
+        for path in (FREEZE + "none", FREEZE + "frozen", PATH + "?version=1.8"):
+            assert (await agent.http.put(path)).status_code == 409
+        assert (await agent.http.get(PATH)).json()["Outdated"]
+        await agent.http.delete(PATH)
+        assert (await agent.http.put(FREEZE + "none")).is_success
+
+
 async def test_consul_cannot_start_blank_in_the_directory_of_a_server(data_dir: Path) -> None:
     async with server(data_dir):
         assert (data_dir / "raft/raft.db").is_dir()
@@ -225,15 +242,16 @@ def test_consul_is_fenced_at_each_step_that_sets_its_former_log_aside(tmp_path: 
 
 
 def test_a_crash_while_our_files_move_is_cured_by_the_next_start(tmp_path: Path) -> None:
+    names = ("layout-1", "plugins/a", "serf/federated", "views")
     for step in count():
-        root = directory_with(tmp_path / str(step), "layout-1", "handed-back", "plugins/a", "views")
+        root = directory_with(tmp_path / str(step), "handed-back", *names)
         if not has_crashed(step, directory.take_back, root):
             break
         assert own_directory(root) == root / "registry"
         if has_consul_run(root):
             directory.take_back(root)
-        assert os.listdir(root) == ["registry"]
-        assert sorted(os.listdir(root / "registry")) == ["layout-1", "plugins", "views"]
+        files = {each for each in root.rglob("*") if each.is_file()}
+        assert files == {root / "registry" / name for name in (*names, "consul-has-run")}
     assert step > 3
 
 

@@ -89,7 +89,7 @@ def test_only_a_consul_that_got_our_state_replaces_it(directory: Directory) -> N
     assert directory.has(b"a")
     directory.move(key("b"), index=1 << 45)
     assert (directory.has(b"a"), directory.has(b"b")) == (False, True)
-    assert (directory.path / "registry/store.outdated-1").is_dir()
+    assert list(directory.path.glob("registry/replaced-*/store"))
 
 
 def test_a_loss_must_be_accepted(directory: Directory) -> None:

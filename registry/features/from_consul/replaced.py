@@ -1,0 +1,23 @@
+"""Sets outdated files aside, in both directions. Only the user deletes them."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from registry.runtime.private_files import sync_directory
+
+
+def set_aside(
+    parent: Path, paths: Iterable[Path], move: Callable[[Path, Path], object] | None = None
+) -> None:
+    """Rename, or `move`, the paths that exist into a new folder of `parent`. Raises `OSError`."""
+    if found := list(filter(Path.exists, paths)):
+        folder = Path(tempfile.mkdtemp(prefix=time.strftime("replaced-%Y%m%d-%H%M%S-"), dir=parent))
+        for path in found:
+            (move or os.rename)(path, folder / path.name)
+        for each in {folder, parent, *(path.parent for path in found)}:
+            sync_directory(each)
