@@ -75,6 +75,10 @@ class Applications:
 
     def change(self) -> None:
         """Make the changes that an outdated state would undo."""
+        eventually(  # Consul 1.8 is in that mode after each start, a follower beyond the election
+            lambda: all(each.client.get("/v1/acl/policies").json() for each in self.fleet.hosts),
+            "the end of the legacy mode of ACLs",
+        )
         self.readers.replace_token()
         self.database.switch_over()
 
