@@ -35,9 +35,10 @@ class Peer:
         self.events: list[Any] = []
         self.is_ending = asyncio.Event()
         self.read, self.ending = self.sent.get, self.is_ending.wait
-        self.held_bytes = self.calls = 0
+        self.held_bytes = self.calls = self.largest_write = 0
 
     async def write(self, data: bytes) -> None:
+        self.largest_write = max(self.largest_write, len(data))
         self.events += self.http2.receive_data(data)
 
     def hold(self, **sizes: int) -> None:
@@ -108,6 +109,7 @@ async def test_windows_a_reset_and_a_server_that_stops() -> None:
 async def test_snapshots_are_sent_one_after_the_other() -> None:
     async with served() as peer:
         await peer.receives(peer.open(WINDOW), WINDOW)
+        assert peer.largest_write > WINDOW
         streams = [peer.open(50_000) for _ in range(3)]
         await until(lambda: peer.calls == 4)
         peer.http2.increment_flow_control_window(1 << 20)

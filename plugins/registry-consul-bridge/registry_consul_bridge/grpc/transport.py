@@ -46,6 +46,9 @@ _BYTES_PER_STEP: Final = 256
 
 _FRAME_BYTES_MAX: Final = 16 << 10
 
+#: A snapshot up to this size goes out in one write, so other work cannot delay its end.
+_WRITE_BYTES_MAX: Final = 256 << 10
+
 #: Before each message: whether it is compressed, and its length.
 _PREFIX: Final = struct.Struct(">?I")
 
@@ -234,10 +237,11 @@ class Transport:
                     await _wait(self._has_room, "the client does not read")
                 if (room := self._http2.local_flow_control_window(stream.id)) <= 0:
                     break
-                frame = bytes(data[: min(room, _FRAME_BYTES_MAX)])
-                self._http2.send_data(stream.id, frame)
+                part = data[: min(room, _WRITE_BYTES_MAX)]
+                for at in range(0, len(part), _FRAME_BYTES_MAX):
+                    self._http2.send_data(stream.id, bytes(part[at : at + _FRAME_BYTES_MAX]))
                 await self._flush()
-                data = data[len(frame) :]
+                data = data[len(part) :]
         return data
 
     def _begin_reply(self, stream: _Stream) -> None:
