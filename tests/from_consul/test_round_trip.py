@@ -14,11 +14,13 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from support.from_consul.consul import consul_version, the_consul
+from support.agents.commands import command
+from support.from_consul.consul import MASTER_TOKEN, consul_version, the_consul
 from support.from_consul.consul_fleet import APP_TOKEN, Fleet
 from support.from_consul.patroni import Database, the_patroni
 from support.from_consul.ways import Beside, InPlace
@@ -49,9 +51,12 @@ class Applications:
         self.load.phase, began = name, time.monotonic()
         print(f"{time.strftime('%X')} {name}")
         step()
+        if name.startswith("over"):
+            # Consul's servers are killed. A registration that meets one is repeated after minutes.
+            eventually(self._are_stopped_servers_dropped, "gossip drops the stopped servers")
+        else:
+            assert self._are_stopped_servers_dropped()
         self.load.wait_until_served()
-        # A Consul client whose registration meets a dead server repeats it only after minutes.
-        eventually(self._are_stopped_servers_dropped, "gossip drops the stopped servers")
         served = time.monotonic()
         self.readers.wait_until_served()
         lag_s = time.monotonic() - served
@@ -83,7 +88,7 @@ class Applications:
         self.database.switch_over()
 
     def finish(self) -> None:
-        print(f"{self.load.summary()}\n{self.readers.excused} empty lists of a starting Consul")
+        print(self.load.summary())
         self.lock.release()
 
 
@@ -111,6 +116,7 @@ def test_servers_with_clients(tmp_path: Path, kills: bool) -> None:
             applications.load.excused["client back", service] = fleet.clients[0].address
         applications.survive("client back", lambda: way.client_back(0))
         applications.survive("back", way.back)
+        assert not applications.load.dns["back", "SERVFAIL"]
         applications.survive("switchover on Consul", applications.change)
         applications.survive("over again", way.over)
         applications.survive("client over again", lambda: fleet.replace_client(0))
@@ -123,24 +129,48 @@ def test_servers_in_place(tmp_path: Path, servers: int, kills: bool) -> None:
     fleet = Fleet(tmp_path, servers=servers, clients=0, new=0)
     with running(fleet, is_patient=True) as applications:
         way = InPlace(fleet, kills=kills)
+        for server in fleet.old.servers if consul_version() >= (1, 10) else ():
+            server.write_config("remedy.json", {"use_streaming_backend": False})  # for the way back
         applications.survive("over", way.over)
         applications.survive("switchover", applications.change)
-        applications.readers.is_consul_starting = True
         applications.survive("back", way.back)
-        applications.readers.is_consul_starting = False
         applications.survive("switchover on Consul", applications.change)
         applications.survive("over again", way.over)
         applications.finish()
 
 
-def test_a_restart_of_consul_alone_gives_the_excused_answers(tmp_path: Path) -> None:
+@pytest.mark.parametrize("restarts", [False, True])
+def test_servers_return_to_the_pool_at_an_abort(tmp_path: Path, restarts: bool) -> None:
+    with Fleet(tmp_path, clients=1) as fleet:
+        way, ours, client = Beside(fleet), fleet.new.servers, fleet.clients[0].client
+        way.over()
+        way.start_fresh(fleet.old)
+        token, url = f"-token={MASTER_TOKEN}", fleet.old.servers[0].http_address
+        for _ in range(2):
+            run = "to-consul", "run", token, "-stop-command=false", url
+            assert "stop command" in command(ours[0], *run, status=1)
+        for server in fleet.old.servers:
+            server.kill()
+        if restarts:
+            for server in ours:
+                server.kill()
+            fleet.new.start(wait=False)
+            for server in ours:
+                eventually(partial(server.client.get, "/v1/operator/freeze"), "a leader")
+        command(ours[0], "to-consul", "abort", token, "-force")
+        eventually(partial(client.kv_put, "a", b""), "a write")
+        healthy = partial(client.get, "/v1/health/service/consul", {"passing": True})
+        eventually(lambda: len(healthy().json()) == len(ours), "all servers")
+        assert len(ours[0].client.get("/v1/status/peers").json()) == len(ours)
+
+
+def test_a_restart_of_consul_alone_gives_empty_lists_if_it_streams(tmp_path: Path) -> None:
     with Fleet(tmp_path, servers=1, clients=0, new=0) as fleet, fleet.under_load():
         (consul,) = fleet.hosts
         with FleetReaders([consul], APP_TOKEN).running(fleet.kill) as readers:
-            readers.is_consul_starting = True
             consul.kill()
             consul.start()
-            assert bool(readers.excused) == (consul_version() >= (1, 10))
+            assert ("got 0 instances" in str(readers.failures())) == (consul_version() >= (1, 10))
 
 
 def test_each_harm_is_noticed(tmp_path: Path) -> None:

@@ -137,7 +137,7 @@ def test_locks_deletions_and_revocations_go_back_although_each_step_is_killed(si
 def test_a_server_goes_back_in_place_although_each_step_is_killed(site: Site) -> None:
     consul = site.consul("ours", {})
     ours = site.start(site.security.server())
-    check, words = make_history(ours), ["-in-place", version_flag()]
+    check, words = make_history(ours), ["-in-place", version_flag(), "-accept=streaming"]
     printed = site.to_consul("run", *words, "-swap-command=echo oops; false", status=1)
     assert "failed: exit status 1. oops" in printed
     assert "handed over" in site.to_consul("status", status=2)
@@ -193,6 +193,14 @@ def test_our_servers_stay_if_no_client_reaches_consul(site: Site, tmp_path: Path
     eventually(consul.is_ready, "Consul's leader")
     words = "-wait=1ms", "-stop-command=false", "-accept=certificate-issuer,gossip-key"
     assert "No client agent" in site.to_consul("run", consul.http_address, *words, status=1)
+
+    def is_listed() -> bool:
+        members = client.client.get("/v1/agent/members").json()
+        return any(each["Name"] == "ours" and each["Status"] in (1, 2) for each in members)
+
+    assert is_listed()
+    site.to_consul("run", consul.http_address, "-wait=0", *words[1:], status=1)
+    eventually(lambda: not is_listed(), "our server leaves before its stop")
     consul.kill()
     assert "add -force" in site.to_consul("abort", status=1)
     site.to_consul("abort", "-force")

@@ -36,7 +36,7 @@ NEW_LEADER = "consul:new-leader"
 #: Sent by the leader, with the name of a node whose agent should run a full sync soon.
 SYNC = "registry:sync"
 
-#: Sent at a `force-leave`, with the name of a node that has announced a restart.
+#: Sent at a `force-leave`, with the name of a server, or of a node that has announced a restart.
 FORCED_LEAVE = "registry:forced-leave"
 
 #: Longest wait for an agent's own event. It arrives in the next iterations of the loop, unless the

@@ -62,6 +62,7 @@ from registry.server.skipping import log_failure, read_skipped
 from registry.server.upgrading import continue_from_1_0
 from registry.server.writing.missing_validators import VALIDATORS_TAG, validators_tag
 from registry.state import cluster
+from registry.state.freeze import freeze_of
 from registry.state.level import validate_state_level
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
@@ -105,6 +106,7 @@ class ServerRole(AgentRole):
         self._config = config
         self._store = store
         self._metrics = metrics
+        self._has_withdrawn = False
         self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
         try:
             machine = _open_state(config, node_id, data_dir, store)
@@ -202,6 +204,19 @@ class ServerRole(AgentRole):
         for member in self.pools.members():
             self.server.member_changed(member)
         self._announce_validators(self._plugins)
+        self.pools.forced_leaves.subscribe(self._withdraw)
+        self.server.machine.topics.listen(self._come_back)
+
+    def _withdraw(self, name: str) -> None:
+        """After a hand-over, obey `force-leave`. Raft goes on, so the freeze can still be ended."""
+        if name == self._config.node_name and self.server.machine.freeze.stage == "handed-over":
+            self._has_withdrawn = True
+            self.pools.lan.withdraw()
+
+    def _come_back(self, topics: frozenset[Topic]) -> None:
+        if self._has_withdrawn and freeze_of(self.server.machine.reader).stage != "handed-over":
+            self._has_withdrawn = False
+            self.pools.lan.come_back()
 
     def use_plugins(self, plugins: Plugins) -> None:
         self.server.use_plugins(_server_plugins(self._config, plugins))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import os
 import tempfile
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -26,7 +27,7 @@ from registry.cli.from_consul.clusters import (
     servers_in,
 )
 from registry.cli.from_consul.steps import OldServer
-from registry.cli.from_consul.stopping import OldServers
+from registry.cli.from_consul.stopping import OldServers, polls
 from registry.cli.from_consul.switch import SEEDS_MAX, join_error, patiently
 from registry.cli.output import say_outline
 from registry.cli.to_consul.arrival import Arrivals, finish
@@ -39,6 +40,7 @@ from registry.cli.to_consul.handover import (
     save_copy,
 )
 from registry.client import ApiError, Client, Settings, key_path
+from registry.errors import RegistryError
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import is_consul_server, read_server
 from registry.values.consul_report import HANDOVER_KEY
@@ -46,6 +48,9 @@ from registry.values.members import MemberStatus
 
 #: How long our servers stay without a sign of any client. Their stale answers age meanwhile.
 OVERLAP_S = 3.0
+
+#: How long Consul may take to hear that our servers have left, and the clients after that.
+LEAVE_S_MAX, SPREAD_S = 5.0, 1.0
 
 #: The end of an archive that covers its hashes, without which Consul restores nothing.
 _TAIL_BYTES = 8192
@@ -87,6 +92,8 @@ class Beside:
         if handover is not None:
             handover.report_pause()
         self._await_first_call(arrivals)
+        if handover is not None:
+            self._withdraw_our_servers(handover.ours)
         self._remove_our_servers(plan)
         return finish(consul, arrivals, self.wait_s)
 
@@ -136,6 +143,24 @@ class Beside:
                 arrivals.await_first(self.wait_s)
                 if arrivals.has_none:
                     raise arrivals.error()
+
+    def _withdraw_our_servers(self, ours: Client) -> None:
+        """A client does not repeat a call to a stopped server that gossip still lists."""
+
+        def listed() -> list[OldServer]:
+            members = (it for it in members_of(self.consul) if it.status is not MemberStatus.FAILED)
+            return servers_in(members, of_consul=False)
+
+        if not (names := self.old.running(listed())):
+            return
+        say_outline("Taking the registry's servers out of the pool")
+        with suppress(RegistryError):  # the stop command of an earlier run may be at work
+            for name in names:
+                ours.put(key_path("/v1/agent/force-leave", name), timeout=TIMEOUT_S)
+            for _ in polls(LEAVE_S_MAX, interval_s=0.2):
+                if names.isdisjoint(each.name for each in listed()):
+                    break
+            time.sleep(SPREAD_S)
 
     def _remove_our_servers(self, plan: Plan) -> None:
         consul, running = self.consul, self.old.running(plan.servers)

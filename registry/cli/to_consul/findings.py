@@ -185,9 +185,6 @@ def of_directories(found: Mapping[str, Sequence[Finding] | None]) -> Iterator[Fi
         yield Finding(Level.BLOCKER, "reach", text, remedy)
     for findings in found.values():
         yield from findings or ()
-    text = (
-        "Until its first election, Consul answers no DNS, and since 1.10 it ends a short blocking "
-        "query of health with an empty list. Holders of locks may give up."
-    )
+    text = "Until its first election, Consul answers no DNS. Holders of locks may give up."
     remedy = "With performance.raft_multiplier = 1 in its files, the election takes 1 to 2 s."
     yield Finding(Level.NOTE, "election", text, remedy)

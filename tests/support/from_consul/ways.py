@@ -43,6 +43,7 @@ BACK_STEPS = (
     "Handing over",
     "Joining",
     "Waiting for the first call",
+    "Taking",
     "Stopping",
     "Waiting for the client agents",
 )
@@ -72,13 +73,13 @@ class Beside:
     def over(self) -> None:
         fleet = self._fleet
         if not fleet.new.running:
-            self._start_fresh(fleet.new)
+            self.start_fresh(fleet.new)
         words = ["from-consul", "run", f"-source-token={MASTER_TOKEN}"]
         self._switch(words, OVER_STEPS, fleet.old, fleet.new)
 
     def back(self) -> None:
         fleet = self._fleet
-        self._start_fresh(fleet.old)
+        self.start_fresh(fleet.old)
         words = ["to-consul", "run", f"-consul-token={MASTER_TOKEN}"]
         self._switch(words, BACK_STEPS, fleet.new, fleet.old)
 
@@ -101,7 +102,7 @@ class Beside:
         for client in fleet.clients:
             _point_at(client, target)
 
-    def _start_fresh(self, cluster: AgentCluster) -> None:
+    def start_fresh(self, cluster: AgentCluster) -> None:
         """Start the servers with new names, addresses and data directories."""
         generation = next(self._generations)
         for server in cluster.servers:

@@ -25,7 +25,7 @@ _READERS: dict[str, dict[str, Any]] = {
 }
 
 #: After errors, the cache of a Consul agent waits for some seconds before it asks again.
-_FRESH_LIMIT_S = 20
+_FRESH_LIMIT_S = 10
 
 
 class FleetReaders:
@@ -41,10 +41,6 @@ class FleetReaders:
         self._valid = self._new_token()
         self._revoked: list[str] = []
         self._harms: list[str] = []
-        #: A Consul that streams, and has had no leader since its start, ends a wait with an empty
-        #: list and index 1. While this is set, such answers are only counted.
-        self.is_consul_starting = False
-        self.excused = 0
 
     @contextmanager
     def running(self, stop_agents: Callable[[], None]) -> Iterator[FleetReaders]:
@@ -111,9 +107,7 @@ class FleetReaders:
             answer = _client(agent, self._token).get(f"/v1/health/service/{SERVICE}", query)
             ports = [each["Service"]["Port"] for each in answer.json()]
             is_whole = len(ports) == len(self._agents)
-            if self.is_consul_starting and (reader, ports, answer.index) == ("new watcher", [], 1):
-                self.excused += 1
-            elif not is_whole:
+            if not is_whole:
                 self._harms.append(f"the {reader} at {agent.name} got {len(ports)} instances")
             self._ports[key] = set(ports) if is_whole else set()
             self._indexes[key] = max(self._indexes[key], answer.index)

@@ -57,6 +57,11 @@ _WARNINGS = {
         "as at each of its starts, Consul makes these checks critical until their next result",
         "Their services leave discovery for up to an interval, and sessions that name them end.",
     ),
+    "streaming": (
+        "until Consul's first election, a blocking query of health whose wait ends gets an empty "
+        "list, unless this is false",
+        "Set it in the files that both programs read, and on clients where new watchers may begin.",
+    ),
     "agent-tokens": (
         "Consul will lack these tokens, which were set over HTTP",
         "Put them into acl.tokens.",
@@ -64,6 +69,8 @@ _WARNINGS = {
 }
 
 _NAMES_SHOWN = 20
+
+_STREAMING = "use_streaming_backend"
 
 
 def losses_of(agent: AgentFacade, records: Records, version: Version) -> list[Loss]:
@@ -82,6 +89,8 @@ def losses_of(agent: AgentFacade, records: Records, version: Version) -> list[Lo
             if each.definition.id not in kept_ids
         ),
     ]
+    if agent.config.server and _streams(sources, version):
+        found.append(("streaming", _STREAMING))
     return [
         Loss("warning", topic, f"On {agent.node_name}, {text}: {_listed(names)}.", remedy)
         for topic, (text, remedy) in _WARNINGS.items()
@@ -114,6 +123,14 @@ def _of_configuration(
         for key in source.written():
             if any(f"{key}.".startswith(f"{own}.") for own in OWN_KEYS):
                 yield "config-keys", f"{key} ({source.locate(key)})"
+
+
+def _streams(sources: Sequence[ConfigSource], version: Version) -> bool:
+    """Consul holds a subscription until it has seen a leader, and answers from the empty view."""
+    is_on = version >= (1, 10)
+    for source in sources:
+        is_on = source.written().get(_STREAMING, is_on)
+    return is_on
 
 
 def _of_checks(

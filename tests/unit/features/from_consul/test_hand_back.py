@@ -155,6 +155,16 @@ async def test_a_check_whose_state_only_the_catalog_knows_loses_it(tmp_path: Pat
     assert (found["Topic"], found["Text"].split(": ")[1]) == ("check-states", "service:web.")
 
 
+@pytest.mark.parametrize("config", [{}, {"use_streaming_backend": False}])
+async def test_a_server_warns_of_a_consul_that_streams(tmp_path: Path, config: Any) -> None:
+    async with agent_in_process(
+        arguments=("-server", "-bootstrap"), data_dir=tmp_path, config=config
+    ) as agent:
+        for version, streams in ("1.9", False), ("1.10", not config):
+            found = (await agent.http.get(PATH, params={"version": version})).json()["Findings"]
+            assert ("streaming" in [each["Topic"] for each in found]) == streams
+
+
 async def test_a_server_withdraws_its_snapshot_before_it_takes_writes_again(tmp_path: Path) -> None:
     (tmp_path / "server_metadata.json").write_text('{"last_seen_unix": 1}')
     async with server(tmp_path) as agent:
