@@ -30,9 +30,11 @@ COPY --from=build /install /usr/local
 
 # The base image has no bytecode of the standard library, and the user consul cannot write any. The
 # import writes it for the modules that an agent loads.
+# The user has the ids of the official image, which cannot start on a volume with other owners.
 RUN python3 -c 'import registry.agent.process.main, registry.cli.container, registry.cli.main' \
     && ln -s /usr/local/bin/registry /bin/consul \
-    && useradd --system --user-group --home-dir /consul --no-create-home consul \
+    && groupadd --gid 1000 consul \
+    && useradd --system --uid 100 --gid consul --home-dir /consul --no-create-home consul \
     && mkdir -p /consul/data /consul/config \
     && chown -R consul:consul /consul
 

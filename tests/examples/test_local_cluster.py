@@ -128,6 +128,13 @@ def test_servers_agree_on_a_leader(cluster: Path) -> None:
     assert (status, states) == (0, ["follower", "follower", "leader"])
 
 
+def test_the_user_of_the_image_has_the_ids_of_the_official_one() -> None:
+    """Otherwise our image changes the owners in a volume, and Consul cannot read it any more."""
+    text = (ROOT / "examples/docker-compose/Dockerfile").read_text()
+    assert "groupadd --gid 1000 consul" in text
+    assert "--uid 100 --gid consul" in text
+
+
 def test_the_image_is_built_by_pip_alone() -> None:
     if shutil.which("docker") is None:
         pytest.skip("no docker on this machine")
