@@ -18,7 +18,14 @@ from registry.testing.agent_cluster import loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
 from registry.values.consul_report import HANDOVER_KEY
 from support.agents.commands import command
-from support.from_consul.consul import MASTER_TOKEN, ConsulAgent, FleetSecurity, joining, use_token
+from support.from_consul.consul import (
+    MASTER_TOKEN,
+    ConsulAgent,
+    FleetSecurity,
+    joining,
+    the_consul,
+    use_token,
+)
 from support.from_consul.consul_fleet import BRIDGE
 from support.from_consul.ways import (
     BACK_IN_PLACE_STEPS,
@@ -29,6 +36,8 @@ from support.from_consul.ways import (
     version_flag,
 )
 from support.loads.fleet_load import eventually
+from support.log_engines.chosen_engine import name_argument, shared_engine
+from support.log_engines.engines import engine_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -154,6 +163,25 @@ def test_a_server_goes_back_in_place_although_each_step_is_killed(site: Site) ->
         )
     assert consul.is_running
     check()
+
+
+def test_a_server_on_an_engine_goes_back_and_over_with_a_new_address_at_each_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As in a container, where the swap also ends the command."""
+    monkeypatch.setenv("REGISTRY_CONSUL_PROGRAM", the_consul().command[0])
+    flags = "-server", "-bootstrap", *shared_engine("postgres").founding_arguments, name_argument()
+    run = "to-consul", "run", "-in-place", version_flag(), "-accept=config-keys"
+    with AgentProcess(tmp_path, arguments=flags, address=loopback_address()) as ours:
+        assert engine_of(ours.client) == "postgres"
+        ours.client.kv_put("of-ours", b"")
+        assert "The swap command" in ours.run(*run, "-swap-command=false", status=1)
+    with ConsulAgent(tmp_path, address=loopback_address()) as consul:
+        assert "is complete" in command(consul, *run, "-swap-command=false")
+        consul.client.kv_put("of-consul", b"")
+    with AgentProcess(tmp_path, arguments=flags, address=loopback_address()) as ours:
+        assert ours.client.get("/v1/kv/", {"keys": True}).json() == ["of-consul", "of-ours"]
+        assert engine_of(ours.client) == "raft"
 
 
 def test_a_failed_copy_thaws_and_a_slow_run_overwrites_nothing(

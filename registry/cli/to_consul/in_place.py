@@ -14,7 +14,13 @@ from dataclasses import dataclass
 
 from registry.cli.command import CommandError
 from registry.cli.from_consul.client_back import PATH
-from registry.cli.from_consul.clusters import SNAPSHOT_TIMEOUT_S, TIMEOUT_S, client_at, read
+from registry.cli.from_consul.clusters import (
+    SNAPSHOT_TIMEOUT_S,
+    TIMEOUT_S,
+    client_at,
+    facts_of,
+    read,
+)
 from registry.cli.from_consul.comparison import sample
 from registry.cli.from_consul.findings import some
 from registry.cli.from_consul.steps import OldServer, has_quorum
@@ -201,4 +207,7 @@ def settled_programs(apis: Mapping[str, Client]) -> dict[str, str]:
 
 
 def _apis(entry: Client, plan: Plan) -> dict[str, Client]:
+    with suppress(CommandError, RegistryError):
+        if len(plan.apis) == 1 and facts_of(entry)["Config"]["Server"]:
+            return dict.fromkeys(plan.apis, entry)  # in a new container, it has another address
     return {name: client_at(entry, url, tls_name) for name, (url, tls_name) in plan.apis.items()}
