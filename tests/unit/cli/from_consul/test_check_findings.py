@@ -88,6 +88,11 @@ def test_a_plain_fleet_has_only_notes() -> None:
     assert problems(SOURCE, TARGET) == problems(SOURCE, None) == []
 
 
+def test_a_current_consul_gets_no_warning_for_its_version() -> None:
+    members = [old(name, "1.23.0") for name in ("s1", "s2", "c1")]
+    assert problems(replace(SOURCE, members=members), TARGET) == []
+
+
 def reporting(**lists: Any) -> dict[str, Any]:
     return {"trial": replace(TRIAL, report=ConsulReport(**lists))}
 
