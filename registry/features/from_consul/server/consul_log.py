@@ -33,6 +33,8 @@ PROGRAM_VARIABLE = "REGISTRY_CONSUL_PROGRAM"
 #: In the data directory, which a container keeps when its image changes.
 PROGRAM_FILE = "consul-program"
 
+MOUNTS = Path("/proc/self/mountinfo")
+
 #: Consul reads a state of some gigabytes in this time.
 _RUN_LIMIT_S = 600
 
@@ -58,13 +60,22 @@ def find_program(data_dir: Path) -> str:
     for folder in os.get_exec_path():
         if (found := shutil.which("consul", path=folder)) and not _is_script(found):
             return os.path.abspath(found)
+    container = _container_id() or "CONTAINER"
     raise StorageError(
         f"{data_dir} belongs to a Consul server, and moving it needs the program that ran there. "
         f"Nothing was changed. Name it in {PROGRAM_VARIABLE}, or copy it to {kept}, and start "
-        "again. With Docker, this container's name and the former image: "
-        "docker run --rm --volumes-from CONTAINER --entrypoint cp hashicorp/consul:VERSION "
-        f"/bin/consul {shlex.quote(str(kept))}"
+        "again. With Docker, put in the image that you have replaced: "
+        f"docker run --rm --volumes-from {container} --entrypoint cp CONSUL_IMAGE "
+        f"/bin/consul {shlex.quote(str(kept))} && docker start {container}"
     )
+
+
+def _container_id() -> str | None:
+    """Docker mounts `/etc/hostname` from a directory that is named after the container."""
+    with suppress(OSError):
+        if found := re.search(rb"/([0-9a-f]{64})/hostname /etc/hostname ", MOUNTS.read_bytes()):
+            return found[1][:12].decode()
+    return None
 
 
 def _is_script(path: str) -> bool:

@@ -174,3 +174,17 @@ def test_consul_can_ask_for_its_address_while_it_applies_the_log(
         "print(api.getresponse().read())"
     )
     assert '"BindAddr": "127.0.0.1"' in consul_log._run(sys.executable, tmp_path)
+
+
+def test_the_commands_for_docker_name_this_container(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (mounts := tmp_path / "mountinfo").write_text(
+        f"7 6 8:1 /docker/volumes/{'a' * 64}/_data /consul/data rw - ext4 /dev/sda1 rw\n"
+        f"8 6 8:1 /docker/containers/{'c' * 64}/hostname /etc/hostname rw - ext4 /dev/sda1 rw\n"
+    )
+    monkeypatch.setattr(consul_log, "MOUNTS", mounts)
+    monkeypatch.delenv(consul_log.PROGRAM_VARIABLE, raising=False)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(StorageError, match=r"--volumes-from c{12} .* && docker start c{12}$"):
+        consul_log.find_program(tmp_path)
