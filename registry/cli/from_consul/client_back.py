@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 import msgspec
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
-from registry.cli.from_consul.clusters import facts_of, runs_consul
-from registry.cli.from_consul.findings import Finding, bridge_finding
+from registry.cli.from_consul.clusters import facts_of, read, runs_consul
+from registry.cli.from_consul.findings import Finding, bridge_finding, some
 from registry.cli.from_consul.report import ACCEPT, report_findings, validate_findings
 from registry.cli.from_consul.server_port import greet_our_servers
 from registry.cli.from_consul.steps import OldServer
 from registry.cli.from_consul.stopping import STOP_TIMEOUT_S, OldServers, polls
-from registry.cli.output import say_now, say_outline
+from registry.cli.output import say_now, say_outline, warn
 from registry.cli.processes import exit_text, outliving_the_terminal
 from registry.client import Client
 from registry.errors import RegistryError
@@ -22,6 +23,7 @@ from registry.values.goflags import Flag, switch
 from registry.values.members import Member
 
 PATH = "/v1/agent/consul-files"
+_SERVICES = "/v1/agent/services"
 
 
 @command(
@@ -68,12 +70,17 @@ def client(call: Invocation) -> int:
         if call["check"]:
             return report_findings(call, findings)
         validate_findings(call, findings)
+        services = set(read(agent, _SERVICES))
         say_outline("Writing Consul's files, and stopping the agent")
         agent.put(PATH, version | {"stop": True})
         member = facts["Member"]
         _await_end(agent, OldServer(member["Name"], member["Addr"], member["Port"]))
+        if not call["start-command"]:
+            say_now("Now start Consul, with the same user and data directory.")
+            return 0
         _start_consul(agent, call["start-command"])
-    return 0
+    with fails_as("Consul runs, but its services cannot be compared"):
+        return _report_outcome(agent, facts, services)
 
 
 def _bridge_findings(agent: Client) -> Iterator[Finding]:
@@ -92,18 +99,28 @@ def _await_end(agent: Client, gossip: OldServer) -> None:
 
 
 def _start_consul(agent: Client, line: str) -> None:
-    if not line:
-        say_now("Now start Consul, with the same user and data directory.")
-        return
     say_outline("Starting Consul")
     if status := subprocess.call(["/bin/sh", "-c", line]):
         problem = f"The start command failed: {exit_text(status)}."
     elif any(_answers_as_consul(agent) for _ in polls(STOP_TIMEOUT_S)):
-        say_now("This node runs Consul.")
         return
     else:
         problem = "Consul does not answer, or reaches no server."
     raise CommandError(f"{problem} Start Consul, or start our agent and run this with -undo.")
+
+
+def _report_outcome(consul: Client, facts: Mapping[str, Any], services: set[str]) -> int:
+    """Compare Consul with the `facts` and `services` of our agent. Returns the exit status."""
+    remedy = f"Its data_dir must be {facts['DebugConfig']['DataDir']}, with the same configuration."
+    if facts_of(consul)["Config"]["NodeID"] != facts["Config"]["NodeID"]:
+        raise CommandError(
+            "Consul has another node id, so it has not read the files, and the node loses its "
+            f"services and sessions. {remedy} Correct that, and restart it."
+        )
+    say_now("This node runs Consul.")
+    if missing := services - set(read(consul, _SERVICES)):
+        warn(f"Consul lacks these services: {some(missing)}. {remedy}")
+    return 2 if missing else 0
 
 
 def _answers_as_consul(agent: Client) -> bool | None:

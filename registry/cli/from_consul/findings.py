@@ -131,8 +131,26 @@ class TargetSurvey:
         return [it.name for it in self.profiles if not (it.error or it.settings.keys() & keys)]
 
 
+#: No API of Consul shows whether these apply.
+_LIMITS = (
+    Finding(
+        Level.NOTE,
+        "lock-delays",
+        "A running lock delay ends with the move, because Consul's snapshots do not have it.",
+        "If the holder of a lock has just lost its session, wait for that delay: at most 60 s.",
+    ),
+    Finding(
+        Level.NOTE,
+        "dead-clients",
+        "A client that dies around the move may stay healthy, with its locks, for two minutes.",
+        "`registry from-consul status` names such nodes afterwards.",
+    ),
+)
+
+
 def findings_of(source: SourceSurvey, target: TargetSurvey | None) -> list[Finding]:
     found = [*_servers(source), *_clients(source), *_features(source), *_snapshot(source.trial)]
+    found += _LIMITS
     if target is None:
         remedy = "Start them, and check again with their -http-addr and -token."
         found.append(
@@ -271,8 +289,8 @@ def _features(source: SourceSurvey) -> Iterator[Finding]:
         yield Finding(
             Level.WARNING,
             "federation",
-            f"Requests between {own} and {some(others)} fail until both sides have moved: the new "
-            "servers do not talk to Consul's.",
+            f"Requests between {own} and {some(others)} fail until both sides have moved. Some "
+            "of Consul's may still work, but changes of ACL policies do not reach it.",
             "Move the datacenters in close succession, the primary first.",
         )
     if source.replication.get("Enabled"):

@@ -33,6 +33,7 @@ class Stage(enum.Enum):
     UNREACHED = "silent-clients"
     SPLIT = "both-servers"
     CLIENTS = "clients"
+    OUTSIDERS = "outside-pool"
     DONE = "done"
 
 
@@ -65,6 +66,7 @@ ADVICE = {
         "Next: replace Consul's clients, one at a time (registry docs from-consul). Leave the "
         "bridge on. For a failed client that will not return: registry force-leave NAME"
     ),
+    Stage.OUTSIDERS: "No member of this pool runs Consul, but others may. Leave the bridge on.",
     Stage.DONE: "No agent runs Consul. You can turn off the plugin consul-bridge at the servers.",
 }
 

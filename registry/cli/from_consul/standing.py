@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -15,9 +15,11 @@ from registry.cli.from_consul.clusters import (
     read,
     stale_plan_of,
 )
+from registry.cli.from_consul.findings import some
 from registry.cli.from_consul.fleet import ADVICE, Agent, Stage, agents_of, stage_during, stage_of
 from registry.cli.from_consul.stopping import OldServers
 from registry.client import ApiError, Client
+from registry.values.members import Member
 
 
 @dataclass(frozen=True)
@@ -49,8 +51,36 @@ def standing_of(client: Client) -> Standing:
         stage = Stage.FROZEN
     if calls and calls.silent and stage is not Stage.SPLIT:
         stage = Stage.UNREACHED
+    if stage in (Stage.CLIENTS, Stage.UNREACHED, Stage.DONE):
+        outsiders = list(_absent_nodes(client, members))
+        if stage is Stage.DONE:
+            outsiders += _other_callers(client, members)
+            stage = Stage.OUTSIDERS if outsiders else stage
+        lines += outsiders
     agents = agents_of(members, calls.by_client if calls else {})
     return Standing(stage, agents, [*lines, ADVICE[stage]])
+
+
+def _absent_nodes(client: Client, members: Sequence[Member]) -> Iterator[str]:
+    """Gossip cannot report the failure of a node that it has never seen."""
+    known = {each.name.lower() for each in members}
+    with suppress(ApiError):
+        checks = read(client, "/v1/health/state/passing", stale=True, filter="CheckID==serfHealth")
+        if absent := [each["Node"] for each in checks if each["Node"].lower() not in known]:
+            yield (
+                f"These nodes count as healthy, but are not in the pool: {some(absent)}. They have "
+                "two minutes to join. To end the locks of a dead one now: /v1/catalog/deregister."
+            )
+
+
+def _other_callers(client: Client, members: Sequence[Member]) -> Iterator[str]:
+    with suppress(ApiError, CommandError):
+        if strangers := calls_of(members, profiles_of(client)).strangers:
+            yield (
+                f"In the last five minutes, Consul has called from {some(strangers)}, where no "
+                "member is. If that is another datacenter, move it soon: changes of ACL policies "
+                "do not reach it."
+            )
 
 
 def _is_frozen(client: Client) -> bool:

@@ -25,8 +25,8 @@ from registry.cli.to_consul.beside import Beside
 from registry.cli.to_consul.handover import THAWED, Handover, Overtaken, Plan, plan_in, program_at
 from registry.cli.to_consul.in_place import InPlace, settled_programs, undo
 from registry.cli.to_consul.survey import Survey
-from registry.client import Client
-from registry.errors import RegistryError
+from registry.client import ApiError, Client
+from registry.errors import NoLeader, RegistryError
 from registry.values.durations import SECOND
 from registry.values.goflags import Flag, switch
 
@@ -44,6 +44,12 @@ _DESTINATION = (
     ACCEPT,
     CLIENT,
     *consul_flags("consul"),
+)
+
+_NO_LEADER = (
+    "If the other servers run Consul, repeat `to-consul run` with the -http-addr of one of them.\n"
+    "If Consul has taken over on new servers, stop this one, and repeat `to-consul run`.\n"
+    "Otherwise start the registry's other servers."
 )
 
 _NEXT = {
@@ -203,7 +209,7 @@ def status(call: Invocation) -> int:
         if program_at(call.client) == "consul":
             stage = "unfinished" if plan_in(call.client, stale=True) else "consul"
         else:
-            stage = Handover(call.client).stage
+            stage = _handover(call).stage
     if call.wants_json:
         print_json({"Stage": stage, "Next": _NEXT[stage]})
     else:
@@ -228,7 +234,12 @@ def _handover(call: Invocation) -> Handover:
     if program_at(call.client) == "consul":
         raise CommandError(f"{call.client.url} is no server of this version. See -http-addr.")
     with fails_as("Error querying the registry's servers (-http-addr)"):
-        return Handover(call.client)
+        try:
+            return Handover(call.client)
+        except ApiError as error:
+            if str(NoLeader()) not in error.text:
+                raise
+            raise CommandError(f"{call.client.url}: {error.text.strip()}\n{_NO_LEADER}") from error
 
 
 def _survey(call: Invocation, consul: Client | None, *, tries_copy: bool) -> Survey:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
@@ -55,6 +56,7 @@ _ACCEPT = "move-despite-losses"
 #: Skipped records that Consul writes by itself, also if nobody uses its mesh.
 _NO_LOSS = {"records of the mesh's CA", "federation states", "virtual IPs", "coordinates"}
 _SCRATCH = "consul-copy-"
+_WAN_DATACENTER = re.compile(r"^alive: .*\.(\S+) \S+$", re.MULTILINE)
 
 #: No event tells that another server has opened its port, or that an operator has created a file.
 #: The pause between rounds of questions is a tenth of the time without news, within these bounds.
@@ -118,8 +120,11 @@ def _validated_program(loaded: LoadedConfig, plugins: Plugins) -> str:
 
 
 def _warnings(config: AgentConfig, plugins: Plugins) -> Iterator[Finding]:
-    if config.retry_join_wan or _is_secondary(config):
-        reason = "datacenters that still run Consul cannot call this one, nor be called by it"
+    if config.retry_join_wan or _is_secondary(config) or _was_federated(config):
+        reason = (
+            "datacenters that still run Consul cannot be called, and get no changes of ACL "
+            "policies from this one, even if some of their calls work"
+        )
         yield Finding(Verdict.WARNING, "other datacenters", reason)
     if not any(each.for_connection() for each in plugins.server_protocols()):
         reason = (
@@ -127,6 +132,15 @@ def _warnings(config: AgentConfig, plugins: Plugins) -> Iterator[Finding]:
             "here, with plugins.settings.consul-bridge.enabled = true"
         )
         yield Finding(Verdict.WARNING, "Consul's client agents", reason)
+
+
+def _was_federated(config: AgentConfig) -> bool:
+    """The configuration does not show that others have joined this datacenter."""
+    try:
+        members = Path(config.data_dir, "serf/remote.snapshot").read_text(errors="replace")
+    except OSError:
+        return False
+    return bool(set(_WAN_DATACENTER.findall(members)) - {config.datacenter})
 
 
 def _is_secondary(config: AgentConfig) -> bool:

@@ -93,6 +93,10 @@ def test_a_current_consul_gets_no_warning_for_its_version() -> None:
     assert problems(replace(SOURCE, members=members), TARGET) == []
 
 
+def test_the_limits_of_every_move_are_named() -> None:
+    assert {"lock-delays", "dead-clients"} <= {each.topic for each in findings_of(SOURCE, None)}
+
+
 def reporting(**lists: Any) -> dict[str, Any]:
     return {"trial": replace(TRIAL, report=ConsulReport(**lists))}
 

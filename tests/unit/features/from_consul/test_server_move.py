@@ -116,6 +116,15 @@ def test_the_bridge_must_trust_the_clients_of_auto_encrypt(directory: Directory)
     assert "client_ca_file" not in str(move.preview_move(loaded, directory.plugins))
 
 
+@pytest.mark.parametrize("other", ["dc1", "dc2"])
+def test_a_datacenter_that_has_joined_this_one_is_named(directory: Directory, other: str) -> None:
+    (directory.path / "serf").mkdir()
+    lines = f"alive: a.b.dc1 10.0.0.1:8302\nalive: c.{other} 10.0.0.2:8302\nclock: 1\n"
+    (directory.path / "serf/remote.snapshot").write_text(lines)
+    found = str(move.preview_move(directory.loaded, directory.plugins))
+    assert ("other datacenters" in found) == (other == "dc2")
+
+
 def test_a_log_in_use_is_refused(directory: Directory) -> None:
     with locked_log(directory.path), pytest.raises(StorageError, match="still uses"):
         directory.move()
