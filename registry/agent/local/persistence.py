@@ -38,7 +38,7 @@ _DISK_FULL = 28, 122  # ENOSPC, EDQUOT
 #: Replaced and removed definitions, with their secrets, leave the disk after this time.
 ERASE_AFTER_S = 60.0
 
-_REGISTRATIONS = "registrations"
+REGISTRATIONS_FILE = "registrations"
 #: The kinds of records.
 _SERVICES, _CHECKS = "services", "checks"
 
@@ -74,7 +74,7 @@ def stored_services(data_dir: str) -> Callable[[str], bool]:
 
     @cache
     def ids() -> set[str]:
-        file = RecordFile(own_directory(data_dir) / _REGISTRATIONS)
+        file = RecordFile(own_directory(data_dir) / REGISTRATIONS_FILE)
         with _storage_errors("read", file.path):
             file.read()
         return set(file.values(_SERVICES))
@@ -87,7 +87,7 @@ def store_change(data_dir: Path, change: EncodedRecords, *, replaces: bool) -> N
 
     Blocks. Raises `OSError` and `Corrupt`.
     """
-    file = RecordFile(data_dir / _REGISTRATIONS)
+    file = RecordFile(data_dir / REGISTRATIONS_FILE)
     if not replaces:
         file.read()
     file.update(change)
@@ -102,7 +102,7 @@ class Persistence:
 
     def __init__(self, data_dir: Path | None) -> None:
         self._is_stored = data_dir is not None
-        self._file = RecordFile((data_dir or Path()) / _REGISTRATIONS)
+        self._file = RecordFile((data_dir or Path()) / REGISTRATIONS_FILE)
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="agent-files")
         self._saved = asyncio.Event()
 

@@ -72,7 +72,8 @@ def client(call: Invocation) -> int:
         validate_findings(call, findings)
         services = set(read(agent, _SERVICES))
         say_outline("Writing Consul's files, and stopping the agent")
-        agent.put(PATH, version | {"stop": True})
+        with fails_as("Error writing the files (start our agent, not Consul, and run this again)"):
+            agent.put(PATH, version | {"stop": True})
         member = facts["Member"]
         _await_end(agent, OldServer(member["Name"], member["Addr"], member["Port"]))
         if not call["start-command"]:

@@ -15,8 +15,9 @@ from registry.cli.from_consul.clusters import (
     read,
     stale_plan_of,
 )
-from registry.cli.from_consul.findings import some
+from registry.cli.from_consul.findings import bridge_finding, some
 from registry.cli.from_consul.fleet import ADVICE, Agent, Stage, agents_of, stage_during, stage_of
+from registry.cli.from_consul.server_port import greet_our_servers
 from registry.cli.from_consul.stopping import OldServers
 from registry.client import ApiError, Client
 from registry.values.members import Member
@@ -51,6 +52,11 @@ def standing_of(client: Client) -> Standing:
         stage = Stage.FROZEN
     if calls and calls.silent and stage is not Stage.SPLIT:
         stage = Stage.UNREACHED
+        if off := [
+            name for name, it in greet_our_servers(members).items() if it.is_served is False
+        ]:
+            bridge = bridge_finding(off)
+            lines.insert(0, f"{bridge.text} {bridge.remedy}")
     if stage in (Stage.CLIENTS, Stage.UNREACHED, Stage.DONE):
         outsiders = list(_absent_nodes(client, members))
         if stage is Stage.DONE:

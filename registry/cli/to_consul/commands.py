@@ -135,13 +135,19 @@ def run(call: Invocation) -> int:
         except (CommandError, RegistryError, OSError, KeyboardInterrupt) as error:
             if isinstance(error, Overtaken) or handover is None or handover.stage == "none":
                 raise
-            stage = "unfinished" if program_at(call.client) == "consul" else handover.stage
-            advice = textwrap.fill(_NEXT[stage], WIDTH)
+            advice = _advice(call.client, handover.stage)
             raise CommandError(f"{str(error) or 'Interrupted.'}\n{advice}") from error
         say_now("The switch is complete." if is_complete else "Consul has taken over.")
         if consul:
             say_now("Name Consul's servers in the clients' retry_join, and in load balancers.")
     return 0 if is_complete else 2
+
+
+def _advice(server: Client, stage: str) -> str:
+    """After an error, it is unknown whether a Consul that runs has the copy."""
+    if program_at(server) == "consul":
+        return "When that is solved, repeat `to-consul run`."
+    return textwrap.fill(_NEXT[stage], WIDTH, break_on_hyphens=False)
 
 
 def _switch(call: Invocation, consul: Client | None, handover: Handover | None) -> bool:

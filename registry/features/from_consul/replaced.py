@@ -13,11 +13,16 @@ from registry.runtime.private_files import sync_directory
 
 def set_aside(
     parent: Path, paths: Iterable[Path], move: Callable[[Path, Path], object] | None = None
-) -> None:
-    """Rename, or `move`, the paths that exist into a new folder of `parent`. Raises `OSError`."""
+) -> Path | None:
+    """Rename, or `move`, the paths that exist into a new folder of `parent`.
+
+    Returns that folder, if there is one. Raises `OSError`.
+    """
     if found := list(filter(Path.exists, paths)):
         folder = Path(tempfile.mkdtemp(prefix=time.strftime("replaced-%Y%m%d-%H%M%S-"), dir=parent))
         for path in found:
             (move or os.rename)(path, folder / path.name)
         for each in {folder, parent, *(path.parent for path in found)}:
             sync_directory(each)
+        return folder
+    return None

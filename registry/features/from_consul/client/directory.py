@@ -12,6 +12,7 @@ because ours may be newer.
 from __future__ import annotations
 
 import logging
+import shutil
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -23,7 +24,12 @@ from msgspec.structs import replace
 from registry.agent.consul_import import digest_of, imported_digests
 from registry.agent.gossip import cluster_file
 from registry.agent.local.check_states import IN_CATALOG, CheckState, store_states
-from registry.agent.local.persistence import StoredCheck, encode_change, store_change
+from registry.agent.local.persistence import (
+    REGISTRATIONS_FILE,
+    StoredCheck,
+    encode_change,
+    store_change,
+)
 from registry.agent.local.preparing import (
     cannot_run_text,
     complete_check,
@@ -38,6 +44,7 @@ from registry.config.loading import LoadedConfig
 from registry.errors import ConfigError, Rejected, StorageError
 from registry.features.from_consul.client.formats import TtlState
 from registry.features.from_consul.client.reading import ConsulFiles, read_files
+from registry.features.from_consul.replaced import set_aside
 from registry.hooks import CheckType
 from registry.plugins import Plugins
 from registry.runtime.checksummed_files import crc_path, write_checksummed
@@ -93,6 +100,8 @@ def import_directory(
             key: replace(each, check=complete_check(each.check, loaded.config))
             for key, each in consul.checks().items()
         }
+        if pending.has_run and (own / IMPORTED_FILE).exists():
+            _keep_registrations(own)
         store_change(own, encode_change(services, checks), replaces=pending.has_run)
         if pending.has_run:
             reports, running = consul.reports(), _running_checks(loaded, checks)
@@ -104,6 +113,18 @@ def import_directory(
         logger.warning("%s: %s", each.place, each.reason)
     text = "took over from Consul, whose files stay as they are: services=%d checks=%d into=%s"
     logger.info(text, len(services), len(checks), own)
+
+
+def _keep_registrations(own: Path) -> None:
+    """Consul has run without the way back. Only the user knows which registrations are right."""
+    file = own / REGISTRATIONS_FILE
+    if kept := set_aside(own, [file, crc_path(file)], shutil.copy):
+        logger.warning(
+            "Consul has run here again, and its services and checks replace this agent's. If it "
+            "was started by mistake, stop this agent, and copy the files in %s to %s",
+            kept,
+            own,
+        )
 
 
 def preview(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:

@@ -73,6 +73,9 @@ _OUTDATED = (SERVICES, CHECKS, "server_metadata.json")
 #: In our directory: the former `HANDED_BACK_FILE`, once Consul has run on those files.
 _USED_FILE = "consul-has-run"
 
+#: A dangling link. Consul cannot read it, and so does not start on half of a client's files.
+_UNFINISHED = f"{SERVICES}/unfinished-start-the-registry-again"
+
 _CANARY = {"Check": {"CheckID": CANARY_ID, "ServiceID": CANARY_ID}, "Source": "remote"}
 
 
@@ -111,15 +114,23 @@ def forget_use(data_dir: Path) -> None:
 
 def begin(data_dir: Path, handover: Handover) -> None:
     """Mark the directory, and set aside what Consul has left there. It can be repeated."""
-    if not (data_dir / HANDED_BACK_FILE).exists():
+    if is_first := not (data_dir / HANDED_BACK_FILE).exists():
         set_aside(data_dir, (data_dir / name for name in _OUTDATED))
         if own_directory(data_dir) != data_dir:
             set_aside(data_dir, (data_dir / name for name in _SHARED), shutil.copy)
     for folder in (SERVICES, CHECKS, STATES, "serf"):
         make_private_directory(data_dir / folder)
+    if is_first and not handover.index:  # a server has `BARRIER`
+        (data_dir / _UNFINISHED).symlink_to("nowhere")
+        sync_directory(data_dir / SERVICES)
     write_files(data_dir, {CANARY_FILE: msgspec.json.encode(_CANARY)})
     sync_directory(data_dir)  # the mark without the canary would say that Consul has run
     write_files(data_dir, {HANDED_BACK_FILE: msgspec.json.encode(handover)})
+
+
+def finish(data_dir: Path) -> None:
+    (data_dir / _UNFINISHED).unlink(missing_ok=True)
+    sync_directory(data_dir / SERVICES)
 
 
 def shared_files(data_dir: Path) -> dict[str, bytes]:

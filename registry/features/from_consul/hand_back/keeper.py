@@ -139,6 +139,7 @@ class HandBack:
         files = _registrations(agent, Records.of(agent), handover.version)
         await _on_disk(lambda: directory.write_registrations(data_dir, dict(files)))
         await self._write_changes(agent)
+        await _on_disk(partial(directory.finish, data_dir))
         self.handover = handover
         logger.warning("wrote Consul's files, and refuses registrations: data_dir=%s", data_dir)
 

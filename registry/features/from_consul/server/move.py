@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import re
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
@@ -35,16 +34,20 @@ from registry.features.from_consul.server.fence import MOVING, is_fenced, locked
 from registry.features.from_consul.server.meeting import Meeting
 from registry.features.from_consul.snapshot.dump import convert, log_losses
 from registry.membership.addresses import format_address
+from registry.membership.serf.snapshot import replay
 from registry.plugins import Plugins
 from registry.raft.shell.disk import ServerIdentity, stored_identity
 from registry.runtime.background import Unthrottled
 from registry.runtime.private_files import remove_tree
 from registry.server.cluster.bootstrap import Wait
+from registry.server.cluster.reconcile import SERVER_SERVICE
 from registry.server.cluster.seeding import seed_follower, seed_founder
 from registry.state import kv
 from registry.state.backup.consul.importer import Destination
 from registry.state.backup.dump import read_dump
+from registry.state.catalog.records import CHECKS, SERVICES
 from registry.state.indexes import last_indexes
+from registry.values.catalog import PASSING, SERF_CHECK_ID
 from registry.values.consul_report import PLAN_KEY, ConsulReport
 
 logger = logging.getLogger("registry.agent")
@@ -53,10 +56,11 @@ logger = logging.getLogger("registry.agent")
 _WITHOUT = "move-without-"
 #: The name of an empty file in `data_dir`: move although something is lost.
 _ACCEPT = "move-despite-losses"
+#: Likewise: move although Consul's clients would not be served.
+_NO_BRIDGE = "move-without-bridge"
 #: Skipped records that Consul writes by itself, also if nobody uses its mesh.
 _NO_LOSS = {"records of the mesh's CA", "federation states", "virtual IPs", "coordinates"}
 _SCRATCH = "consul-copy-"
-_WAN_DATACENTER = re.compile(r"^alive: .*\.(\S+) \S+$", re.MULTILINE)
 
 #: No event tells that another server has opened its port, or that an operator has created a file.
 #: The pause between rounds of questions is a tenth of the time without news, within these bounds.
@@ -87,7 +91,7 @@ def move_server(loaded: LoadedConfig, plugins: Plugins) -> None:
             else:
                 _Move(config, plugins, own, log, stack).run(former_cluster)
             write_fence(source, MOVED)
-            for decision in (*own.glob(f"{_WITHOUT}*"), source / _ACCEPT):
+            for decision in (*own.glob(f"{_WITHOUT}*"), source / _ACCEPT, source / _NO_BRIDGE):
                 decision.unlink(missing_ok=True)  # it must not count in a later move
     except OSError as error:
         raise StorageError(error_text(error, source)) from error
@@ -126,7 +130,7 @@ def _warnings(config: AgentConfig, plugins: Plugins) -> Iterator[Finding]:
             "policies from this one, even if some of their calls work"
         )
         yield Finding(Verdict.WARNING, "other datacenters", reason)
-    if not any(each.for_connection() for each in plugins.server_protocols()):
+    if not _has_bridge(plugins):
         reason = (
             "if any client agent still runs Consul, it needs the plugin registry-consul-bridge "
             "here, with plugins.settings.consul-bridge.enabled = true"
@@ -137,10 +141,15 @@ def _warnings(config: AgentConfig, plugins: Plugins) -> Iterator[Finding]:
 def _was_federated(config: AgentConfig) -> bool:
     """The configuration does not show that others have joined this datacenter."""
     try:
-        members = Path(config.data_dir, "serf/remote.snapshot").read_text(errors="replace")
+        text = Path(config.data_dir, "serf/remote.snapshot").read_text(errors="replace")
     except OSError:
         return False
-    return bool(set(_WAN_DATACENTER.findall(members)) - {config.datacenter})
+    members, _ = replay(text.splitlines(), rejoin_after_leave=True)
+    return any(not each.endswith(f".{config.datacenter}") for each in members.alive)
+
+
+def _has_bridge(plugins: Plugins) -> bool:
+    return any(each.for_connection() for each in plugins.server_protocols())
 
 
 def _is_secondary(config: AgentConfig) -> bool:
@@ -181,6 +190,22 @@ def _has_plan(dump: IO[bytes]) -> bool:
     is_found = kv.ENTRIES + PLAN_KEY.encode() in (key for key, _ in rows)
     dump.seek(0)
     return is_found
+
+
+def _live_clients(dump: IO[bytes]) -> set[str]:
+    """Rewinds the dump."""
+    alive, servers = set(), set()
+    for key, value in read_dump(pieces(dump)):
+        if key.startswith(CHECKS.prefix):
+            check = CHECKS.decode(value)
+            if (check.check_id, check.status) == (SERF_CHECK_ID, PASSING):
+                alive.add(check.node)
+        elif (
+            key.startswith(SERVICES.prefix) and (it := SERVICES.decode(value)).id == SERVER_SERVICE
+        ):
+            servers.add(it.node)
+    dump.seek(0)
+    return alive - servers
 
 
 class _Move:
@@ -306,4 +331,12 @@ class _Move:
             raise StorageError(
                 f"the move would lose {'; '.join(losses)}. Start Consul again on all servers, "
                 f"or run `touch {self._source / _ACCEPT}` and start this agent again"
+            )
+        is_settled = _has_bridge(self._plugins) or (self._source / _NO_BRIDGE).exists()
+        if not is_settled and (clients := _live_clients(dump)):
+            raise StorageError(
+                f"Consul's client agents, such as {min(clients)}, would be cut off. Install "
+                "registry-consul-bridge, and start each server with "
+                "-hcl='plugins { settings { consul-bridge { enabled = true } } }'. If no client "
+                f"runs Consul any more, run `touch {self._source / _NO_BRIDGE}` instead"
             )

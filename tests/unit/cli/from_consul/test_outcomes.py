@@ -10,10 +10,13 @@ import pytest
 from registry.cli.command import CommandError
 from registry.cli.from_consul import client_back, standing
 from registry.cli.from_consul.fleet import Stage
+from registry.cli.from_consul.server_port import Greeting
 from registry.cli.to_consul import commands
 from registry.client import ApiError
 from registry.values.members import Member, MemberStatus
 from registry.values.server_profile import ServerProfile
+
+SERVER = Member("s", "10.0.0.1", 1, {"role": "consul", "ft_level": "4"}, MemberStatus.ALIVE)
 
 
 def answering(answers: dict[str, Any]) -> Mock:
@@ -34,15 +37,34 @@ def answering(answers: dict[str, Any]) -> Mock:
 def test_status_looks_beyond_the_pool(
     monkeypatch: pytest.MonkeyPatch, node: str, callers: dict[str, float], stage: Stage, text: str
 ) -> None:
-    server = Member("s", "10.0.0.1", 1, {"role": "consul", "ft_level": "4"}, MemberStatus.ALIVE)
     profile = ServerProfile(name="s", callers=callers)
-    monkeypatch.setattr(standing, "members_of", lambda _: [server])
+    monkeypatch.setattr(standing, "members_of", lambda _: [SERVER])
     monkeypatch.setattr(standing, "profiles_of", lambda _: [profile])
     monkeypatch.setattr(standing, "stale_plan_of", lambda _: None)
     monkeypatch.setattr(standing, "is_in_use", lambda _: True)
     found = standing.standing_of(answering({"/v1/health/state/passing": [{"Node": node}]}))
     assert found.stage is stage
     assert text in " ".join(found.lines)
+
+
+@pytest.mark.parametrize("is_served", [True, False, None])
+def test_status_names_a_bridge_that_is_off(
+    monkeypatch: pytest.MonkeyPatch, is_served: bool | None
+) -> None:
+    client = Member("c", "10.0.0.2", 1, {"role": "node", "build": "1.8.4:a"}, MemberStatus.ALIVE)
+    monkeypatch.setattr(standing, "members_of", lambda _: [SERVER, client])
+    monkeypatch.setattr(standing, "profiles_of", lambda _: [ServerProfile(name="s")])
+    monkeypatch.setattr(standing, "stale_plan_of", lambda _: None)
+    monkeypatch.setattr(standing, "greet_our_servers", lambda _: {"s": Greeting(is_served)})
+    found = standing.standing_of(answering({"/v1/health/state/passing": []}))
+    assert ("The bridge is off at s" in found.lines[0]) == (is_served is False)
+
+
+def test_a_failed_run_does_not_claim_that_consul_has_the_data() -> None:
+    consul = Mock(request=Mock(side_effect=ApiError(404, "")))
+    assert "has the data" not in commands._advice(consul, "handed-over")
+    assert "abort" not in commands._advice(consul, "handed-over")
+    assert "abort" in commands._advice(Mock(), "handed-over")
 
 
 def test_consul_must_have_the_id_and_the_services(capsys: pytest.CaptureFixture[str]) -> None:

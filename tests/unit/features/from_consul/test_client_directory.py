@@ -233,6 +233,21 @@ async def test_an_imported_directory_needs_no_feature_until_consul_has_run_again
         await client.services()
 
 
+async def test_our_registrations_can_be_restored_after_a_stray_start_of_consul(
+    client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    client.write("services/new", {"Service": {"ID": "new", "Service": "new"}})
+    await client.services()
+    (client.path / "services/new").unlink()  # now only we have it
+    client.write(MEMBERS, RECORDED[MEMBERS] + "clock: 9\n")
+    assert await client.services() == SERVICES
+    (kept,) = client.path.glob("registry/replaced-*")
+    assert str(kept) in caplog.text
+    for each in kept.iterdir():
+        each.replace(kept.parent / each.name)
+    assert await client.services() == SERVICES | {"new"}
+
+
 async def test_without_the_feature_an_unfinished_import_is_refused(client: Client) -> None:
     await client.services()
     for path in (client.path / "registry").glob("taken-over*"):

@@ -83,6 +83,24 @@ async def test_the_files_have_exactly_the_acknowledged_services(tmp_path: Path) 
     assert not any(path.stat().st_mode & 0o077 for path in paths(tmp_path, "services/*"))
 
 
+async def test_consul_cannot_read_half_of_the_files(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(5, "ended")
+
+    def is_readable() -> bool:
+        return all(map(Path.exists, (data_dir / "services").iterdir()))
+
+    async with client(data_dir) as agent:
+        with monkeypatch.context() as broken:
+            broken.setattr("registry.features.from_consul.hand_back.directory.shared_files", fail)
+            assert not (await agent.http.put(PATH)).is_success
+            assert not is_readable()
+        assert (await agent.http.put(PATH)).is_success
+        assert is_readable()
+
+
 async def test_a_restart_an_undo_and_a_run_of_consul(data_dir: Path) -> None:
     async with client(data_dir) as agent:
         node_id = agent.node.node_id

@@ -125,6 +125,23 @@ def test_a_datacenter_that_has_joined_this_one_is_named(directory: Directory, ot
     assert ("other datacenters" in found) == (other == "dc2")
 
 
+@pytest.mark.parametrize("cure", ["failed", "server", "accepted"])
+def test_live_clients_need_the_bridge(directory: Directory, cure: str) -> None:
+    def member(status: str) -> list[Record]:
+        check = {"Node": "c", "CheckID": "serfHealth", "Name": "serf", "Status": status}
+        return [node("c"), node("c", Check=check)]
+
+    with pytest.raises(StorageError, match=r"such as c, .*consul-bridge"):
+        directory.move(*member("passing"))
+    assert not is_fenced(directory.path)
+    records = member("critical" if cure == "failed" else "passing")
+    if cure == "server":
+        records.append(node("c", Service={"ID": "consul", "Service": "consul"}))
+    elif cure == "accepted":
+        (directory.path / "move-without-bridge").touch()
+    directory.move(*records)
+
+
 def test_a_log_in_use_is_refused(directory: Directory) -> None:
     with locked_log(directory.path), pytest.raises(StorageError, match="still uses"):
         directory.move()
