@@ -7,6 +7,7 @@ import dataclasses
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -17,6 +18,7 @@ from registry.raft.messages import Configuration, VotingRole
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap
 from registry.raft.shell.settings import RaftSettings
+from registry.server.leader import Housekeeping
 from registry.server.server import Server
 from registry.state.base import ReadOptions, Refused
 from registry.state.catalog.commands import Register
@@ -332,11 +334,12 @@ async def test_the_level_of_the_state_rises_before_the_first_command_that_needs_
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise an older server could join, or restore a snapshot with the new data."""
+    monkeypatch.setattr(Housekeeping, "_raise_level", AsyncMock())  # it could come first
     level, server = FEATURE_LEVEL, make_server(MemoryStore())
     attach(server, FakePool(server_member("a", ft_level=str(level - 1))))
     async with running(server):
         assert await server.write(KvSet(key=b"k"))
-        await until(lambda: state_level(server.machine.reader) == level - 1)
+        assert state_level(server.machine.reader) < level
         attach(server, FakePool(server_member("a", ft_level=str(level))))
         monkeypatch.setattr(KvSet, "level", level)
         assert await server.write(KvSet(key=b"k"))
