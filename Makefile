@@ -45,8 +45,6 @@ EDITABLE := PYTHONWARNINGS='ignore:Editable installation'
 
 $(VENV)/.run: pyproject.toml $(PLUGINS) constraints.txt | $(BIN)/python
 	$(INSTALL) 'setuptools>=77'
-	@# They are built in now, and an agent warns of them.
-	@$(BIN)/python -m pip uninstall -qq --yes registry-appconfig registry-history registry-schema
 	$(EDITABLE) $(INSTALL) --editable . $(EDITABLE_PLUGINS)
 	@touch $@
 

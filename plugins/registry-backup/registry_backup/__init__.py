@@ -32,7 +32,7 @@ from .status import Report, Verdict
 if TYPE_CHECKING:
     from starlette.requests import Request
 
-__version__ = "1.0.0"
+__version__ = "2.0.0"
 
 
 async def _lead(context: PluginContext, term: int) -> None:

@@ -6,7 +6,7 @@ from registry.hooks import CheckType, hookimpl
 
 from .check import create
 
-__version__ = "1.0.0"
+__version__ = "2.0.0"
 
 
 @hookimpl

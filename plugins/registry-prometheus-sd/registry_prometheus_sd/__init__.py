@@ -9,7 +9,7 @@ from registry.hooks import HttpRoute, hookimpl
 from .endpoint import OPERATION, PATH, Endpoint
 from .settings import Settings
 
-__version__ = "1.0.0"
+__version__ = "2.0.0"
 
 
 @hookimpl
