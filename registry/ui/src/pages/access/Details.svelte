@@ -4,7 +4,7 @@
   import Confirm from "../../parts/Confirm.svelte";
   import Icon from "../../parts/Icon.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import Code from "../kv/Code.svelte";
+  import Code from "../../parts/code/Code.svelte";
   import Facts from "./Facts.svelte";
   import Form from "./Form.svelte";
   import { isBuiltIn, isOwn, read, remove, titleOf, type AclObject, type Kind } from "./objects";

@@ -5,8 +5,8 @@
   import { say } from "../../lib/toasts.svelte";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import Code from "../kv/Code.svelte";
-  import Difference from "../kv/Difference.svelte";
+  import Code from "../../parts/code/Code.svelte";
+  import Difference from "../../parts/code/Difference.svelte";
   import { fieldsOf, objectOf, outlineOf } from "./fields";
   import Links from "./Links.svelte";
   import { idOf, isBuiltIn, isOwn, read, write, type AclObject, type Kind } from "./objects";

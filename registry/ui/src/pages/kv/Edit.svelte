@@ -7,15 +7,15 @@
   import { words } from "../../lib/words";
   import Icon from "../../parts/Icon.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import Code from "./Code.svelte";
-  import type { LineProblem } from "./code/mistakes";
+  import Code from "../../parts/code/Code.svelte";
+  import type { LineProblem } from "../../parts/code/mistakes";
   import { KeyDraft } from "./drafts";
   import { lastPart } from "./names";
   import Path from "./Path.svelte";
   import { placeOf } from "./places";
   import Review from "./Review.svelte";
   import type { Entry } from "./store";
-  import { bytesOf, FORMATS, formatOf, textOf, type Format } from "./value";
+  import { bytesOf, FORMATS, formatOf, textOf, type Format } from "../../lib/value";
   import { t } from "./words";
 
   /** Edits a text value. Unsaved changes are kept as a draft, except for secrets. */

@@ -24,7 +24,7 @@
   import { readBelow, type Entry } from "./store";
   import Transfer from "./Transfer.svelte";
   import type { Tree } from "./tree.svelte";
-  import { bytesOf, download, textOf } from "./value";
+  import { bytesOf, download, textOf } from "../../lib/value";
   import { t } from "./words";
 
   /** The contents and actions of a folder. */

@@ -4,10 +4,10 @@
   import Ago from "../../parts/Ago.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import Difference from "./Difference.svelte";
+  import Difference from "../../parts/code/Difference.svelte";
   import { authorOf, historyOf, restore, type Version } from "./history";
   import { written } from "./live.svelte";
-  import { bytesOf, formatOf, textOf } from "./value";
+  import { bytesOf, formatOf, textOf } from "../../lib/value";
   import { t } from "./words";
 
   /** Lists, compares and restores the versions of a key. */

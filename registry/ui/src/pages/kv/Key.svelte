@@ -17,7 +17,7 @@
   import { has } from "./plugins";
   import Reading from "./Reading.svelte";
   import { read, type Entry } from "./store";
-  import { bytesOf, textOf } from "./value";
+  import { bytesOf, textOf } from "../../lib/value";
 
   /** Shows one key, or edits it with `?edit`. Updates when the key changes. */
   const { name }: { name: string } = $props();

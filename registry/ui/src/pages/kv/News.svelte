@@ -3,10 +3,10 @@
   import { ago } from "../../lib/shown";
   import { words } from "../../lib/words";
   import Notice from "../../parts/Notice.svelte";
-  import Difference from "./Difference.svelte";
+  import Difference from "../../parts/code/Difference.svelte";
   import { KeyDraft } from "./drafts";
   import type { Entry } from "./store";
-  import { bytesOf, formatOf, textOf } from "./value";
+  import { bytesOf, formatOf, textOf } from "../../lib/value";
 
   /** Notices about a key: an unsaved draft, or a change by another user. */
   const { seen, entry, edit, take }: {

@@ -20,7 +20,7 @@
   import Secret from "./Secret.svelte";
   import type { Entry } from "./store";
   import Transfer from "./Transfer.svelte";
-  import { bytesOf, download, textOf } from "./value";
+  import { bytesOf, download, textOf } from "../../lib/value";
   import Value from "./Value.svelte";
   import { t } from "./words";
 

@@ -5,7 +5,7 @@
   import { written } from "./live.svelte";
   import { lastPart } from "./names";
   import { write, type Entry } from "./store";
-  import { bytesOf } from "./value";
+  import { bytesOf } from "../../lib/value";
 
   /** Replaces the value of a key with an uploaded file. */
   const { entry, close }: { entry: Entry; close: () => void } = $props();

@@ -4,11 +4,11 @@
   import { words } from "../../lib/words";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import type { LineProblem } from "./code/mistakes";
-  import Difference from "./Difference.svelte";
+  import type { LineProblem } from "../../parts/code/mistakes";
+  import Difference from "../../parts/code/Difference.svelte";
   import { written } from "./live.svelte";
   import { write, type Entry } from "./store";
-  import { bytesOf, encoded, textOf, type Format } from "./value";
+  import { bytesOf, encoded, textOf, type Format } from "../../lib/value";
   import { t } from "./words";
 
   /**

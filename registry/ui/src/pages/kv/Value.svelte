@@ -2,11 +2,11 @@
   import { attempt } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
   import { blame } from "./blame";
-  import Code from "./Code.svelte";
+  import Code from "../../parts/code/Code.svelte";
   import Hex from "./Hex.svelte";
   import { has } from "./plugins";
   import type { Entry } from "./store";
-  import { FORMATS, formatOf, type Format } from "./value";
+  import { FORMATS, formatOf, type Format } from "../../lib/value";
 
   /** The value: text in its format, or bytes. */
   const { entry, value, text }: { entry: Entry; value: Uint8Array; text: string | null } = $props();

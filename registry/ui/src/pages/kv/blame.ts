@@ -2,7 +2,7 @@
 
 import { language } from "../../lib/words";
 import { authorOf, historyOf, type Version } from "./history";
-import { bytesOf, textOf } from "./value";
+import { bytesOf, textOf } from "../../lib/value";
 
 export async function blame(key: string, index: number): Promise<string[]> {
   const [{ diff }, { Versions }] = await Promise.all([import("@codemirror/merge"), historyOf(key)]);

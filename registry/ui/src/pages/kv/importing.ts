@@ -1,7 +1,7 @@
 /** Reads keys out of files. */
 
 import type { Wanted } from "./changes";
-import { base64Of, encoded } from "./value";
+import { base64Of, encoded } from "../../lib/value";
 
 interface Exported {
   key: string;

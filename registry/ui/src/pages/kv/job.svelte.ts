@@ -5,7 +5,7 @@
 
 import { isWritten, kindOf, type Change } from "./changes";
 import { OPERATIONS_MAX, readAll, transact, write, type Operation } from "./store";
-import { bytesOf } from "./value";
+import { bytesOf } from "../../lib/value";
 
 /** Characters of base64 in one transaction: the agent takes 512 KiB unless configured otherwise. */
 const CHARACTERS_MAX = 300_000;

@@ -2,7 +2,7 @@
 
 import { StateEffect, StateField, type Extension } from "@codemirror/state";
 import { Decoration, EditorView, ViewPlugin, type DecorationSet } from "@codemirror/view";
-import type { Format } from "../value";
+import type { Format } from "../../lib/value";
 import { check, type Problem } from "./problems";
 
 const PAUSE_MS = 250;

@@ -1,8 +1,8 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { words } from "../../lib/words";
-  import type { Editor, Options } from "./code/editor";
-  import type { Format } from "./value";
+  import type { Editor, Options } from "./editor";
+  import type { Format } from "../../lib/value";
 
   /** A viewer or editor with syntax highlighting. */
   const {
@@ -30,7 +30,7 @@
   function edit(host: HTMLElement): () => void {
     const wanted = format;
     let isGone = false;
-    import("./code/editor").then(
+    import("./editor").then(
       ({ Editor }) => {
         if (isGone) return;
         editor = new Editor(host, untrack(() => ({ text, label, authors, onEdit, onProblem, takesFocus, format: wanted })));

@@ -11,8 +11,8 @@ import {
   keymap, lineNumbers, type DecorationSet,
 } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
-import { language } from "../../../lib/words";
-import { lineEndOf, type Format } from "../value";
+import { language } from "../../lib/words";
+import { lineEndOf, type Format } from "../../lib/value";
 import { hcl } from "./hcl";
 import { json } from "./json";
 import { looks } from "./looks";

@@ -1,7 +1,7 @@
 /** Finds syntax errors. The parsers load on first use. */
 
-import { language } from "../../../lib/words";
-import type { Format } from "../value";
+import { language } from "../../lib/words";
+import type { Format } from "../../lib/value";
 
 export interface Problem {
   message: string;

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { MediaQuery } from "svelte/reactivity";
-  import type { Format } from "./value";
+  import type { Format } from "../../lib/value";
 
   /** Compares two texts. The second is editable if `onEdit` is given. */
   const {
@@ -26,7 +26,7 @@
     const parts = [before, isWide.current] as const;
     let end = () => {};
     let isGone = false;
-    void import("./code/editor").then(({ compare }) => {
+    void import("./editor").then(({ compare }) => {
       if (!isGone) end = compare(host, parts[0], shown, parts[1]);
     });
     return () => {
