@@ -22,7 +22,7 @@ from registry.plugins import isolation
 from registry.plugins.applications import IsolatedRoute
 from registry.plugins.calls import IsolatedCallHandler
 from registry.plugins.discovery import FoundPlugin, in_directories, installed
-from registry.plugins.features import FeatureHook, former_plugins_hook, implementations_in
+from registry.plugins.features import FeatureHook, implementations_in
 from registry.plugins.fields import struct_error
 from registry.plugins.front_ends import IsolatedFrontEnd
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
@@ -67,10 +67,6 @@ class Plugins:
         self._features: dict[str, object] = {}
         #: Empty records of the features and plugins that the selection leaves out.
         self._disabled: dict[str, PluginRecord] = {}
-        #: The former plugins that features replace, each with a text for the operator.
-        self._replaced: dict[str, str] = {}
-        #: Those of them that are still installed.
-        self._obsolete: list[str] = []
         self._contributions: dict[type, list[Any]] = {}
         #: The types that were ever collected. `configure` collects them again.
         self._used_kinds: list[type] = []
@@ -102,16 +98,11 @@ class Plugins:
         plugins = cls()
         wanted = selection or PluginSelection()
         for name, plugin in builtins.items():
-            for former_plugins in former_plugins_hook.functions_in(plugin):
-                plugins._replaced |= former_plugins()
             if _wants_builtin(wanted, name):
                 plugins.add(name, plugin, source=BUILTIN)
             else:
                 plugins._note_disabled(name, BUILTIN, "")
-        packages = installed()
-        plugins._obsolete = [each.name for each in packages if each.name in plugins._replaced]
-        found = [each for each in packages if each.name not in plugins._replaced]
-        found += in_directories(plugin_dirs)
+        found = [*installed(), *in_directories(plugin_dirs)]
         names = [*(builtins.keys() - {BUILTIN}), *(each.name for each in found)]
         for key in ("enable", "require", "order"):
             for name in getattr(wanted, key):
@@ -172,27 +163,19 @@ class Plugins:
         return [name for name, record in self._disabled.items() if record.source == BUILTIN]
 
     def selection_warnings(self, disable: Iterable[str]) -> Iterator[str]:
-        """Yield a configuration warning for each name in `plugins.disable` that turns nothing off,
-        and for each installed plugin that a feature replaces.
+        """Yield a configuration warning for each name in `plugins.disable` that turns nothing off.
 
         It is no error: a plugin may be uninstalled before it is removed from the configuration.
         """
-        for name in self._obsolete:
-            yield f"uninstall the plugin {name!r}, which is not used: {self._replaced[name]}"
         known = sorted({*self._records, *self._disabled} - {BUILTIN})
         for name in disable:
             if name == BUILTIN:
                 yield f"plugins.disable: {name!r} is the core and cannot be disabled"
-            elif name not in known and name in self._replaced:
-                yield f"plugins.disable: remove the former plugin {name!r}: {self._replaced[name]}"
             elif name not in known:
                 hint = did_you_mean(closest_name(name, known)) or f"; known are {', '.join(known)}"
                 yield f"plugins.disable: there is no feature or plugin {name!r}{hint}"
 
     def _unknown(self, name: str, names: Iterable[str], key: str) -> ConfigError:
-        if name in self._replaced:
-            text = f"remove the former plugin {name!r}: {self._replaced[name]}"
-            return ConfigError(text, field=key)
         known = ", ".join(sorted(names)) or "none"
         return ConfigError(f"there is no plugin {name!r}; known are {known}", field=key)
 
@@ -218,7 +201,7 @@ class Plugins:
             if "registry_settings" in record.hooks
         }
         for name in given:
-            if name not in self._records or (name in self._replaced and name not in types):
+            if name not in self._records:
                 raise self._unknown(name, self._records.keys() - {BUILTIN}, SETTINGS_KEY)
             _validate_no_removed_hook(self._records[name])
             if name not in types:

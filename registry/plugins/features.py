@@ -6,13 +6,13 @@ An exception is a bug of the registry, and stops the start. Code of others must 
 
 The layers `state`, `server`, `agent` and `http` each declare one, in their module `extensions`.
 Features import these modules before the agent opens its ports, so they import only types.
-Two more are needed earlier than that: `former_plugins_hook`, and `registry.agent.consul_import`.
+One more is needed earlier than that: `registry.agent.consul_import`.
 The command line uses `registry.plugins.migration`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Generic, ParamSpec, TypeVar
 
 P = ParamSpec("P")
@@ -44,9 +44,3 @@ def implementations_in(plugin: object) -> list[Implementation[..., Any]]:
     """They are found by their type, so their names do not matter."""
     members = getattr(plugin, "__dict__", {}).values()
     return [each for each in members if isinstance(each, Implementation)]
-
-
-#: Returns the names of the plugins that a feature replaces, each with a text for the operator. Such
-#: a plugin is not loaded, and a configuration that names it is refused with that text. Called even
-#: if the feature is disabled.
-former_plugins_hook: FeatureHook[[], Mapping[str, str]] = FeatureHook("registry_former_plugins")

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
 from registry.http.extensions import HttpExtension, http_hook
-from registry.plugins.features import former_plugins_hook
 from registry.plugins.migration import Migrate, migration_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
@@ -20,11 +19,6 @@ if TYPE_CHECKING:
     from registry.agent.telemetry.server_gauges import StateGauge
     from registry.plugin_api import Configurations
     from registry.storage.store import Reader
-
-
-@former_plugins_hook
-def registry_former_plugins() -> dict[str, str]:
-    return {"appconfig": "it is built in, and has no settings; see `registry docs config-server`"}
 
 
 @migration_hook

@@ -7,26 +7,11 @@ from types import ModuleType
 from typing import TYPE_CHECKING
 
 from registry.http.extensions import HttpExtension, http_hook
-from registry.plugins.features import former_plugins_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
     from registry.agent.facade import AgentFacade
-
-
-@former_plugins_hook
-def registry_former_plugins() -> dict[str, str]:
-    return {
-        "schema": (
-            "write the schema of each PREFIX to the key config/_schemas/PREFIX instead; "
-            "see `registry docs operations`"
-        ),
-        "history": (
-            "the servers now keep versions of the keys below config/; "
-            "choose other prefixes and limits with `registry kv versioning`"
-        ),
-    }
 
 
 @state_hook

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +14,6 @@ from registry.config.loading import plugin_selection
 from registry.errors import ConfigError
 from registry.hooks import CheckType, hookimpl
 from registry.plugins import Plugins
-from registry.plugins.discovery import FoundPlugin
 from registry.plugins.settings import PluginSelection, read_settings
 
 
@@ -227,20 +225,3 @@ def test_sections_of_several_files_are_merged() -> None:
     assert plugin_selection(AgentFlags(values={}, fragments=(first, second))) == PluginSelection(
         disable=("a", "b"), settings={"x": {"n": 2}, "y": {}}
     )
-
-
-def test_a_former_plugin_is_not_loaded_and_its_operator_is_told(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    old = FoundPlugin("history", "entry point", "0.1.0", load=object)
-    monkeypatch.setattr("registry.plugins.collection.installed", lambda: [old])
-    plugins = Plugins.load(builtins=builtins.load())
-    assert "history" not in [each["Name"] for each in plugins.report()]
-    installed, disabled = plugins.selection_warnings(["history"])
-    assert installed.startswith("uninstall the plugin 'history', which is not used: the servers")
-    advice = r"remove the former plugin 'history': .* `registry kv versioning`"
-    assert re.search(advice, disabled)
-    with pytest.raises(ConfigError, match=advice):
-        plugins.validated_settings({"history": {"versions_max": 50}})
-    with pytest.raises(ConfigError, match=advice):
-        Plugins.load([], PluginSelection(require=("history",)), builtins=builtins.load())

@@ -101,9 +101,9 @@ async def test_the_end_of_a_session_deletes_no_schema(agent: Guarded) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "advice"), [("schema", "config/_schemas/PREFIX"), ("appconfig", "has no settings")]
+    ("name", "advice"), [("schema", "there is no plugin"), ("appconfig", "has no settings")]
 )
-async def test_the_settings_of_a_former_plugin_stop_the_start(name: str, advice: str) -> None:
+async def test_settings_that_nothing_reads_stop_the_start(name: str, advice: str) -> None:
     with pytest.raises(ConfigError, match=advice):
         async with guarded_agent(selection={"settings": {name: {"keys": "a/"}}}):
             pass
