@@ -6,9 +6,8 @@ the specifications below. The agent finds it by entry point (group `registry`) o
 registers the built-in features through the same hooks.
 
 The docstring of each hook says when it is called, where it runs, whether it may block, what it may
-return, the effect of an exception, and the registry version that introduced it. In all cases the
-log, the metrics and `/v1/agent/plugins` name a plugin that raises, and the agent continues.
-Replicated state never depends on a plugin.
+return, and the effect of an exception. In all cases the log, the metrics and `/v1/agent/plugins`
+name a plugin that raises, and the agent continues. Replicated state never depends on a plugin.
 
 No plugin code runs in the agent's main thread, except the storage and log engines in use. Async
 functions run on an event loop that belongs to the plugin. Other functions run in worker threads of
@@ -1044,7 +1043,7 @@ def registry_settings() -> type[msgspec.Struct]:
     are converted strictly; invalid ones are rejected with an error that names plugin and key. If a
     field has no default, or `__post_init__` rejects the defaults with `ValueError`, the plugin is
     inactive while the configuration has no settings for it. If this raises, the plugin has no
-    settings, and a configuration with settings for it is rejected. Since 0.2.
+    settings, and a configuration with settings for it is rejected.
     """
     raise NotImplementedError
 
@@ -1055,7 +1054,7 @@ def registry_permissions(settings: Any) -> Iterable[Rule]:
 
     Called at start and at each reload, on every agent; must not block. `settings` is None for a
     plugin without any. `registry plugins info` shows the result. If this raises, the plugin has no
-    permissions. Since 1.0.
+    permissions.
     """
     raise NotImplementedError
 
@@ -1067,7 +1066,7 @@ async def registry_start(context: PluginContext) -> Any:
 
     Called once, on every agent, on the plugin's own event loop, so blocking it affects only this
     plugin. Time limit: 10 seconds. If it raises, the plugin counts as not started: `registry_stop`
-    is not called, nor is any function that receives the context. Since 0.2.
+    is not called, nor is any function that receives the context.
     """
     raise NotImplementedError
 
@@ -1080,7 +1079,7 @@ async def registry_stop(context: PluginContext) -> None:
     plugin's validators and routes are still called after this, and should keep working.
 
     Called once, after `registry_start` succeeded or if the plugin has none, on the plugin's own
-    event loop. Time limit: 5 seconds; then the plugin's tasks are cancelled. Since 0.2.
+    event loop. Time limit: 5 seconds; then the plugin's tasks are cancelled.
     """
     raise NotImplementedError
 
@@ -1090,7 +1089,7 @@ async def registry_settings_changed(context: PluginContext) -> None:
     """Apply the new `context.settings`, which a reload has changed.
 
     Called on the plugin's own event loop. Time limit: 10 seconds. If it raises, the failure is
-    reported, but the new settings stay in force. Since 0.2.
+    reported, but the new settings stay in force.
     """
     raise NotImplementedError
 
@@ -1111,7 +1110,7 @@ def registry_log_engines() -> Iterable[LogEngine]:
 
     Called once at start, on servers. `open` runs in a worker thread of the plugin, and the methods
     of the log on the agent's event loop. If the hook raises, this plugin's engines are not
-    available, and a server whose `log_engine` names one does not start. Since 0.2.
+    available, and a server whose `log_engine` names one does not start.
     """
     raise NotImplementedError
 
@@ -1142,7 +1141,7 @@ def registry_service_transforms() -> Iterable[ServiceTransform]:
 
     Called once at start, on every agent, before configuration files are read. `transform` runs in a
     worker thread of the plugin, when files are read and when a service is registered over HTTP. If
-    the hook raises, this plugin's transforms are not available. Since 0.2.
+    the hook raises, this plugin's transforms are not available.
     """
     raise NotImplementedError
 
@@ -1153,7 +1152,7 @@ def registry_service_sources() -> Iterable[ServiceSource]:
 
     Called once at start, on every agent. `watch` runs on the plugin's own event loop, after
     `registry_start`. With access control, the services are registered with the token for services
-    from files. If the hook raises, the services of this plugin's sources are removed. Since 1.0.
+    from files. If the hook raises, the services of this plugin's sources are removed.
     """
     raise NotImplementedError
 
@@ -1173,7 +1172,6 @@ def registry_change_sinks() -> Iterable[ChangeSink]:
 
     Called once at start, on servers. `deliver` runs on the plugin's own event loop, between
     `registry_start` and `registry_stop`. If the hook raises, this plugin's sinks are not available.
-    Since 0.2.
     """
     raise NotImplementedError
 
@@ -1186,7 +1184,7 @@ def registry_kv_validators() -> Iterable[KvValidator]:
     allows, before they are proposed: on the plugin's own event loop if it is async, otherwise in a
     worker thread. It may see a write again that is retried, as after a change of leader. Each
     server may lead, so the plugin must be on all of them. If the hook raises, this plugin's
-    validators are not available. Since 0.2.
+    validators are not available.
     """
     raise NotImplementedError
 
@@ -1198,7 +1196,6 @@ def registry_key_services() -> Iterable[KeyService]:
     Called once at start, on servers with access control. The functions run on the plugin's own
     event loop if they are async, otherwise in a worker thread. If the hook raises, this plugin's
     services are not available, and a server that is configured to use one does not start.
-    Since 0.2.
     """
     raise NotImplementedError
 
@@ -1219,7 +1216,7 @@ def registry_login_types() -> Iterable[LoginType]:
 
     Called once at start, on servers with access control. The functions run on the leader, so the
     plugin must be on every server: on the plugin's own event loop if they are async, otherwise in a
-    worker thread. If the hook raises, logins with this plugin's types are refused. Since 0.2.
+    worker thread. If the hook raises, logins with this plugin's types are refused.
     """
     raise NotImplementedError
 
@@ -1230,7 +1227,7 @@ def registry_discovery_providers() -> Iterable[DiscoveryProvider]:
 
     Called once at start, and by `registry validate`, if a join address names a provider. The
     functions run in a worker thread of the plugin. If the hook raises, an agent that is configured
-    to use one of this plugin's providers does not start. Since 0.2.
+    to use one of this plugin's providers does not start.
     """
     raise NotImplementedError
 
@@ -1243,7 +1240,7 @@ def registry_ui_panels() -> Iterable[UiPanel]:
     show the panels. `render` runs each time a panel is shown: on the plugin's own event loop if it
     is async, otherwise in a worker thread. If it raises, times out or does not return text, the
     panel shows an error instead. After several failures in a row it is suspended for a while. If
-    the hook raises, this plugin's panels are not available. Since 0.2.
+    the hook raises, this plugin's panels are not available.
     """
     raise NotImplementedError
 
@@ -1253,7 +1250,7 @@ def registry_front_ends() -> Iterable[FrontEnd]:
     """Return servers for further protocols.
 
     Called once at start, on every agent. The servers run on the plugin's own event loop. If the
-    hook raises, this plugin's front ends are not available. Since 1.0.
+    hook raises, this plugin's front ends are not available.
     """
     raise NotImplementedError
 
@@ -1264,7 +1261,7 @@ def registry_server_protocols() -> Iterable[ServerProtocol]:
 
     Called once at start, on servers. `serve` runs on the plugin's own event loop, for connections
     that arrive between `registry_start` and `registry_stop`. If the hook raises, callers of this
-    plugin's protocols are refused. Since 1.0.
+    plugin's protocols are refused.
     """
     raise NotImplementedError
 
@@ -1275,7 +1272,6 @@ def registry_leader_tasks() -> Iterable[LeaderTask]:
 
     Called once at start, on servers; install the plugin on each. The tasks run on the plugin's own
     event loop, after `registry_start`. If the hook raises, this plugin's tasks do not run.
-    Since 1.0.
     """
     raise NotImplementedError
 
@@ -1286,7 +1282,7 @@ def registry_rollout_judges() -> Iterable[RolloutJudge]:
 
     Called once at start, on servers; install the plugin on each. `judge` runs on the leader, on the
     plugin's own event loop, after `registry_start`. If the hook raises, new rollouts lack this
-    plugin's judges: name it in `plugins.require`. Since 2.0.
+    plugin's judges: name it in `plugins.require`.
     """
     raise NotImplementedError
 
@@ -1297,7 +1293,6 @@ def registry_self_checks() -> Iterable[SelfCheck]:
 
     Called once at start, on servers; install the plugin on each. `run` runs on the plugin's own
     event loop, after `registry_start`. If the hook raises, this plugin has an "unknown" finding.
-    Since 2.0.
     """
     raise NotImplementedError
 
@@ -1307,7 +1302,7 @@ def registry_calls() -> Iterable[CallHandler]:
     """Return handlers of calls between agents.
 
     Called once at start, on servers; install the plugin on each. `answer` runs on the plugin's own
-    event loop, after `registry_start`. If the hook raises, this plugin's calls fail. Since 1.0.
+    event loop, after `registry_start`. If the hook raises, this plugin's calls fail.
     """
     raise NotImplementedError
 

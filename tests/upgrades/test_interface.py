@@ -17,7 +17,7 @@ def test_nothing_of_a_release_is_removed() -> None:
     assert unannounced(removed(recorded(), present()), next_major_changes()) == []
 
 
-def test_python_names_may_go_only_if_the_changelog_has_them() -> None:
+def test_python_names_may_go_only_if_the_guide_has_them() -> None:
     gone = ["python registry.hooks.A", "python registry.hooks.A.run", "python registry.hooks.B: c"]
     table = "  | removed | instead |\n  |---|---|\n"
     assert unannounced(gone, f"{table}  | `A`, `B.c` | nothing |\n") == []
@@ -25,7 +25,7 @@ def test_python_names_may_go_only_if_the_changelog_has_them() -> None:
     assert unannounced(gone, f"`A` is new.\n{table}| `D` | `A`, `B` |\n\n| `A` | |\n") == gone
 
 
-def test_a_field_or_flag_may_go_only_where_the_changelog_says() -> None:
+def test_a_field_or_flag_may_go_only_where_the_guide_says() -> None:
     table = "| removed | instead |\n| `A` of `/v1/a/` | `B` |\n| `-a` of `kv get` | |\n"
     kept = ["body PUT /v1/b: A", "body PUT /v1/a/b: B", "route PUT /v1/a/", "command kv put: -a"]
     kept += ["command kv get", "python registry.hooks.A"]

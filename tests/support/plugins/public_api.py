@@ -12,7 +12,7 @@ from support.project.terminal import section
 class PublicModule(NamedTuple):
     name: str  # may end in ".*", for all modules of a package
     names: frozenset[str] | None  # None: all without an underscore
-    is_stable: bool
+    is_recorded: bool
 
 
 def public_modules() -> list[PublicModule]:
@@ -22,7 +22,7 @@ def public_modules() -> list[PublicModule]:
         PublicModule(
             module.strip("| `"),
             None if names == "all" else frozenset(re.findall(r"`(\w+)`", names)),
-            {"yes": True, "no": False}[stable],
+            {"yes": True, "no": False}[recorded],
         )
-        for module, names, stable, _ in rows
+        for module, names, recorded, _ in rows
     ]

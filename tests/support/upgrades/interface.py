@@ -1,4 +1,4 @@
-"""The names that `registry/docs/stability.md` promises to keep, and their record for a release.
+"""The promised and provisional names of `registry/docs/stability.md`, and their record.
 
     PYTHONPATH=tests python -m support.upgrades.interface
 
@@ -85,8 +85,8 @@ def _metrics() -> _Things:
 
 
 def _python() -> _Things:
-    stable = (import_module(each.name) for each in public_modules() if each.is_stable)
-    for module in (*stable, registry_agent_client):
+    modules = (import_module(each.name) for each in public_modules() if each.is_recorded)
+    for module in (*modules, registry_agent_client):
         for name, value in _public(vars(module)):
             if not getattr(value, "__module__", "").startswith(module.__name__):
                 continue
@@ -129,9 +129,10 @@ def removed(old: Interface, new: Interface) -> list[str]:
 
 
 def next_major_changes() -> str:
-    """Return the changelog's section for the major version after the record; "" without one."""
-    major = int(RECORD.read_text().split()[2].partition(".")[0]) + 1
-    return (DOCS / "changelog.md").read_text().partition(f"\n## {major}.0.0")[2].split("\n## ")[0]
+    """Return the guide from the recorded major version to the next one; "" without one."""
+    major = RECORD.read_text().split()[2].partition(".")[0]
+    guide = DOCS / f"from-{major}.0.md"
+    return guide.read_text() if guide.exists() else ""
 
 
 def unannounced(gone: list[str], changes: str) -> list[str]:
