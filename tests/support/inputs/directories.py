@@ -10,7 +10,12 @@ from registry.features.appconfig.documents.merging import merge
 from registry.features.appconfig.documents.sources import Source, Style
 from registry.features.appconfig.documents.writing import write
 from registry.features.appconfig.files.content import MANIFEST
-from registry.features.appconfig.files.directory import Directory, read_directory, wanted_paths
+from registry.features.appconfig.files.directory import (
+    Directory,
+    Known,
+    read_directory,
+    wanted_paths,
+)
 
 
 def empty(paths: str) -> dict[str, str]:
@@ -19,13 +24,16 @@ def empty(paths: str) -> dict[str, str]:
 
 
 def read(texts: Mapping[str, str], manifest: str = "") -> Directory:
-    """Also asserts that an export, which has only the wanted files, means the same."""
+    """Also asserts that an export means the same, and so do one application's files in an edit."""
     files = {path: text.encode() for path, text in texts.items()}
     if manifest:
         files[MANIFEST] = manifest.encode()
     wanted = {path: files[path] for path in wanted_paths([*files], files.get(MANIFEST))}
     found = read_directory(wanted, [*files])
     assert read_directory(wanted).contents == found.contents
+    for app, content in list(found.contents.items())[:3]:
+        own = {path: files[path] for path in content.digests}
+        assert read_directory(own, known=Known((app,), content)).contents[app] == content
     return found
 
 

@@ -66,6 +66,11 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return sorted(found.union(dict(self.groups)) - {"", DEFAULT})
 
     @property
+    def digests(self) -> dict[str, str]:
+        """Of its files, by path."""
+        return {each.path: each.digest for each in self.files}
+
+    @property
     def schema(self) -> File | None:
         return next((each for each in self.files if each.role == "schema"), None)
 

@@ -52,25 +52,46 @@ class Directory(msgspec.Struct, frozen=True):
     warnings: list[str]
 
 
+class Known(msgspec.Struct, frozen=True):
+    """What a whole directory has told, for reading the files of one application without it."""
+
+    applications: tuple[str, ...]
+    content: Content
+
+    @property
+    def layout(self) -> str:
+        return "spring" if self.content.prefers_first_file else "folders"
+
+    def added_to(self, manifest: Manifest) -> Manifest:
+        apps = {*manifest.applications, *manifest.rollout.applications, *self.applications}
+        profiles = {*manifest.profiles, *(each.profile for each in self.content.files)} - {""}
+        return msgspec.structs.replace(
+            manifest, applications=tuple(sorted(apps)), profiles=tuple(sorted(profiles))
+        )
+
+
 def wanted_paths(paths: list[str], manifest: bytes | None) -> list[str]:
     """The files that `read_directory` needs. Raises `InvalidInput`."""
     return sorted(survey(paths, read_manifest(manifest)).paths | {MANIFEST}.intersection(paths))
 
 
-def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Directory:
+def read_directory(
+    files: dict[str, bytes], paths: Sequence[str] = (), known: Known | None = None
+) -> Directory:
     """`paths` may add the names of the files that are not wanted. Raises `InvalidInput`."""
     manifest = read_manifest(files.get(MANIFEST))
     parser = Parser(files, manifest.encoding)
-    found = survey([*files, *paths], manifest)
+    naming = known.added_to(manifest) if known else manifest
+    found = survey([*files, *paths], naming, known.layout if known else "")
     if missing := found.paths - files.keys():
         raise InvalidInput(f"the content of {min(missing)} is missing: send it too")
-    places = spring.places(found.of_spring, manifest, parser) + found.places
+    places = spring.places(found.of_spring, naming, parser) + found.places
     if MANIFEST in files:
         places.append(Place(path=MANIFEST, role="manifest"))
     stored = {each: _file(each, files[each.path]) for each in places}
     meanings = _meanings(places, parser)
     contents, entries = {}, 0
-    for owner, own in _by_owner(places, _owners(places, manifest, parser)):
+    for owner, own in _by_owner(places, _owners(places, naming, parser)):
         try:
             contents[owner] = _content(owner, own, stored, manifest, parser)
         except InvalidInput as error:

@@ -48,7 +48,7 @@ class Survey(NamedTuple):
         return {each.path for each in self.places} | {each.path for each in self.of_spring}
 
 
-def survey(paths: Iterable[str], manifest: Manifest) -> Survey:
+def survey(paths: Iterable[str], manifest: Manifest, recognized: str = "") -> Survey:
     """Raises `InvalidInput` for an unsafe path, and if the layout is unclear."""
     paths = sorted(set(paths) - {MANIFEST})
     if len(paths) > PATHS_MAX:
@@ -65,7 +65,7 @@ def survey(paths: Iterable[str], manifest: Manifest) -> Survey:
     ]
     layout: str = manifest.layout or ("spring" if manifest.search_paths else "")
     if not layout and not any(each.role == "values" for each in found.places):
-        layout = recognize(rest)
+        layout = recognized or recognize(rest)
     if layout == "folders":
         found.places[:0] = folders.places(rest, manifest)
     elif layout == "spring":

@@ -81,7 +81,7 @@ class Draft:
                 same = (it for it in overrides if not it.secret or it.target in secrets)
                 overrides = tuple(({it.target: it for it in same} | secrets).values())
             self.new[app] = Revision(
-                replace(former.content, approval=old.content.approval), overrides
+                replace(former.content, approval=old.content.approval), overrides, former.edits
             )
             if is_looser(former.content.approval, old.content.approval):
                 self.were_unguarded.add(app)
@@ -229,13 +229,25 @@ def file_changes(
     """The files that differ between old and new revisions, and those with a meaning, by path."""
     actions = dict.fromkeys(meanings, "")
     for pair in pairs:
-        old, new = ({it.path: it.digest for it in each.content.files} for each in pair)
+        old, new = (each.content.digests for each in pair)
         for path in old | new:
             if old.get(path) != new.get(path):
                 actions[path] = (
                     "added" if path not in old else "changed" if path in new else "removed"
                 )
     return [FileChange(path, actions[path], meanings.get(path, "")) for path in sorted(actions)]
+
+
+def neighbours(permissions: Permissions, app: str, reader: Reader) -> dict[str, dict[str, str]]:
+    """The digests of the other readable applications that have one of its files, unchanged."""
+    own = current_revision(reader, app).content.digests.items()
+    others = (it for it in released(reader) if may_read_folder(permissions, it.owner))
+    found = ((it.owner, get_revision(reader, it.revision).content.digests) for it in others)
+    return {name: digests for name, digests in found if name != app and own & digests.items()}
+
+
+def packed_files(content: Content, reader: Reader) -> dict[str, bytes]:
+    return {each.digest: packed_object(reader, each.digest) for each in content.files}
 
 
 def stored_files(permissions: Permissions, digests: set[str], reader: Reader) -> dict[str, bytes]:

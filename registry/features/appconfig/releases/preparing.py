@@ -18,9 +18,15 @@ from msgspec.structs import astuple, replace
 
 from registry.acl.permissions import ALL_PERMISSIONS
 from registry.errors import InvalidInput, NotFound, OverLimit, SecretUnavailable
-from registry.features.appconfig.files.content import DEFAULT, SHARED, Content, validate_name
+from registry.features.appconfig.files.content import (
+    DEFAULT,
+    MANIFEST,
+    SHARED,
+    Content,
+    validate_name,
+)
 from registry.features.appconfig.files.policy import EACH_PROFILE
-from registry.features.appconfig.releases import comparing, uploads
+from registry.features.appconfig.releases import comparing, editing, uploads
 from registry.features.appconfig.releases.applying import (
     MOVED,
     PREPARE,
@@ -28,8 +34,14 @@ from registry.features.appconfig.releases.applying import (
     Outcome,
     Prepared,
 )
-from registry.features.appconfig.releases.drafts import Draft, stored_files, with_profiles
-from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
+from registry.features.appconfig.releases.drafts import (
+    Draft,
+    neighbours,
+    packed_files,
+    stored_files,
+    with_profiles,
+)
+from registry.features.appconfig.releases.proposals import Assignment, Edit, Plan, Proposal
 from registry.features.appconfig.releases.rolling import RolloutPlanner
 from registry.features.appconfig.rollouts.fleet import attesting_nodes
 from registry.features.appconfig.rollouts.records import Variant
@@ -187,7 +199,9 @@ class _Planner:
                 self._validate_known(app)
             self._draft.new = dict.fromkeys(self._draft.new, EMPTY)
         else:
-            if proposal.upload:
+            if proposal.edit:
+                await self._take_edit(proposal.edit)
+            elif proposal.upload:
                 await self._take_files(proposal.upload)
             if not self._plan.missing:
                 await self._assign(proposal.assignments)
@@ -218,11 +232,51 @@ class _Planner:
         draft.objects = {digest: Stored(packed) for digest, packed in parsed.objects.items()}
         draft.meanings, self._plan.warnings = parsed.meanings, parsed.warnings
         contents = await in_background(lambda _: self._contents(parsed.contents))
+        undone = set[str]()
         for app, content in contents.items():
-            if content.approval and not self._server.settings.acl:
-                raise InvalidInput("approval needs access control, to tell people apart")
-            kept = tuple(each for each in draft.old[app].overrides if each.secret or not drops)
-            draft.new[app] = Revision(content, kept)
+            old = draft.old[app]
+            kept = tuple(each for each in old.overrides if each.secret or not drops)
+            edits = editing.remaining(old, content, parsed.contents[app])
+            draft.new[app] = Revision(content, kept, edits)
+            undone.update(editing.undone(old, content))
+        self._plan.warnings += sorted(undone)
+        await self._settle_files()
+
+    async def _take_edit(self, edit: Edit) -> None:
+        app, only = edit.application, self._proposal.only
+        await self._load({app})
+        self._validate_known(app)
+        served = self._draft.old[app].content.digests
+        if moved := [path for path, it in edit.before.items() if served.get(path, "") != it]:
+            self._plan.errors.append(f"another release has changed {min(moved)}: edit that version")
+            return
+        others = await self._read(neighbours, self._permissions, app)
+        parsed = await self._edit(app, set(edit.before), list(others))
+        self._draft.meanings, self._plan.warnings = parsed.meanings, parsed.warnings
+        for other, digests in others.items():
+            common = {path for path, _ in served.items() & digests.items()}
+            if common != {MANIFEST}:  # unrelated directories often have equal manifests
+                common |= parsed.contents[other].digests.keys() - served.keys() - digests.keys()
+            if (paths := common & edit.before.keys()) and (not only or other in only):
+                await self._load({other})
+                await self._edit(other, paths, [])
+            await asyncio.sleep(0)
+        await self._settle_files()
+
+    async def _edit(self, app: str, paths: set[str], others: list[str]) -> uploads.Parsed:
+        draft, old = self._draft, self._draft.old[app]
+        stored = await self._read(packed_files, old.content)
+        job = editing.Job(app, old.content, stored, others, self._proposal.upload, paths)
+        parsed = await in_sandbox(self._team, editing.parse, job)
+        draft.objects |= {digest: Stored(packed) for digest, packed in parsed.objects.items()}
+        draft.new[app] = editing.edited(old, parsed.contents[app])
+        return parsed
+
+    async def _settle_files(self) -> None:
+        """Check the right to the new files, and end the overrides whose values they have."""
+        draft = self._draft
+        if not self._server.settings.acl and any(it.content.approval for it in draft.new.values()):
+            raise InvalidInput("approval needs access control, to tell people apart")
         await self._read(draft.validate_writer, self._writer)
         for app in draft.changed:
             if not all(each.secret for each in draft.new[app].overrides):

@@ -28,10 +28,16 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return Scope(self.application, self.profile, self.instance)
 
 
+class Edit(msgspec.Struct, frozen=True):
+    application: str
+    before: dict[str, str]  # the digest of each file that it changes or deletes; "" for a new one
+
+
 class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Either `upload` and `assignments`, or `rollback`, or `removed` says what is wanted."""
 
     upload: bytes = b""  # from `uploads.pack`
+    edit: Edit | None = None  # with it, the upload is no directory, but the changed files
     rollback: int = 0  # the number of a stored release
     only: tuple[str, ...] = ()  # the applications to take of either; none for all
     profiles: tuple[str, ...] = ()  # the profiles to take of the upload; none for all files

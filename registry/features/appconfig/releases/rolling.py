@@ -80,7 +80,7 @@ class RolloutPlanner:
                 others.append(rollout)
                 for app in common:
                     del draft.new[app]
-            elif self._is_beside(rollout, common):
+            elif self.proposal.edit or self._is_beside(rollout, common):
                 if draft.changed:
                     plan.errors.append(_wait_text(rollout))
             else:

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import UNSET, Meta, field
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.releases.proposals import Assignment, Change, Plan, Proposal
+from registry.features.appconfig.releases.proposals import Assignment, Change, Edit, Plan, Proposal
 from registry.features.appconfig.releases.queries import StoredRelease
 from registry.features.appconfig.releases.uploads import Upload, pack
 from registry.features.appconfig.rollouts.deciding import duration_text
@@ -62,6 +62,16 @@ class DirectoryBody(ApiObject, frozen=True, forbid_unknown_fields=True):
         return Upload(texts | self.binary, self.digests)
 
 
+class EditBody(ApiObject, frozen=True, forbid_unknown_fields=True):
+    """Changes some served files of an application, and of the readable ones that share them.
+
+    `Before` has the SHA-256 that each has now, or "" for a new one. An unsent one is deleted.
+    """
+
+    application: _Name
+    before: Annotated[dict[_Name, _Name], Meta(min_length=1, max_length=1000)]
+
+
 class ReleaseBody(DirectoryBody, frozen=True):
     """Either any of a directory, `Set` and `Unset`, or the number for a `Rollback`, or `Remove`.
 
@@ -71,6 +81,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
     rollback also returns to the secrets of that time.
     """
 
+    edit: EditBody | None = None
     rollback: Annotated[int, Meta(ge=0, le=1 << 53)] = 0
     only: list[_Name] = field(default_factory=list)
     profiles: list[_Name] = field(default_factory=list)
@@ -90,7 +101,11 @@ class ReleaseBody(DirectoryBody, frozen=True):
 
     def proposal(self) -> Proposal:
         """Raises `InvalidInput`. It compresses the files, so call it in the background."""
-        has_files = bool(self.files or self.binary or self.digests)
+        has_files = bool(self.files or self.binary or self.digests or self.edit)
+        if self.edit and (self.digests or self.profiles or self.drop_overrides):
+            raise InvalidInput("an Edit takes no Digests, Profiles or DropOverrides")
+        if self.edit and {*self.files, *self.binary} - self.edit.before.keys():
+            raise InvalidInput("name each file of an Edit in its Before")
         if sum(map(bool, (has_files or self.set or self.unset, self.rollback, self.remove))) != 1:
             raise InvalidInput("send either Files, Set and Unset, or Rollback, or Remove")
         if not has_files and (
@@ -104,6 +119,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
         sets = (it.assignment(value=it.value, type=it.type, is_secret=it.secret) for it in self.set)
         return Proposal(
             upload=pack(self.upload()) if has_files else b"",
+            edit=Edit(self.edit.application, self.edit.before) if self.edit else None,
             rollback=self.rollback,
             only=tuple(self.only),
             profiles=tuple(self.profiles),
@@ -178,19 +194,26 @@ def override_object(app: str, override: Override) -> OverrideObject:
 
 
 class ReleaseContentObject(ApiObject, frozen=True):
-    """`Files` and `Binary` are as in `apply`. `More`: the token may not read all applications."""
+    """`Files`, `Binary` and `Digests` are as in `apply`. The `Edited` paths differ from the
+    directory that was last released. `More`: the token may not read all applications.
+    """
 
     release: ReleaseObject
     files: dict[str, str]
     binary: dict[str, bytes]
     overrides: list[OverrideObject]
     more: bool
+    digests: dict[str, str]
+    edited: list[str]
 
 
 def content_object(stored: StoredRelease, throttle: Throttle) -> ReleaseContentObject:
     """Raises `InvalidInput` if its applications came from directories that cannot be joined."""
-    found = ReleaseContentObject(release_object(stored.release), {}, {}, [], stored.is_partial)
     digests: dict[str, str] = {}
+    edited = sorted({it.path for each in stored.revisions.values() for it in each.edits})
+    found = ReleaseContentObject(
+        release_object(stored.release), {}, {}, [], stored.is_partial, digests, edited
+    )
     for app, revision in stored.revisions.items():
         found.overrides.extend(override_object(app, each) for each in revision.overrides)
         for file in throttle.through(revision.content.files):

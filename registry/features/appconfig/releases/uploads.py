@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import zlib
-from typing import Final
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import MANIFEST, Content, digest_of
+
+if TYPE_CHECKING:
+    from registry.features.appconfig.files.directory import Known
 
 #: Limits of one release. What is new in it must fit into an entry of the log.
 BYTES_MAX: Final = 8 << 20
@@ -44,14 +48,18 @@ def pack(upload: Upload) -> bytes:
     return packed
 
 
+def unpack(packed: bytes) -> Upload:
+    try:
+        return msgspec.msgpack.decode(zlib.decompress(packed), type=Upload)
+    except (zlib.error, ValueError) as error:
+        raise InvalidInput("the files of the release are damaged") from error
+
+
 def _wanted(packed: bytes) -> tuple[Upload, list[str]]:
     """The upload without the unsent files that no application needs, and all paths."""
     from registry.features.appconfig.files.directory import wanted_paths
 
-    try:
-        upload = msgspec.msgpack.decode(zlib.decompress(packed), type=Upload)
-    except (zlib.error, ValueError) as error:
-        raise InvalidInput("the files of the release are damaged") from error
+    upload = unpack(packed)
     if len(paths := sorted({*upload.files, *upload.digests})) > PATHS_MAX:
         raise too_large(f"{PATHS_MAX} files in its directory")
     if MANIFEST in upload.digests and MANIFEST not in upload.files:
@@ -68,15 +76,24 @@ def unsent(packed: bytes) -> dict[str, str]:
 
 def parse(packed: bytes, stored: dict[str, bytes]) -> Parsed:
     """Read the directory. `stored` has each `unsent` file, compressed, by digest."""
-    from registry.features.appconfig.files.directory import read_directory
-
     upload, paths = _wanted(packed)
     files = upload.files | {
         path: zlib.decompress(stored[it]) for path, it in upload.digests.items()
     }
+    return parse_files(files, stored, paths)
+
+
+def parse_files(
+    files: dict[str, bytes],
+    stored: dict[str, bytes],
+    paths: Sequence[str] = (),
+    known: Known | None = None,
+) -> Parsed:
+    from registry.features.appconfig.files.directory import read_directory
+
     if sum(map(len, files.values())) > BYTES_MAX:
         raise too_large(f"{BYTES_MAX >> 20} MiB")
-    found = read_directory(files, paths)
+    found = read_directory(files, paths, known)
     used = {each.path for content in found.contents.values() for each in content.files}
     raw = {digest_of(files[path]): files[path] for path in used} | found.documents
     objects = {digest: stored.get(digest) or zlib.compress(data) for digest, data in raw.items()}

@@ -49,9 +49,22 @@ class Override(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.profile, self.instance, self.name
 
 
+class Edited(NamedTuple):
+    """A file that an edit has changed since a directory was last released."""
+
+    path: str
+    original: str  # its digest there, or "". It is no part of the revision, so a purge erases it
+
+
 class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
     content: Content = Content()
     overrides: tuple[Override, ...] = ()  # the oldest first
+    edits: tuple[Edited, ...] = ()
+
+    @property
+    def directory_digests(self) -> dict[str, str]:
+        """Of its files as they were before the edits, by path."""
+        return {path: it for path, it in (self.content.digests | dict(self.edits)).items() if it}
 
     @property
     def profiles(self) -> list[str]:
