@@ -31,6 +31,12 @@ def listed(reasons: Sequence[str]) -> str:
     return f"{head} occurred:\n" + "".join(f"\t* {reason}\n" for reason in reasons) + "\n"
 
 
+def first_few(names: Sequence[str], most: int) -> str:
+    """Such as "a, b and 3 more"."""
+    rest = len(names) - most
+    return ", ".join(names[:most]) + (f" and {rest} more" if rest > 0 else "")
+
+
 def _escaped(char: str) -> str:
     if char in _ESCAPES:
         return _ESCAPES[char]

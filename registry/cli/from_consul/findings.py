@@ -16,6 +16,7 @@ from registry.membership.agent_tags import build_of, is_client, is_consul, is_se
 from registry.values import findings as self_checks
 from registry.values.consul_report import ConsulReport
 from registry.values.members import Member, MemberStatus
+from registry.values.quote import first_few
 from registry.values.server_profile import ServerProfile
 
 #: The oldest clients whose calls the bridge was tried with, and the first that may be Consul
@@ -552,5 +553,4 @@ def _version(member: Member) -> tuple[int, ...]:
 
 
 def some(names: Collection[str]) -> str:
-    more = len(names) - NAMES_SHOWN
-    return ", ".join(sorted(names)[:NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")
+    return first_few(sorted(names), NAMES_SHOWN)

@@ -42,6 +42,7 @@ from registry.values.acl import HIDDEN
 from registry.values.bounds import TimeMs, Unsigned
 from registry.values.catalog import CRITICAL, PASSING, Adjustment, Node, Service, fold
 from registry.values.overrides import FORCE_HINT, Override, Target, adjustment_of, is_drain
+from registry.values.quote import first_few
 from registry.values.traffic import locality_of
 
 #: A refusal names at most this many services.
@@ -62,8 +63,7 @@ class Outcome(msgspec.Struct, frozen=True):
     def refusal(self) -> Refused | None:
         if not self.endangered:
             return None
-        rest = len(self.endangered) - _NAMED_MAX
-        names = ", ".join(self.endangered[:_NAMED_MAX]) + (f" and {rest} more" if rest > 0 else "")
+        names = first_few(self.endangered, _NAMED_MAX)
         text = f"this would leave no healthy instance of: {names}{FORCE_HINT}"
         return Refused(text, "conflict")
 

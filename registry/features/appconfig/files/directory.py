@@ -33,6 +33,7 @@ from registry.features.appconfig.files.paths import (
     is_project_file,
     is_server_file,
 )
+from registry.values.quote import first_few
 
 # Servers decode contents and select layers on the event loop. An entry is a file, a layer, or a
 # profile in a condition, a group or the manifest. A common file counts for each application.
@@ -238,8 +239,7 @@ def _left_out(paths: list[str], places: list[Place]) -> Iterator[str]:
     paths = [each for each in paths if _looks_like_configuration(each, owners)]
     paths.sort(key=lambda each: posixpath.dirname(each) not in folders)
     if paths:
-        shown, rest = paths[:_LEFT_OUT_SHOWN_MAX], paths[_LEFT_OUT_SHOWN_MAX:]
-        names = ", ".join(each[:255] for each in shown) + (f" and {len(rest)} more" if rest else "")
+        names = first_few([each[:255] for each in paths], _LEFT_OUT_SHOWN_MAX)
         yield f"left out: {names}. See `files`, `search_paths` and `ignore` for {MANIFEST}"
 
 

@@ -26,6 +26,7 @@ from registry.features.appconfig.files.content import (
     validate_name,
 )
 from registry.features.appconfig.files.paths import Place
+from registry.values.quote import first_few
 
 #: The marks of Spring's server, Jasypt and sops.
 _ENCRYPTED: Final = re.compile(r"\s*(\{cipher\}|ENC\(|ENC\[)")
@@ -138,10 +139,9 @@ def _unevaluated(place: Place, data: bytes) -> Iterator[str]:
 
 def _warnings(properties: Mapping[str, str], conditions: Sequence[Condition]) -> Iterator[str]:
     if names := [name for name, value in properties.items() if _ENCRYPTED.match(value)]:
-        shown = ", ".join(repr(each[:200])[1:-1] for each in names[:_NAMES_SHOWN_MAX])
-        more = f" and {len(names) - _NAMES_SHOWN_MAX} more" if names[_NAMES_SHOWN_MAX:] else ""
+        shown = first_few([repr(each[:200])[1:-1] for each in names], _NAMES_SHOWN_MAX)
         yield (
-            f"the encrypted text of {shown}{more} is served as it is. "
+            f"the encrypted text of {shown} is served as it is. "
             "Unless the application decrypts it, use `release set -secret`"
         )
     if not conditions:

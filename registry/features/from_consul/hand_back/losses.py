@@ -15,6 +15,7 @@ from registry.features.from_consul.hand_back.formats import can_run, lost_member
 from registry.features.from_consul.hand_back.keeper import Records
 from registry.state.backup.consul.versions import Version
 from registry.values.catalog import CRITICAL, PASSING
+from registry.values.quote import first_few
 
 #: The configuration keys and sections that no version of Consul has.
 OWN_KEYS = (
@@ -92,15 +93,15 @@ def losses_of(agent: AgentFacade, records: Records, version: Version) -> list[Lo
     if agent.config.server and _streams(sources, version):
         found.append(("streaming", _STREAMING))
     return [
-        Loss("warning", topic, f"On {agent.node_name}, {text}: {_listed(names)}.", remedy)
+        Loss(
+            "warning",
+            topic,
+            f"On {agent.node_name}, {text}: {first_few(names, _NAMES_SHOWN)}.",
+            remedy,
+        )
         for topic, (text, remedy) in _WARNINGS.items()
         if (names := sorted(name for of, name in found if of == topic))
     ]
-
-
-def _listed(names: Sequence[str]) -> str:
-    more = len(names) - _NAMES_SHOWN
-    return ", ".join(names[:_NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")
 
 
 def _of_configuration(
