@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from registry.calls.base import Call
 from registry.calls.credentials import KeysCall
+from registry.errors import NotLeader, RegistryError, StorageError
 from registry.hooks import ChangeSink, ExternalLog, KvValidator, LeaderTask, LoginType, RolloutJudge
 from registry.raft.messages import Configuration
 from registry.rpc.foreign import ForeignProtocol
@@ -16,7 +18,7 @@ from registry.server.acl.observer import PermissionsObserver
 from registry.server.change_feed import RowView
 from registry.server.datacenters import DatacenterClients, WanPool
 from registry.server.peers.members import MemberPool
-from registry.state.base import Command, ReadOptions
+from registry.state.base import Command, ReadOptions, Refused
 from registry.state.machine import StateMachine
 from registry.values.gossip_keys import PoolKeys
 from registry.values.recorder import Recorder
@@ -97,6 +99,17 @@ class ReplicatedState:
     datacenters: DatacenterClients
     #: For a leader task, the term of its leadership; otherwise 0.
     term: int = 0
+
+
+async def try_write(proposal: Awaitable[object], logger: logging.Logger, action: str) -> bool:
+    """Whether a leader task's command was applied. Raises only the errors that end the task."""
+    try:
+        return not isinstance(await proposal, Refused)
+    except (NotLeader, StorageError):
+        raise
+    except RegistryError as error:
+        logger.warning("could not %s: error=%s", action, error)
+        return False
 
 
 #: The function that answers each type of call, after the caller's token was checked.

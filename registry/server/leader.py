@@ -15,13 +15,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from registry.errors import NotLeader, RegistryError, ServerTooOld, StorageError
+from registry.errors import RegistryError, ServerTooOld, StorageError
 from registry.hooks import LeaderTask
 from registry.raft.ready import RaftRole, RoleChange
 from registry.runtime.task_supervisor import TaskSupervisor
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.consensus import Consensus
-from registry.server.host import ReplicatedState, ServerPlugins
+from registry.server.host import ReplicatedState, ServerPlugins, try_write
 from registry.server.restores import WriteCommand
 from registry.state.base import Refused
 from registry.state.cluster import CreateIdentity, cluster_identity
@@ -162,14 +162,9 @@ class Housekeeping:
                 if not is_release_due(self._machine.reader):
                     await due.event.wait()
                     continue
-            try:
-                if not isinstance(await self._propose(KvRelease()), Refused):
-                    continue
-            except (NotLeader, StorageError):
-                raise
-            except RegistryError as error:
-                logger.warning("could not release the locks of ended sessions: error=%s", error)
-            await asyncio.sleep(RETRY_SECONDS)
+            action = "release the locks of ended sessions"
+            if not await try_write(self._propose(KvRelease()), logger, action):
+                await asyncio.sleep(RETRY_SECONDS)
 
     async def _raise_level(self) -> None:
         """Raise the feature level of the state to the highest one that all servers announce."""

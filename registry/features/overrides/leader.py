@@ -5,16 +5,15 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from registry.errors import NotLeader, RegistryError, StorageError
 from registry.features.overrides.state import ExpireOverride
 from registry.features.overrides.storage import TOPIC, next_expiry
 from registry.runtime.tasks import is_set_within
 from registry.runtime.wall_clock import now_ms
-from registry.server.host import ReplicatedState
-from registry.state.base import Refused
+from registry.server.host import ReplicatedState, try_write
 
 logger = logging.getLogger("registry.overrides")
 
+_ACTION: Final = "remove an expired override"
 _RETRY_S: Final = 5.0
 #: The wall clock may be corrected during a wait.
 _WAIT_S_MAX: Final = 60.0
@@ -28,15 +27,5 @@ async def expire(state: ReplicatedState) -> None:
                 await changed.event.wait()
             elif (left_ms := due.at_ms - now_ms()) > 0:
                 await is_set_within(changed.event, min(left_ms / 1000, _WAIT_S_MAX))
-            elif not await _expire_one(state):
+            elif not await try_write(state.propose(ExpireOverride()), logger, _ACTION):
                 await is_set_within(changed.event, _RETRY_S)
-
-
-async def _expire_one(state: ReplicatedState) -> bool:
-    try:
-        return not isinstance(await state.propose(ExpireOverride()), Refused)
-    except (NotLeader, StorageError):
-        raise
-    except RegistryError as error:
-        logger.warning("could not remove an expired override: error=%s", error)
-        return False

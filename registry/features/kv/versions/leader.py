@@ -7,18 +7,17 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
-from registry.errors import NotLeader, RegistryError, StorageError
 from registry.features.kv.versions.recording import WORK_TOPIC, TidyVersions, next_work_ms
 from registry.features.kv.versions.storage import STATUS, Status
 from registry.runtime.tasks import is_set_within
 from registry.runtime.wall_clock import now_ms
-from registry.server.host import ReplicatedState
-from registry.state.base import Refused
+from registry.server.host import ReplicatedState, try_write
 from registry.state.level import LEVEL_TOPIC
 from registry.storage.store import Reader
 
 logger = logging.getLogger("registry.kv")
 
+_ACTION: Final = "tidy the versions of keys"
 _RETRY_S: Final = 5.0
 #: Versions that expire within this time are dropped by one command.
 _GATHER_S: Final = 1.0
@@ -61,15 +60,5 @@ async def tidy(state: ReplicatedState) -> None:
                 await changed.event.wait()
             elif wait_s:
                 await is_set_within(changed.event, wait_s + _GATHER_S)
-            elif not await _tidy_once(state):
+            elif not await try_write(state.propose(TidyVersions()), logger, _ACTION):
                 await is_set_within(changed.event, _RETRY_S)
-
-
-async def _tidy_once(state: ReplicatedState) -> bool:
-    try:
-        return not isinstance(await state.propose(TidyVersions()), Refused)
-    except (NotLeader, StorageError):
-        raise
-    except RegistryError as error:
-        logger.warning("could not tidy the versions of keys: error=%s", error)
-        return False
