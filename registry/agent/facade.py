@@ -108,6 +108,11 @@ class AgentFacade:
     def __post_init__(self) -> None:
         self.read, self.write = self.backend.read, self.backend.write
 
+    @property
+    def is_home(self) -> bool:
+        """Whether requests go to the agent's own datacenter."""
+        return self.datacenter == self.config.datacenter
+
     async def permissions(self) -> Permissions:
         """Return the permissions of this facade's token in the agent's own datacenter.
 

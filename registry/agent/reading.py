@@ -183,7 +183,7 @@ async def read_kept(agent: AgentFacade, query: Query, options: ReadOptions) -> F
     """
     views = agent.views
     is_refused = views.covers(query) and not views.is_cacheable(query, agent.token)
-    if agent.datacenter == agent.config.datacenter and not is_refused:
+    if agent.is_home and not is_refused:
         return await read_shared(agent, query, options, is_cached=True)
     fetch = partial(agent.read, query, replace(options, min_position=views.position))
     result, age_s = await fetch_or_kept(agent, query, fetch, options)

@@ -16,8 +16,8 @@ from registry.values.findings import SERVERS, Finding
 
 async def read_findings(agent: AgentFacade) -> list[Finding]:
     """Return those that the facade's token may see. Raises `TokenNotFound`, `NoPath`."""
-    is_local, permissions = agent.datacenter == agent.config.datacenter, NO_PERMISSIONS
-    if is_local:
+    permissions = NO_PERMISSIONS
+    if agent.is_home:
         with suppress(Unavailable):
             permissions = await agent.for_stale_read().permissions()
     try:
@@ -34,7 +34,7 @@ async def read_findings(agent: AgentFacade) -> list[Finding]:
             remedy="Ask a running server of this version.",
         )
         found = [*expiries.visible_to(permissions), unknown]
-    if is_local and agent.tokens.is_recovery(agent.token):
+    if agent.is_home and agent.tokens.is_recovery(agent.token):
         found = await log_engine(agent) + found  # a server without its log knows no other token
     return found
 

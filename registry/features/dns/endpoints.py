@@ -211,7 +211,7 @@ async def _denials(
         return _no_denials
     visible = {(each.node.node, each.service.id) for each in read.value}
     reads_service = has_permission(await agent.permissions(), "service", service, "read")
-    is_local = agent.datacenter == agent.config.datacenter  # elsewhere, other policies may apply
+    is_local = agent.is_home  # elsewhere, other policies may apply
 
     def denials(each: InstanceHealth) -> list[str]:
         if (each.node.node, each.service.id) in visible:

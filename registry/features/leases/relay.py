@@ -76,7 +76,7 @@ class LeaseRelay:
         receipt: Receipt | Refused = await agent.write(command)
         if isinstance(receipt, Refused):
             raise CommandRefused(receipt.reason, receipt.kind)
-        if _is_home(agent) and not self._knows_more(command, receipt):
+        if agent.is_home and not self._knows_more(command, receipt):
             if receipt.lease:
                 self._remember(command.key, receipt.lease, agent.token, receipt.data_id)
             elif entry:
@@ -90,7 +90,7 @@ class LeaseRelay:
         was_there: bool | Refused = await agent.write(command)
         if isinstance(was_there, Refused):
             raise CommandRefused(was_there.reason, was_there.kind)
-        if was_there and _is_home(agent):
+        if was_there and agent.is_home:
             self._forget(key)
         return was_there
 
@@ -123,7 +123,7 @@ class LeaseRelay:
 
     def _own_entry(self, agent: AgentFacade, key: Key) -> _Entry | None:
         entry = self._entries.get(key)
-        return entry if entry and entry.token == agent.token and _is_home(agent) else None
+        return entry if entry and entry.token == agent.token and agent.is_home else None
 
     def _knows_more(self, command: RegisterLease | RenewLease, receipt: Receipt) -> bool:
         """Whether a renewal has reached servers with an old state before `restore` has."""
@@ -161,10 +161,6 @@ def _in_turns(entries: Iterable[tuple[Key, _Entry]]) -> Iterator[tuple[Key, _Ent
     of_token, of_service = (defaultdict[str, Iterator[int]](count) for _ in range(2))
     by_service = sorted(entries, key=lambda each: next(of_service[each[0][0]]))
     return iter(sorted(by_service, key=lambda each: next(of_token[each[1].token])))
-
-
-def _is_home(agent: AgentFacade) -> bool:
-    return agent.datacenter == agent.config.datacenter
 
 
 @dataclass(frozen=True, slots=True)

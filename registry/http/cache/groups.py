@@ -110,7 +110,7 @@ class GroupWait:
     ) -> R:
         """Wait with the others. The server's metric counts each request, and not their read."""
         agent = self._request.agent
-        server = agent.cache_validator if agent.datacenter == agent.config.datacenter else None
+        server = agent.cache_validator if agent.is_home else None
         reads = server.reads if server and server.reads.may_answer(self._options) else None
         work = partial(self._next_change, query, index, render, reads)
         left_s = max(0, self._deadline_s - time.monotonic())

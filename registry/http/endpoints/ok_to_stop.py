@@ -53,8 +53,7 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     """Tell whether the cluster keeps accepting writes if an agent stops now, and why."""
     agent, node = request.agent, _NODE.of(request)
     validate_datacenter(request)
-    is_local = agent.datacenter == agent.config.datacenter
-    members = agent.membership.members() if is_local else []
+    members = agent.membership.members() if agent.is_home else []
     findings = await read_findings(agent)  # first, so that the readiness is the latest
     try:
         report = await agent.backend.ask(AutopilotCall(with_readiness=True))
@@ -68,7 +67,7 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
             members = []  # no server can check the token
     else:
         if (found := _verdict(report, findings, members, node)) is None:
-            raise (_UNKNOWN if is_local else _UNKNOWN_THERE).error(node)
+            raise (_UNKNOWN if agent.is_home else _UNKNOWN_THERE).error(node)
         verdict = found
     verdict = _with_findings(verdict, findings, members, node)
     body = {"OK": verdict.ok, "Reasons": verdict.reasons, "Warnings": verdict.warnings}

@@ -17,7 +17,6 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from registry.agent.facade import AgentFacade
 from registry.agent.views.renderings import Renderings
 from registry.errors import InvalidInput, Unavailable
 from registry.features.appconfig.documents.sources import Source, Style
@@ -104,7 +103,7 @@ async def read_configuration(
     """
     agent, options = request.agent, request.options
     renderer = agent.part(Renderer)
-    reports = reports and bool(selection.instance) and not form.is_masked and _is_local(agent)
+    reports = reports and bool(selection.instance) and not form.is_masked and agent.is_home
 
     def is_news(reading: Reading) -> bool:
         result, status = reading.result, reading.rendering.status
@@ -160,11 +159,6 @@ def _report(request: ApiRequest, selection: Selection, form: Form, reading: Read
         request.agent.part(Outbox).fetched(request, selection, release, digest, reading.index)
 
 
-def _is_local(agent: AgentFacade) -> bool:
-    """The reader is no instance of another datacenter, whatever its id is."""
-    return agent.datacenter == agent.config.datacenter
-
-
 def _narrower(
     request: ApiRequest, selection: Selection, query: ReadSources, served: Served
 ) -> ReadSources | None:
@@ -174,9 +168,7 @@ def _narrower(
     if _has(served.overridden, place_hash("", selection.instance)):
         return _own_query(request, selection, query)
     node = known_node(request.agent, selection)
-    if not (
-        _is_local(request.agent) and _has(served.canaries, place_hash(node, selection.instance))
-    ):
+    if not (request.agent.is_home and _has(served.canaries, place_hash(node, selection.instance))):
         return None
     return replace(query, rollout=served.rollout) if node else _own_query(request, selection, query)
 
@@ -188,7 +180,7 @@ def _has(hashes: tuple[int, ...], wanted: int) -> bool:
 
 def _own_query(request: ApiRequest, selection: Selection, shared: ReadSources) -> ReadSources:
     agent, query = request.agent, replace(shared, instance=selection.instance)
-    if not _is_local(agent):
+    if not agent.is_home:  # the reader is no instance of another datacenter, whatever its id is
         return query
     if node := known_node(agent, selection):
         return replace(query, node=node)
