@@ -7,7 +7,7 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.calls.base import Call
 from registry.errors import PermissionDenied
-from registry.state.acl.declarations import has_permission, needs
+from registry.state.acl.declarations import needs, would_pass
 from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.findings import Finding
@@ -47,14 +47,14 @@ class Findings(msgspec.Struct, frozen=True):
     servers: tuple[str, ...] = ()
 
     def visible_to(self, permissions: Permissions) -> list[Finding]:
-        is_operator = _may_read(permissions, "operator")
+        is_operator = would_pass(permissions, "operator", "")
 
         def is_shown(it: Finding) -> bool:
             is_known = not it.node or (is_operator and it.node in self.servers)
             return (
                 (is_operator or it.is_public)
-                and (is_known or _may_read(permissions, "node", it.node))
-                and (not it.service or _may_read(permissions, "service", it.service))
+                and (is_known or would_pass(permissions, "node", it.node))
+                and (not it.service or would_pass(permissions, "service", it.service))
             )
 
         hides = any(not (each.is_public or is_shown(each)) for each in self.found)
@@ -71,7 +71,7 @@ class AllFindingsCall(Call[Findings], frozen=True, array_like=True):
     is_fresh: bool = False
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        if self.is_fresh and not _may_read(permissions, "operator"):
+        if self.is_fresh and not would_pass(permissions, "operator", ""):
             raise PermissionDenied
 
     def visible(self, permissions: Permissions, value: Findings) -> Findings:
@@ -96,7 +96,3 @@ class AllProfilesCall(Call[list[ServerProfile]], frozen=True, array_like=True):
     level = RELEASE_LEVEL
     authorize = needs("operator", "read")
     ignores_token = True  # it must work without a leader
-
-
-def _may_read(permissions: Permissions, resource: str, name: str = "") -> bool:
-    return permissions.observes or has_permission(permissions, resource, name, "read")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import islice
 from typing import Annotated, Literal
 
@@ -11,7 +12,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permission, Permissions
 from registry.calls.base import LeaderCall
 from registry.errors import PermissionDenied
-from registry.state.acl.declarations import any_token, has_permission
+from registry.state.acl.declarations import any_token, has_permission, would_pass
 from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.catalog import CheckSpec
@@ -98,8 +99,7 @@ class ExternalChecksCall(LeaderCall[list[ExternalCheck]], frozen=True, array_lik
     checks: tuple[tuple[str, str], ...] = ()
 
     def visible(self, permissions: Permissions, value: list[ExternalCheck]) -> list[ExternalCheck]:
-        def may(resource: str, name: str, access: str = "read") -> bool:
-            return has_permission(permissions, resource, name, access) or permissions.observes
+        may = partial(would_pass, permissions)
 
         def is_shown(check: ExternalCheck) -> bool:
             if self.checks and check.service and may("service", check.service, "write"):

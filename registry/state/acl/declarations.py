@@ -56,6 +56,11 @@ def has_permission(permissions: Permissions, resource: str, name: str, access: s
     return permissions.explain(Permission(resource, name, access)).allowed
 
 
+def would_pass(permissions: Permissions, resource: str, name: str, access: str = "read") -> bool:
+    """Like `has_permission`, but always true in observe mode."""
+    return permissions.observes or has_permission(permissions, resource, name, access)
+
+
 def hides_name(permissions: Permissions, resource: str, name: str) -> bool:
     """Rules respect letter case and the catalog ignores it, so `DB` also asks for `db`."""
     return not all(has_permission(permissions, resource, it, "read") for it in (name, name.lower()))
