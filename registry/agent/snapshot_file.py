@@ -30,6 +30,7 @@ from registry.errors import Corrupt, ServerTooOld
 from registry.plugin_api import SnapshotInfo
 from registry.runtime.background import Throttle, file_in_background
 from registry.runtime.tar_files import TAR_ERRORS, open_tar
+from registry.runtime.wall_clock import now_ms
 from registry.server.secrets.calls import KeyReportCall, NeededKey
 from registry.server.secrets.census import KeyCensus
 from registry.state.backup.dump import STATE_STOP, StateDump, read_dump
@@ -140,7 +141,7 @@ def _copy(chunks: Iterable[bytes], file: IO[bytes], throttle: Throttle) -> tuple
 def _meta(dump: StateDump, servers: list[dict[str, Any]], size: int) -> dict[str, Any]:
     return {
         "Version": 1,
-        "ID": f"{dump.term}-{dump.index}-{time.time_ns() // 1_000_000}",
+        "ID": f"{dump.term}-{dump.index}-{now_ms()}",
         "Index": dump.index,
         "Term": dump.term,
         "Configuration": {

@@ -26,6 +26,7 @@ from registry.errors import RegistryError
 from registry.hooks import Change, ChangeSink, CursorLost
 from registry.runtime.backoff import Backoff
 from registry.runtime.task_supervisor import TaskSupervisor
+from registry.runtime.wall_clock import now_ms
 from registry.server.restores import WriteCommand
 from registry.server.writing.validation import public_origin
 from registry.state.catalog.records import CHECKS, NODES, SERVICES
@@ -221,12 +222,12 @@ class ChangeFeed:
 
     def _everything(self, reader: Reader, index: int, kinds: frozenset[str]) -> Iterator[Change]:
         """The whole state as changes at one index, followed by a "complete" change."""
-        now_ms = time.time_ns() // 1_000_000
+        time_ms = now_ms()
         sequence = 0
         for prefix in FOLLOWED:
             for key, raw in reader.scan(prefix, prefix_stop(prefix)):
                 sequence += 1
-                place = Cursor(index, sequence), ChangedRow(now_ms, key, raw)
+                place = Cursor(index, sequence), ChangedRow(time_ms, key, raw)
                 yield from self._changes([place], kinds)
         if "complete" in kinds:
             yield _mark("complete", index, 2 * sequence + 2)
@@ -254,8 +255,7 @@ def _described(row: ChangedRow, show: RowView) -> Iterator[tuple[str, str, Any]]
 
 
 def _mark(kind: str, index: int, sequence: int) -> Change:
-    now_ms = time.time_ns() // 1_000_000
-    return Change(index=index, sequence=sequence, time_ms=now_ms, kind=kind, key="")
+    return Change(index=index, sequence=sequence, time_ms=now_ms(), kind=kind, key="")
 
 
 def _kv_value(raw: bytes | None) -> dict[str, Any] | None:

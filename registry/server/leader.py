@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -20,6 +19,7 @@ from registry.hooks import LeaderTask
 from registry.raft.ready import RaftRole, RoleChange
 from registry.runtime.task_supervisor import TaskSupervisor
 from registry.runtime.tasks import is_set_within, task_group
+from registry.runtime.wall_clock import now_ms
 from registry.server.consensus import Consensus
 from registry.server.host import ReplicatedState, ServerPlugins, try_write
 from registry.server.restores import WriteCommand
@@ -178,8 +178,7 @@ class Housekeeping:
         while True:
             await self._raise_level()
             due_ms = next_reap_ms(self._machine.reader)
-            now_ms = time.time_ns() // 1_000_000
-            is_due = due_ms is not None and due_ms <= now_ms
+            is_due = due_ms is not None and due_ms <= now_ms()
             # After a failed reap, wait: it would fail again at once.
             if is_due and not isinstance(await self._propose(KvReap()), Refused):
                 continue

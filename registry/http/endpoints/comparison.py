@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
-
 from registry.http.api import ApiRequest, Routes
 from registry.http.operations import Parameter
 from registry.http.params import DATACENTER
@@ -11,6 +9,7 @@ from registry.http.schemas.objects import ApiObject
 from registry.http.targets import validate_datacenter
 from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
 from registry.server.digests.findings import Comparison, ServerVerdict
+from registry.values.times import time_text
 
 routes = Routes()
 
@@ -90,5 +89,4 @@ def _server(server: ServerVerdict) -> ComparedServerObject:
 
 
 def _time(comparison: Comparison) -> str | None:
-    time = datetime.fromtimestamp(comparison.at_ms // 1000, UTC)
-    return time.isoformat().replace("+00:00", "Z") if comparison.id else None
+    return time_text(comparison.at_ms // 1000 * 1000) if comparison.id else None

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
@@ -14,6 +13,7 @@ from typing import Final
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.usage import NAME_BYTES_MAX, RecordingPermissions, UsageLog
 from registry.runtime.log_limiter import LogLimiter
+from registry.runtime.wall_clock import now_ms
 from registry.values.quote import quote
 
 logger = logging.getLogger("registry.agent.acl")
@@ -30,7 +30,7 @@ class PermissionsObserver:
 
     def __init__(self, *, observes: bool, count: Callable[..., None]) -> None:
         """`count` is `Metrics.count`."""
-        self.usage = UsageLog(lambda: time.time_ns() // 1_000_000)
+        self.usage = UsageLog(now_ms)
         self._observes, self._count = observes, count
         self._lock = threading.Lock()
         self._uncounted: Counter[tuple[str, str]] = Counter()

@@ -18,6 +18,7 @@ from registry.calls.base import CallHandlers
 from registry.errors import NoLeader, NotLeader, RegistryError, Rejected, StorageError, Unavailable
 from registry.runtime.single_flight import SingleFlight
 from registry.runtime.tasks import is_set_within
+from registry.runtime.wall_clock import now_ms
 from registry.server.consensus import ClusterConsensus
 from registry.server.digests.calls import (
     WAIT_S,
@@ -168,7 +169,7 @@ class Comparer:
 
     async def _compare(self, run: _Run) -> None:
         await self.consensus.mark(MARK + run.id.encode())
-        index, at_ms = self.local.index_of(run.id), time.time_ns() // 1_000_000
+        index, at_ms = self.local.index_of(run.id), now_ms()
         servers = self._server_ids()
         answers = await asyncio.gather(*(self._fetch(each, run) for each in servers))
         await self._exchange()  # this leader may have missed a comparison

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Coroutine, Iterable
 from itertools import takewhile
 from typing import IO, Any
@@ -15,6 +14,7 @@ from registry.agent.snapshot_file import STATE_BYTES_MAX, ConvertState, spool
 from registry.calls.dumps import DumpCall
 from registry.errors import Corrupt
 from registry.runtime.background import Throttle
+from registry.runtime.wall_clock import now_ms
 from registry.state.authority import AUTHORITY_KEY
 from registry.state.backup.consul.importer import Destination
 from registry.state.backup.dump import Pair, StateDump, read_dump, write_dump
@@ -42,7 +42,7 @@ def convert(
 
     if type(index := meta.get("Index")) is not int:
         raise Corrupt("meta.json has no index")
-    dump, batch, now_ms = spool(), Batch(), time.time_ns() // 1_000_000
+    dump, batch, began_ms = spool(), Batch(), now_ms()
     try:
         with scratch_store(2 * STATE_BYTES_MAX) as store:
             report = convert_state(
@@ -51,7 +51,7 @@ def convert(
                 SCHEMA.modules,
                 destination,
                 index=index,
-                now_ms=now_ms,
+                now_ms=began_ms,
                 throttle=throttle,
             )
             for key, value in kept:
