@@ -77,6 +77,7 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
     """Reports in which epoch an agent has synced, and waits for another one."""
 
     method = "sync-report"
+    takes_s = REPORT_WAIT_S
     level = RELEASE_LEVEL
     authorize = any_token  # the handler checks the proof
     ignores_token = True
@@ -88,10 +89,6 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
     absent: tuple[str, ...] = ()
     #: Those that the agent has, for `registry.agent.self_checks.tokens`.
     tokens: dict[TokenKind, str] = msgspec.field(default_factory=dict)
-
-    @property
-    def takes_s(self) -> float:
-        return REPORT_WAIT_S
 
 
 class WithdrawCall(LeaderCall[None], frozen=True, array_like=True):
@@ -170,6 +167,7 @@ class WarmUpCall(LeaderCall[Warm], frozen=True, array_like=True):
     """Waits until the leader's catalog has warmed up."""
 
     method = "warm-up"
+    takes_s = REPORT_WAIT_S
     level = RELEASE_LEVEL
     authorize = needs("operator", "write")
 
@@ -177,7 +175,3 @@ class WarmUpCall(LeaderCall[Warm], frozen=True, array_like=True):
     former_cluster: str = ""
     #: A follower that has restarted since a loss does not know of it, and would give up too soon.
     knows_loss: bool = False
-
-    @property
-    def takes_s(self) -> float:
-        return REPORT_WAIT_S

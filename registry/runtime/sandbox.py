@@ -69,7 +69,7 @@ async def in_sandbox(team: str, function: Callable[[*Arguments], T], *arguments:
     job = _encode_job(function, arguments)
     loop = asyncio.get_running_loop()
     if (queue := _queues.get(id(loop))) is None:
-        queue = _queues[id(loop)] = _FairQueue(loop)
+        queue = _queues[id(loop)] = _Jobs(loop)
     reply = await queue.run(team, job)
     if reply.kind != "result":
         raise _ERRORS[reply.kind](reply.error)
@@ -88,7 +88,7 @@ def _is_costly(reply: Reply) -> bool:
     return reply.is_last or reply.cpu_s >= COSTLY_CPU_S
 
 
-class _FairQueue:
+class _Jobs:
     """The jobs of one event loop. It exists while it has jobs or marked teams."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -128,7 +128,7 @@ class _FairQueue:
         del self._marked[team]
 
 
-_queues: WeakValueDictionary[int, _FairQueue] = WeakValueDictionary()
+_queues: WeakValueDictionary[int, _Jobs] = WeakValueDictionary()
 
 # Each child has a thread that starts it, talks to it and collects it. So no event loop waits for a
 # process, and all event loops share the children.

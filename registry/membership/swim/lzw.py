@@ -22,7 +22,6 @@ from registry.errors import RemoteProtocolError
 
 _CLEAR = 256
 _END = 257
-_FIRST_FREE = 258
 _WIDTH_MIN = 9
 _WIDTH_MAX = 12
 _TABLE_FULL = (1 << _WIDTH_MAX) - 1

@@ -194,11 +194,13 @@ class Lane:
 class Lanes(dict[Urgency, Lane]):
     """The lanes of one event loop. They last as long as a port refers to them."""
 
-    #: New TLS connections, whose urgency is not known yet.
-    handshakes: Lane
-
     def __init__(self) -> None:
         super().__init__()
+        self[Urgency.VITAL] = Lane(VITAL_WAIT_S_MAX)
+        self[Urgency.USUAL] = Lane(WAIT_S_MAX)
+        self[Urgency.BLOCKING] = Lane(math.inf)
+        #: New TLS connections, whose urgency is not known yet.
+        self.handshakes = Lane(HANDSHAKE_WAIT_S_MAX, HANDSHAKES_AT_ONCE)
         self.long_reads = Slots(_LONG_READS_MAX)
 
 
@@ -209,8 +211,4 @@ def running_lanes() -> Lanes:
     key = id(asyncio.get_running_loop())
     if (lanes := _lanes.get(key)) is None:
         lanes = _lanes[key] = Lanes()
-        lanes[Urgency.VITAL] = Lane(VITAL_WAIT_S_MAX)
-        lanes[Urgency.USUAL] = Lane(WAIT_S_MAX)
-        lanes[Urgency.BLOCKING] = Lane(math.inf)
-        lanes.handshakes = Lane(HANDSHAKE_WAIT_S_MAX, HANDSHAKES_AT_ONCE)
     return lanes
