@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from registry.values.quote import quote
+from registry.values.quote import first_few, quote
 
 
 @pytest.mark.parametrize(
@@ -22,3 +22,10 @@ from registry.values.quote import quote
 )
 def test_quote(text: str | bytes, quoted: str) -> None:
     assert quote(text) == quoted
+
+
+@pytest.mark.parametrize(
+    ("names", "text"), [("a", "a"), ("ab", "a, b"), ("abc", "a, b and 1 more")]
+)
+def test_a_long_list_is_cut(names: str, text: str) -> None:
+    assert first_few(list(names), 2) == text
