@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from datetime import datetime
-from statistics import fmean
 from typing import Final
 
 import msgspec
@@ -74,8 +73,8 @@ class InstanceState(Fact, frozen=True):
 
 class ServiceState(Fact, frozen=True):
     """`healthy` includes `warning`. `since` is the latest change among the instances with the
-    worst status, and `cause` is the check of that instance. `availability` is the average of
-    the instances, each with that of its worst check. `recovery` is the check that recovered last.
+    worst status, and `cause` is the check of that instance. `availability` is the share of the
+    last day in which it had a healthy instance. `recovery` is the check that recovered last.
     """
 
     name: str
@@ -136,7 +135,7 @@ def deciding_first(checks: Iterable[CheckState]) -> list[CheckState]:
             URGENCY[each.status],
             not each.is_notable,
             not each.recovered,
-            _seconds(each.since),
+            seconds_of(each.since),
         ),
     )
 
@@ -166,19 +165,20 @@ def instance_state(
         )
     status, since = (checks[0].status, checks[0].since) if checks else (PASSING, None)
     if status == PASSING:  # it passes since its last check does
-        since = max((each.since for each in checks), key=_seconds, default=None)
+        since = max((each.since for each in checks), key=seconds_of, default=None)
     return InstanceState(service, service_id, node, address, status, since, checks)
 
 
-def service_state(instances: Sequence[InstanceState]) -> ServiceState:
+def service_state(
+    instances: Sequence[InstanceState], availability: float | None = None
+) -> ServiceState:
     counts = Counter(each.status for each in instances)
     status = min(counts, key=URGENCY.__getitem__)
     in_use = [check for each in instances if each.status != MAINTENANCE for check in each.checks]
     flapping = next((check for check in in_use if check.flapping), None)
     recovered = (check for check in in_use if check.recovered)
     worst = (each for each in instances if each.status == status)
-    latest = max(worst, key=lambda each: _seconds(each.since))
-    shares = [share for each in instances if (share := _availability(each)) is not None]
+    latest = max(worst, key=lambda each: seconds_of(each.since))
     healthy = counts[PASSING] + counts[WARNING]
     return ServiceState(
         name=instances[0].service,
@@ -190,9 +190,9 @@ def service_state(instances: Sequence[InstanceState]) -> ServiceState:
         maintenance=counts[MAINTENANCE],
         flapping=flapping is not None,
         since=latest.since,
-        availability=fmean(shares) if shares else None,
+        availability=availability,
         cause=flapping if status == PASSING else latest.checks[0],
-        recovery=max(recovered, key=lambda each: _seconds(each.since), default=None),
+        recovery=max(recovered, key=lambda each: seconds_of(each.since), default=None),
     )
 
 
@@ -220,22 +220,17 @@ def triage(services: Iterable[ServiceState], nodes: Iterable[CheckState]) -> Tri
         failing_nodes=[each for each in nodes if each.is_notable and each.status != MAINTENANCE],
         recovered_services=sorted(
             (each for each in others if each.recovery),
-            key=lambda each: -_seconds(each.recovery.since if each.recovery else None),
+            key=lambda each: -seconds_of(each.recovery.since if each.recovery else None),
         ),
         recovered_nodes=sorted(
             (each for each in nodes if each.recovered and not each.is_notable),
-            key=lambda each: -_seconds(each.since),
+            key=lambda each: -seconds_of(each.since),
         ),
         services_in_maintenance=[each for each in others if each.maintenance],
         nodes_in_maintenance=[each for each in nodes if each.status == MAINTENANCE],
     )
 
 
-def _availability(instance: InstanceState) -> float | None:
-    shares = (each.availability for each in instance.checks)
-    return min((share for share in shares if share is not None), default=None)
-
-
-def _seconds(time: datetime | None) -> float:
+def seconds_of(time: datetime | None) -> float:
     """An unknown time counts as long ago."""
     return time.timestamp() if time else 0

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import capacity, screen
 from registry.cli.on_call.capacity import STYLES, capacity_text, check_text, service_row
@@ -34,7 +36,11 @@ def health(call: Invocation) -> int:
         if not entries and (name or reader.incomplete):
             raise CommandError(screen.plain(no_instances_text(reader, name)))
         instances = capacity.instance_states(entries, capacity.read_histories(reader, name))
-    services = capacity.service_states(instances)
+        services = capacity.service_states(instances)
+        if call.wants_json:  # only the servers know the availability
+            rows = reader.optional("/v1/internal/ui/health/services", {"service": name or None})
+            shares = {each["Name"]: each["Availability"] for each in rows or ()}
+            services = [replace(each, availability=shares.get(each.name)) for each in services]
     if call.wants_json:
         reader.print_json({"Services": services} | ({"Instances": instances} if name else {}))
     else:

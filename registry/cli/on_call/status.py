@@ -11,12 +11,14 @@ import msgspec
 from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.on_call import blocked, capacity, overrides, screen
 from registry.cli.on_call.capacity import Histories, check_text, check_title, service_row
+from registry.cli.on_call.causes import print_causes, read_diagnosis
 from registry.cli.on_call.comparison import has_difference, print_comparison, read_comparison
 from registry.cli.on_call.health import exit_status, no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.cli.on_call.servers import UNHEALTHY, UNKNOWN, ServerState, read_servers
 from registry.client import ApiError
-from registry.values.capacity import CheckState, Fact, ServiceState, Triage, deciding_first, triage
+from registry.values.capacity import CheckState, Fact, ServiceState, deciding_first, triage
+from registry.values.causes import Diagnosis
 from registry.values.findings import SERVERS, Finding
 from registry.values.goflags import switch
 
@@ -49,7 +51,7 @@ _ABSENCES = {
 }
 
 
-class Report(Triage, frozen=True):
+class Report(Diagnosis, frozen=True):
     """`leader` is a name or an address, and "" if there is none. `problems` are those of the
     servers, with the next step. `services` is the number of all; None if they cannot be read.
     `comparison` is the response of `/v1/operator/compare`, or None with a `comparison_error`.
@@ -91,8 +93,8 @@ class Report(Triage, frozen=True):
 )
 def status(call: Invocation) -> int:
     """Shows the agent's datacenter on one screen: the leader, the servers and whether their states
-    are equal, the findings of the self-checks with their remedies, failing services by their lost
-    capacity, failing nodes, overrides, maintenance, and what has recovered in the last hour.
+    are equal, the findings of the self-checks with their remedies, the causes of failures by their
+    harm to services, overrides, maintenance, and what has recovered in the last hour.
     Without a leader, it shows stale data and says so. It judges only what the token may read, and
     names what it cannot check.
 
@@ -115,6 +117,9 @@ def status(call: Invocation) -> int:
 
 def _read_report(reader: Reader) -> Report:
     services, nodes, histories = _read_catalog(reader)
+    found = triage(services or (), nodes)
+    if any(msgspec.structs.astuple(found)):
+        found = read_diagnosis(reader) or found
     if reader.leader:  # those reads may have waited for the election of another one
         reader.find_leader()
     servers = read_servers(reader, histories)
@@ -122,7 +127,7 @@ def _read_report(reader: Reader) -> Report:
     absences = _read_absences(reader)
     answering = {each.node for each in absences if each.reason == "no-gossip"}
     return Report(
-        **msgspec.structs.asdict(triage(services or (), nodes)),
+        **{"causes": [], **msgspec.structs.asdict(found)},
         leader=next((each.title for each in servers if each.leader), reader.leader),
         servers=servers,
         problems=_server_problems(reader, [each for each in servers if each.name not in answering]),
@@ -205,16 +210,20 @@ def _print_report(report: Report, rows_max: int | None) -> None:
         screen.say("Services: unknown", screen.YELLOW)
     else:
         failing = len(report.failing_services)
-        screen.say(f"Services: {failing or 'none'} of {report.services} failing")
+        screen.say(f"Services: {report.services} registered, {failing or 'none'} failing")
     _print_findings(report.findings, rows_max)
+    print_causes(report.causes, rows_max)
+    if not report.causes:  # the agent cannot tell them
+        screen.say_section(
+            "Failing services", list(map(service_row, report.failing_services)), rows_max
+        )
+        screen.say_section("Failing nodes", list(map(_node_row, report.failing_nodes)), rows_max)
     recovered = [_recovery_row(each.node, each) for each in report.recovered_nodes] + [
         _recovery_row(each.name, each.recovery)
         for each in report.recovered_services
         if each.recovery
     ]
     for title, rows in (
-        ("Failing services", list(map(service_row, report.failing_services))),
-        ("Failing nodes", list(map(_node_row, report.failing_nodes))),
         ("Absent nodes that count as healthy", list(map(_absence_row, report.absent_nodes))),
         (blocked.TITLE, [(screen.YELLOW, each.cells()) for each in report.not_synced]),
         (overrides.TITLE, list(map(overrides.row, report.overrides))),

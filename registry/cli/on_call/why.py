@@ -11,6 +11,7 @@ import msgspec
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import blocked, capacity, external_checks, leases, overrides, screen
 from registry.cli.on_call.capacity import Histories, check_text
+from registry.cli.on_call.causes import print_causes, read_diagnosis
 from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.client import ApiError, key_path
@@ -59,7 +60,7 @@ def why(call: Invocation) -> int:
     """Lists each instance of a service, and why DNS and a health query with ?passing return it or
     not. NAME is a service or its DNS name. DNS is judged by the settings and the DNS token of the
     agent that is asked, so ask the one that the client uses. The health query is judged with your
-    token.
+    token. It also names the causes of failures, and a related change that came shortly before.
 
     The exit status is 2 if DNS returns no instance, 3 if it leaves out some, and 1 for an error. A
     drain, maintenance, the weight 0 and a preferred zone are no cause for 3. If the agent serves no
@@ -93,6 +94,9 @@ def why(call: Invocation) -> int:
         rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
         overdue = leases.doubts_of(reader, service, entries)
         steered = overrides.concerning(overrides.read_overrides(reader, service), entries)
+        is_troubled = any(check.is_notable for each in rows for check in each.instance.checks)
+        diagnosis = read_diagnosis(reader, rows[0].instance.service) if is_troubled else None
+    causes = diagnosis.causes if diagnosis else []
     narrowed = {"tag": tag, "dc": reader.datacenter}
     query = f"{path}?passing" + "".join(
         f"&{key}={quote(value, errors='surrogateescape')}"
@@ -107,6 +111,7 @@ def why(call: Invocation) -> int:
                 "DNS": about,
                 "Query": query,
                 "Instances": rows,
+                "Causes": causes,
                 "Overrides": steered,
                 "NotSynced": not_synced,
                 "OverdueLeases": overdue,
@@ -115,6 +120,7 @@ def why(call: Invocation) -> int:
         )
     else:
         _print(rows, dns, query)
+        print_causes(causes)
         screen.say_section(overrides.TITLE, list(map(overrides.row, steered)))
         _print_section(blocked.TITLE, [each.cells() for each in not_synced])
         _print_section(leases.TITLE, [each.cells() for each in overdue])

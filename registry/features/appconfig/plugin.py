@@ -31,7 +31,7 @@ def registry_migration() -> Migrate:
 @state_hook
 def registry_state() -> list[ModuleType]:
     from registry.features.appconfig.releases import applications, applying, purging, queries
-    from registry.features.appconfig.rollouts import commands, confirmations, evidence
+    from registry.features.appconfig.rollouts import commands, confirmations, evidence, hints
     from registry.features.appconfig.rollouts import queries as rollout_queries
     from registry.features.appconfig.rollouts import storage as rollout_storage
     from registry.features.appconfig.serving import instances, query, recording, status
@@ -39,7 +39,7 @@ def registry_state() -> list[ModuleType]:
 
     return [
         *(objects, releases, secrets, reports),
-        *(rollout_storage, evidence, commands, confirmations, rollout_queries),
+        *(rollout_storage, evidence, commands, confirmations, rollout_queries, hints),
         *(applying, purging, queries, applications),
         *(instances, query, recording, status),
     ]

@@ -117,7 +117,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
             return _empty_index(reader), TimelinePage([], False)
         fitting = self._in_order(permissions, reader)
         if self._omits_keys(permissions):
-            fitting = (each for each in fitting if _may_list(permissions, each))
+            fitting = (each for each in fitting if may_list(permissions, each))
         shown = (shown_entry(permissions, entry) for entry in fitting)
         limit = min(max(self.limit, 0), LIMIT_MAX)
         found = list(islice(filter(None, shown), limit + 1))
@@ -200,7 +200,7 @@ def shown_entry(permissions: Permissions, entry: Entry) -> Entry | None:
     return replace(entry, author=shown_author(permissions, entry.author))
 
 
-def _may_list(permissions: Permissions, entry: Entry) -> bool:
+def may_list(permissions: Permissions, entry: Entry) -> bool:
     return entry.kind not in KEY_KINDS or permissions.allows("key", entry.key, "list")
 
 

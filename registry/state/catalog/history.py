@@ -9,6 +9,7 @@ one when its status changes.
 from __future__ import annotations
 
 import math
+from itertools import pairwise
 from typing import Any, Final
 
 import msgspec
@@ -18,7 +19,7 @@ from registry.state.catalog.records import fold
 from registry.state.level import HISTORY_LEVEL, RELEASE_LEVEL, has_level
 from registry.state.tables import Table
 from registry.storage.store import Reader
-from registry.values.capacity import CheckPast
+from registry.values.capacity import CheckPast, CheckState
 from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node
 from registry.values.times import time_of
 
@@ -35,6 +36,11 @@ CHANGES_MAX: Final = 50
 
 #: A new check is critical until its first result. Up to this long, that is no downtime.
 START_MS_MAX: Final = 5 * 60 * 1000
+
+
+def day_start_ms(now_ms: int) -> int:
+    """The start of the time that availability covers."""
+    return (now_ms // HOUR_MS - _HOURS) * HOUR_MS
 
 
 class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
@@ -55,7 +61,7 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
 
     def past(self, status: str, now_ms: int) -> CheckPast:
         """The past of a check that has `status` at `now_ms`."""
-        known_ms = now_ms - max(self.first_ms, (now_ms // HOUR_MS - _HOURS) * HOUR_MS)
+        known_ms = now_ms - max(self.first_ms, day_start_ms(now_ms))
         down_ms = sum(self._downtime(status, now_ms).values())
         # A new check is critical until its first result. That change is no recovery.
         has_failed = down_ms > 0 and len(self.changes_ms) > 1
@@ -68,6 +74,27 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
             flapping=self.is_flapping(now_ms),
             recovered=status == PASSING and has_failed and self.since_ms > now_ms - HOUR_MS,
         )
+
+    def critical_shares(self, now_ms: int) -> list[tuple[int, float]]:
+        """The start of each period before `since_ms`, and the share of it that was critical.
+
+        Former statuses are not stored, but the downtime of an hour mostly tells them. Where it does
+        not, it is spread over the periods that may have been critical.
+        """
+        shares: list[tuple[int, float]] = []
+        known_ms = self.changes_ms[0] if len(self.changes_ms) == CHANGES_MAX else 0
+        for hour, down_ms in sorted(self._downtime(PASSING, now_ms).items()):
+            start = max(hour * HOUR_MS, self.first_ms)
+            end = min((hour + 1) * HOUR_MS, self.since_ms)
+            changes = (at for at in self.changes_ms if start < at < end)
+            periods = [(at, to - at) for at, to in pairwise((start, *changes, end))]
+            possible = [(at, ms) for at, ms in periods if ms <= down_ms or at < known_ms]
+            guesses = (periods[::-2], periods[-2::-2], *([each] for each in periods))
+            fitting = {tuple(it) for it in guesses if sum(ms for _, ms in it) == down_ms}
+            down = fitting.pop() if len(fitting) == 1 else possible
+            share = down_ms / max(1, down_ms, sum(ms for _, ms in down))
+            shares += [*((each[0], share * (each in down)) for each in periods), (end, 0)]
+        return shares
 
     def ended(self, status: str, now_ms: int) -> CheckHistory:
         """The history after a change from `status` to another."""
@@ -88,7 +115,7 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
 _HISTORIES: Final = Table("catalog.check-history", CheckHistory)
 
 
-def history_of(reader: Reader, check: Check) -> CheckHistory | None:
+def history_of(reader: Reader, check: Check | CheckState) -> CheckHistory | None:
     return _HISTORIES.get(reader, fold(check.node), fold(check.check_id))
 
 

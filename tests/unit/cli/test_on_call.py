@@ -129,19 +129,18 @@ def cells(text: str) -> list[list[str]]:
     return [re.split(r"\s{2,}", line.strip()) for line in lines if line]
 
 
-def test_status_ranks_by_lost_capacity_and_keeps_maintenance_apart(run: RunCommand) -> None:
+def test_status_ranks_causes_by_harm_and_keeps_maintenance_apart(run: RunCommand) -> None:
     done = run("status")
     assert (done.status, done.err) == (2, "")
     rows = cells(done.out)
-    assert [row[:2] for row in rows[rows.index(["Failing services:"]) :]] == [
-        ["Failing services:"],
-        ["payments", "0 of 2 healthy"],
-        ["batch", "0 of 1 healthy, 1 in maintenance"],
-        ["web", "3 of 6 healthy, 1 with a warning, 1 in maintenance"],
-        ["api", "2 of 3 healthy"],
-        ["cache", "1 of 1 healthy, 1 with a warning"],
-        ["Failing nodes:"],
-        ["dead", "critical"],
+    assert [row[:2] for row in rows[rows.index(["Causes:"]) :]] == [
+        ["Causes:"],
+        ["node planned", "affects 1 service"],
+        ["node dead", "affects 2 services"],
+        ["service payments", "0 of 2 healthy"],
+        ["service api", "2 of 3 healthy"],
+        ["service web", "3 of 6 healthy"],
+        ["service cache", "1 of 1 healthy"],
         ["Not synced to the catalog:"],  # it has no agent token
         ["test-node", "node test-node"],
         ["Nodes in maintenance:"],
@@ -315,7 +314,7 @@ def test_maintenance_is_a_failure_only_if_nothing_is_left(run: RunCommand) -> No
 
 def test_a_narrow_token_is_told_that_it_sees_a_part(run: RunCommand, site: Site) -> None:
     done = run("status", f"-token={site.narrow_token}")
-    assert ["Services: none of 1 failing"] in cells(done.out)
+    assert ["Services: 1 registered, none failing"] in cells(done.out)
     assert "1 hidden from this token" in done.out
     assert (done.status, "ACLs hide results" in done.err) == (0, True)
     for command in ("health", "why"):

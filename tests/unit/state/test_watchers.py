@@ -33,7 +33,7 @@ from registry.features.appconfig.store.reports import bucket_of
 from registry.features.appconfig.store.secrets import ReadSecrets
 from registry.features.console.state.agent_actions import ActionsOfNode
 from registry.features.console.state.catalog_search import CatalogSearch
-from registry.features.console.state.health import NodeStates, ServiceStates
+from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
 from registry.features.console.state.overview import KvCount, LockWaits
 from registry.features.console.state.search import KvSearch
 from registry.features.console.state.times import ChangeTimes
@@ -85,6 +85,7 @@ from registry.state.catalog.queries import (
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.cluster import GetOrigin
 from registry.state.freeze import GetFreeze
+from registry.state.hints import FindHints
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet, KvReap
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
@@ -251,7 +252,9 @@ NEVER_BLOCKING = {
     ChangeTimes,
     CheckRecords,
     IsRecording,
+    FindHints,
     NodeStates,
+    NodeZones,
     ServiceStates,
     LockWaits,
     *(ReadSourcesAsOf, CheckReports, GetRelease, ReadSecrets),

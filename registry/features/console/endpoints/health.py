@@ -2,25 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
+from itertools import chain, islice
+from typing import Any, Final
 
 import msgspec
 
-from registry.features.console.state.health import NodeStates, ServiceStates
+from registry.errors import ServerTooOld
+from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, encode_json
+from registry.http.hints import read_hints
 from registry.http.long_responses import set_list
-from registry.http.operations import INDEX_HEADERS, SuccessResponse
+from registry.http.operations import INDEX_HEADERS, Parameter, SuccessResponse
 from registry.http.params import READ
 from registry.http.reads import ask, read_response
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.wall_clock import now_ms
 from registry.state.base import Query, ReadResult
+from registry.state.hints import FAILURES_MAX
 from registry.state.pages import Pages
 from registry.values.capacity import CheckState, ServiceState, Triage, triage
+from registry.values.catalog import CRITICAL, fold
+from registry.values.causes import (
+    Diagnosis,
+    ExaminedService,
+    Failure,
+    failure_of,
+    find_causes,
+    samples,
+)
 
 routes = Routes(is_namespaced=True)
+
+_SERVICE: Final = Parameter("service", "Only this service.")
+_HARMED: Final = Parameter("service", "Only the causes that harm this service.")
 
 
 async def _read(request: ApiRequest, query: Query) -> ReadResult:
@@ -31,33 +47,40 @@ def _unchanged(row: object) -> object:
     return row
 
 
-async def _list(request: ApiRequest, query: Query) -> ReadResponse[list[Any]]:
+async def _list(
+    request: ApiRequest, query: Query, view: Callable[[Any], object]
+) -> ReadResponse[list[Any]]:
     meta = await _read(request, query)
     response = read_response(query, meta, list[Any]())
-    await set_list(response, meta.value, _unchanged)
+    await set_list(response, meta.value, view)
     return response
 
 
-@routes.get("/v1/internal/ui/health/services", *READ)
+@routes.get("/v1/internal/ui/health/services", *READ, _SERVICE)
 async def service_states(request: ApiRequest) -> ReadResponse[list[ServiceState]]:
     """List the services with their healthy instances, their last change and their availability.
 
     What changes with time alone may be a minute old.
     """
-    request.declare(subjects.of_service(""))
-    return await _list(request, ServiceStates(now_ms=now_ms()))
+    request.declare(subjects.of_service(name := _SERVICE.of(request)))
+    return await _list(request, ServiceStates(now_ms=now_ms(), name=name), ExaminedService.summary)
 
 
 @routes.get("/v1/internal/ui/health/nodes", *READ)
 async def node_states(request: ApiRequest) -> ReadResponse[list[CheckState]]:
     """List the deciding check of each node that does not pass, flaps or has recovered."""
     request.declare(subjects.of_node(""))
-    return await _list(request, NodeStates(now_ms=now_ms()))
+    return await _list(request, NodeStates(now_ms=now_ms()), _unchanged)
 
 
-@routes.get("/v1/internal/ui/health/triage", *READ, SuccessResponse(Triage, headers=INDEX_HEADERS))
+@routes.get(
+    "/v1/internal/ui/health/triage",
+    *READ,
+    _HARMED,
+    SuccessResponse(Diagnosis, headers=INDEX_HEADERS),
+)
 async def triage_of_all(request: ApiRequest) -> ApiResponse:
-    """List failing services by their lost capacity, failing nodes, recoveries and maintenance.
+    """List the causes of failures by their harm, what fails, recoveries and maintenance.
 
     `registry status` shows the same lists.
     """
@@ -66,15 +89,51 @@ async def triage_of_all(request: ApiRequest) -> ApiResponse:
     services = await _read(request, query)
     nodes = await _read(request, NodeStates(now_ms=query.now_ms))
 
+    failing: dict[str, ExaminedService] = {}
+    harmed = fold(_HARMED.of(request))
+
+    def summary(service: ExaminedService) -> ServiceState:
+        if service.is_failing:
+            failing[service.name] = service
+        return service.summary()
+
+    def examine(throttle: Throttle) -> tuple[Triage, list[Failure]]:
+        found = triage(
+            map(summary, throttle.through(_rows(services))), throttle.through(_rows(nodes))
+        )
+        worst_first = (failing[each.name] for each in throttle.through(found.failing_services))
+        failures = chain(
+            (failure for each in worst_first for failure, _ in samples(each)),
+            (failure_of(each, nodes.index) for each in found.failing_nodes),
+        )
+        return found, list(islice(failures, FAILURES_MAX))
+
+    found, failures = await in_background(examine)
+    hints = await read_hints(request, failures)
+    places = await _read_zones(request, found.failing_nodes)
+
     def encode(throttle: Throttle) -> dict[str, list[msgspec.Raw]]:
-        found = triage(throttle.through(_rows(services)), throttle.through(_rows(nodes)))
-        lists = zip(Triage.__struct_encode_fields__, msgspec.structs.astuple(found), strict=True)
+        zones = {fold(each.node): each.locality for each in throttle.through(places)}
+        causes = find_causes(throttle.through(failing.values()), found.failing_nodes, zones, hints)
+        if harmed:
+            causes = [it for it in causes if any(fold(each.name) == harmed for each in it.services)]
+        lists = (*msgspec.structs.astuple(found), causes)
         return {
             name: [msgspec.Raw(encode_json(row)) for row in throttle.through(rows)]
-            for name, rows in lists
+            for name, rows in zip(Diagnosis.__struct_encode_fields__, lists, strict=True)
         }
 
     return read_response(query, services, await in_background(encode))
+
+
+async def _read_zones(request: ApiRequest, failing: list[CheckState]) -> Iterable[Any]:
+    """Zones matter only if several nodes are down."""
+    if sum(each.status == CRITICAL for each in failing) <= 1:
+        return ()
+    try:
+        return _rows(await _read(request, NodeZones()))
+    except ServerTooOld:
+        return ()
 
 
 def _rows(meta: ReadResult) -> Iterable[Any]:

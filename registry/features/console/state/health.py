@@ -10,20 +10,24 @@ from functools import lru_cache, partial
 from itertools import groupby
 from typing import Final
 
-from msgspec.structs import replace
+import msgspec
+from msgspec.structs import astuple, replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.state.acl.declarations import any_token, unfiltered
+from registry.features.console.state.availability import availability
+from registry.state.acl.declarations import any_token, rows_where, unfiltered
 from registry.state.base import Listing
 from registry.state.catalog.health import AllHealth, ServiceHealth, health_of
 from registry.state.catalog.history import past_of
 from registry.state.catalog.permissions import may_read_check, may_read_node, may_read_service
-from registry.state.catalog.records import INSTANCES, NODE_CHECKS, fold, node_level_checks
+from registry.state.catalog.records import INSTANCES, NODE_CHECKS, NODES, fold, node_level_checks
+from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values import capacity
-from registry.values.capacity import CheckState, InstanceState, ServiceState
-from registry.values.catalog import Check, InstanceHealth
-from registry.values.traffic import is_weightless
+from registry.values.capacity import CheckState, InstanceState
+from registry.values.catalog import Check, InstanceHealth, Locality
+from registry.values.causes import ExaminedService, Symptom, explaining_check, failure_of
+from registry.values.traffic import is_weightless, locality_of
 
 #: Outputs are cut to this many characters. The pages of a service and a node have all of them.
 OUTPUT_MAX: Final = 512
@@ -45,12 +49,12 @@ class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return _hides_all_instances(permissions) or (bool(self.name) and self.may_hide(permissions))
 
-    def rows(self, reader: Reader) -> Generator[ServiceState, None, int]:
+    def rows(self, reader: Reader) -> Generator[ExaminedService, None, int]:
         return self.rows_as(ALL_PERMISSIONS, reader)
 
     def rows_as(
         self, permissions: Permissions, reader: Reader
-    ) -> Generator[ServiceState, None, int]:
+    ) -> Generator[ExaminedService, None, int]:
         judge = partial(_judged, permissions, reader, self.now_ms)
 
         @lru_cache(_CACHED_NODES_MAX)
@@ -70,7 +74,7 @@ class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
         else:
             instances = _readable_instances(permissions, reader)
         for _, group in groupby(instances, key=lambda each: fold(each.service.name)):
-            yield capacity.service_state(list(map(state, group)))
+            yield _examined(reader, [(each, state(each)) for each in group], self.now_ms)
         return AllHealth().index(reader)
 
 
@@ -100,6 +104,41 @@ class NodeStates(Listing, tag="node-states", frozen=True, kw_only=True):
             if states and (states[0].is_notable or states[0].recovered):
                 yield states[0]
         return AllHealth().index(reader)
+
+
+class NodeZone(msgspec.Struct, frozen=True, array_like=True):
+    node: str
+    locality: Locality
+
+
+class NodeZones(Listing, tag="node-zones", frozen=True, kw_only=True):
+    """Where each node runs."""
+
+    level = RELEASE_LEVEL
+    filtered_by = ("node",)
+    authorize = any_token
+    visible = rows_where(may_read_node)
+
+    def rows(self, reader: Reader) -> Generator[NodeZone, None, int]:
+        for each in NODES.scan(reader):
+            yield NodeZone(each.node, locality_of(each))
+        return AllHealth().index(reader)
+
+
+def _examined(
+    reader: Reader, instances: list[tuple[InstanceHealth, InstanceState]], now_ms: int
+) -> ExaminedService:
+    states = [state for _, state in instances]
+    service = capacity.service_state(states, availability(reader, states, now_ms))
+    examined = ExaminedService(*astuple(service))
+    for found, state in instances if service.is_failing else ():
+        if check := explaining_check(state, service):
+            indexes = (
+                each.modify_index for each in found.checks if each.check_id == check.check_id
+            )
+            failure = failure_of(check, next(indexes, 0), state.service, state.id)
+            examined.symptoms.append(Symptom(failure, check))
+    return examined
 
 
 def _hides_all_instances(permissions: Permissions) -> bool:

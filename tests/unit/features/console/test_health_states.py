@@ -109,24 +109,24 @@ def test_a_check_that_has_calmed_down_can_flap_again() -> None:
 
 def report(replica: Replica, node: str, status: str, then_ms: int = 0) -> None:
     """Register an instance of `web` with this status, and let some time pass."""
-    check = Check(check_id="c", name="c", service_id="web", status=status)
+    check = Check(check_id="c", name="c", service_id="web", status=status, output="said")
     service = Service(id="web", name="web")
     replica.apply(Register(node=node, address="10.0.0.1", service=service, checks=(check,)))
     replica.now_ms += then_ms
 
 
-def test_a_short_failure_is_a_recovery_for_an_hour_and_lowers_the_availability() -> None:
+def test_a_short_failure_is_a_recovery_for_an_hour() -> None:
     replica = newest_replica()
     report(replica, "a", "passing")
     report(replica, "b", "passing", 270_000)
     report(replica, "a", "critical", 30_000)
     report(replica, "a", "passing")
     (web,) = replica.ask(ServiceStates(now_ms=replica.now_ms))
-    assert (web.status, web.availability) == ("passing", pytest.approx(0.95))
+    assert (web.status, web.availability) == ("passing", 1)
     assert (web.recovery.node, web.recovery.downtime_s) == ("a", 30)
     assert web.since == web.recovery.since == time_of(replica.now_ms)
     (web,) = replica.ask(ServiceStates(now_ms=replica.now_ms + HOUR_MS))
-    assert (web.recovery, web.availability < 1) == (None, True)
+    assert web.recovery is None
 
 
 @pytest.mark.parametrize("statuses", ["critical passing", "passing warning passing"])
@@ -137,13 +137,35 @@ def test_a_start_and_the_end_of_a_warning_are_no_recoveries(statuses: str) -> No
     assert replica.ask(ServiceStates(now_ms=replica.now_ms))[0].recovery is None
 
 
-def test_maintenance_does_not_lower_the_availability() -> None:
+def test_a_service_that_is_all_in_maintenance_is_not_available() -> None:
     replica = newest_replica()
     report(replica, "a", "passing")
     planned = Check(check_id="_node_maintenance", name="m", status="critical")
     replica.apply(Register(node="a", address="10.0.0.1", checks=(planned,)))
     (web,) = replica.ask(ServiceStates(now_ms=replica.now_ms + HOUR_MS))
-    assert (web.status, web.healthy, web.availability) == ("critical", 0, 1)
+    assert (web.status, web.healthy, web.availability) == ("critical", 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("minutes", "share"),
+    [
+        (["+--+++", "+++--+"], 1),  # they fail by turns
+        (["+--+++", "++---+"], 5 / 6),
+        (["+!---!++++-", "+------+++-"], 7 / 11),
+        (["--++"], 1),  # its predecessor may have served while it started
+        (["+--+", "   +"], 1),  # the second has replaced one whose past is unknown
+        (["++--", " +--"], 1 / 2),
+        (["+-" * 90], 1 / 2),  # more changes than a history keeps
+    ],
+)
+def test_availability_is_the_time_with_a_healthy_instance(minutes: list[str], share: float) -> None:
+    replica, statuses = newest_replica(), {"+": "passing", "!": "warning", "-": "critical"}
+    for signs in zip(*minutes, strict=True):
+        for node, sign in enumerate(signs):
+            if sign in statuses:
+                report(replica, f"n{node}", statuses[sign])
+        replica.now_ms += MINUTE
+    assert replica.ask(ServiceStates(now_ms=replica.now_ms))[0].availability == pytest.approx(share)
 
 
 async def test_the_caches_follow_every_change() -> None:

@@ -1,0 +1,92 @@
+"""Finds the change that may have caused a failure. Features know the changes, as a `HintSource`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Annotated, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.state.acl.declarations import any_token, unfiltered
+from registry.state.base import Query
+from registry.state.catalog.history import history_of
+from registry.state.catalog.records import node_level_checks
+from registry.state.level import RELEASE_LEVEL
+from registry.storage.store import Reader
+from registry.values.bounds import Bound
+from registry.values.catalog import CRITICAL, is_maintenance_id
+from registry.values.causes import NODE_LAG_MS, Failure, Hint
+
+FAILURES_MAX: Final = 2000
+
+#: Returns changes that concern a failure, came shortly before it, and are visible to the token.
+Finder = Callable[[Failure], Iterable[Hint]]
+
+
+class HintSource(NamedTuple):
+    """The decorator of a function that prepares a `Finder` for the failures of one query."""
+
+    prepare: Callable[[FindHints, Permissions, Reader], Finder]
+
+
+#: Those of the schema, which fills this list.
+HINT_SOURCES: Final[list[HintSource]] = []
+
+
+class FindHints(Query, tag="find-hints", frozen=True, kw_only=True):
+    """For each failure, the last change that concerns it, or None. It does not block."""
+
+    failures: Annotated[tuple[Failure, ...], Bound(max_length=FAILURES_MAX)] = ()
+    #: Omit the keys that the token may read but not list.
+    only_listable: bool = False
+
+    level = RELEASE_LEVEL
+    is_slow = True
+    authorize = any_token
+    visible = unfiltered
+
+    def under_key_list_policy(self) -> FindHints:
+        return replace(self, only_listable=True)
+
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return any(map(permissions.hides_some, ("key", "node", "service")))
+
+    def run(self, reader: Reader) -> tuple[int, list[Hint | None]]:
+        return self.run_as(ALL_PERMISSIONS, reader)
+
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Hint | None]]:
+        unexplained = tuple(
+            each
+            for each in self.failures
+            if _may_read(permissions, each) and not _is_of_failed_node(reader, each)
+        )
+        asked = replace(self, failures=unexplained)
+        finders = [each.prepare(asked, permissions, reader) for each in HINT_SOURCES if unexplained]
+        found = {}
+        for failure in unexplained:
+            hints = (hint for find in finders for hint in find(failure))
+            found[failure] = max(hints, key=lambda it: (it.time, it.release), default=None)
+        return 0, list(map(found.get, self.failures))
+
+
+def _is_of_failed_node(reader: Reader, failure: Failure) -> bool:
+    """Whether an instance has failed because its node was down, or was about to be found down."""
+    for check in node_level_checks(reader, failure.node) if failure.service else ():
+        if not is_maintenance_id(check.check_id) and (past := history_of(reader, check)):
+            until_ms = failure.time_ms + NODE_LAG_MS
+            steps = [
+                *past.critical_shares(past.since_ms),
+                (past.since_ms, check.status == CRITICAL),
+            ]
+            before = [share for at_ms, share in steps if at_ms <= failure.time_ms]
+            after = [share for at_ms, share in steps if failure.time_ms < at_ms <= until_ms]
+            if any(before[-1:] + after):
+                return True
+    return False
+
+
+def _may_read(permissions: Permissions, failure: Failure) -> bool:
+    return permissions.allows("node", failure.node, "read") and (
+        not failure.service or permissions.allows("service", failure.service, "read")
+    )
