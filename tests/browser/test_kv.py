@@ -47,7 +47,7 @@ def test_a_conflicting_change_is_shown_before_it_is_overwritten(page: Page, clie
     client.kv_put("own/shared", b"theirs")
     save = dialog.get_by_role("button", name="Save", exact=True)
     save.click()
-    expect(dialog).to_contain_text("Somebody else has saved this key meanwhile")
+    expect(dialog).to_contain_text("Somebody else has saved this key in the meantime")
     expect(dialog).to_contain_text("theirs")
     assert client.kv_get("own/shared") == b"theirs"
     save.click()

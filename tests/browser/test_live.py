@@ -36,7 +36,7 @@ def test_a_session_shows_who_waits_for_its_lock(page: Page, agent: AgentProcess)
         waits = ("/v1/internal/ui/lock-waits", {"session": session})
         wait_until(lambda: bool(client.get(*waits).json()), "the read waits")
         page.goto(f"sessions?session={session}")
-        expect(page.get_by_role("dialog")).to_contain_text("1 request waits for changes of it")
+        expect(page.get_by_role("dialog")).to_contain_text("1 request is watching it")
         client.put("/v1/kv/own/lock", {"release": session}, body=b"")
         read.result()
 

@@ -35,7 +35,7 @@ def test_the_pages_explain_an_outage_of_the_engine(
         expect(main).to_contain_text("Bring the engine back")
         expect(main).to_contain_text("db.example refuses")
         expect(main).not_to_contain_text("majority")
-        expect(main).to_contain_text("The set-up of the log engine switched is unsafe")
+        expect(main).to_contain_text("The log engine switched is configured unsafely")
         take_picture(page, "engine-down")
 
         (tmp_path / "down").unlink()

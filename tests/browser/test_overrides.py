@@ -72,7 +72,7 @@ def test_an_instance_is_drained_and_keeps_its_other_settings(
     expect(page.get_by_role("spinbutton")).to_have_value("5")
     site.client.put(PATH, json_body=target | {"Weight": 0})
     press(page, "Remove override")
-    expect(page.get_by_role("dialog")).to_contain_text("has another override by now")
+    expect(page.get_by_role("dialog")).to_contain_text("now has another override")
     press(page, "Cancel")
     expect(page.get_by_text("1 of 2 healthy")).to_be_visible()
     press(listed(page), "Override")

@@ -57,7 +57,7 @@ def test_a_token_that_only_reads_can_take_no_action(
         ("events", "event:write", "Fire an event"),
         ("access/policies", "acl:write", "New policy"),
         (f"access/policies/{token['Policies'][0]['ID']}", "acl:write", "Edit", "Delete"),
-        (f"kv/{CART}", "key:write", "Edit", "Delete", "Replace by a file", "Rename", "Copy to…"),
+        (f"kv/{CART}", "key:write", "Edit", "Delete", "Replace with a file", "Rename", "Copy to…"),
     ):
         visit(page, address)
         assert_denied(page, right, *names)

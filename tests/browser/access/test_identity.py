@@ -127,7 +127,7 @@ def test_pages_explain_missing_permissions(
     main = open_as(page, "services", create_token(admin, "cart-reader", rules)["SecretID"])
     expect(main).to_contain_text("cart")
     for address, text in {
-        "services": "only the services that you may read",
+        "services": "only the services that you have permission to read",
         "overview": "only the services and keys",
         "nodes/fra-app-01": "Disk space",
         "sessions": "session:read",
@@ -179,7 +179,7 @@ def test_observe_mode_is_announced(
     with AgentProcess(tmp_path, arguments=("-dev", "-ui"), config={"acl": acl}) as agent:
         page = open_window(agent)
         page.goto("nodes")
-        expect(page.get_by_role("main")).to_contain_text("Access control only observes")
+        expect(page.get_by_role("main")).to_contain_text("Access control is not enforced")
         expect(page.get_by_role("main")).to_contain_text("test-node")
         take_picture(page, "access-observe")
         page.close()

@@ -97,7 +97,7 @@ def test_all_pages_work_without_a_leader(
 
     for server in lost:
         server.kill()
-    expect(early.get_by_role("main")).to_contain_text("You see stale data", timeout=60_000)
+    expect(early.get_by_role("main")).to_contain_text("Showing stale data", timeout=60_000)
     expect(early.get_by_role("main")).to_contain_text("before")
     # A request may have been under way when its server was killed.
     problems[:] = [each for each in problems if "status of 500" not in each]
@@ -112,7 +112,7 @@ def test_all_pages_work_without_a_leader(
         for address, content in SHOWN.items():
             visit(page, address)
             expect(main).to_contain_text(content)
-            expect(main).to_contain_text("You see stale data")
+            expect(main).to_contain_text("Showing stale data")
             wait_for_answers(page, running)
         # Last, so that gossip has had the time to notice.
         expect(main).to_contain_text("Start server2 and server3 again", timeout=60_000)
@@ -123,7 +123,7 @@ def test_all_pages_work_without_a_leader(
     inspect(page, "no-leader")
 
     page.goto("kv/config/banner")
-    expect(main).to_contain_text("You see stale data")
+    expect(main).to_contain_text("Showing stale data")
     press(page, "Delete")
     press(page.get_by_role("dialog"), "Delete")
     expect(page.get_by_text("no leader, so nothing was changed")).to_be_visible()

@@ -104,7 +104,7 @@ def test_refusals_are_shown(
     expect(alert).to_contain_text("the Issuer of the code is not the OIDCDiscoveryURL")
 
     page.goto("../oidc/callback?state=of-another&code=of-another")
-    expect(alert).to_contain_text("This tab has not started that sign-in")
+    expect(alert).to_contain_text("That sign-in was not started in this tab")
     expect(page).to_have_url(re.compile("/ui/dc1/overview$"))
     # As in Consul, a refused login has the status 500, which browsers log.
     problems[:] = [each for each in problems if not each.endswith("/v1/acl/oidc/callback")]

@@ -38,7 +38,7 @@ export const logText = words(
     waitsAbout: "Until then it has no data, and nothing can be written.",
     refusing: "This server answers no requests, not even stale reads or DNS.",
     cannotUse: "{name} cannot use the engine:",
-    unsafe: "The set-up of the log engine {engine} is unsafe",
+    unsafe: "The log engine {engine} is configured unsafely",
     without: "Without the engine",
     host: "Host",
   },

@@ -5,7 +5,7 @@
 
   /** The connection state in one word. `Outage` shows the details. */
   const t = words(
-    { idle: "", denied: "", connecting: "Connecting", live: "Live", stalled: "Not current", lost: "Offline", refused: "Not current" },
+    { idle: "", denied: "", connecting: "Connecting", live: "Live", stalled: "Out of date", lost: "Offline", refused: "Out of date" },
     { idle: "", denied: "", connecting: "连接中", live: "实时", stalled: "非最新", lost: "离线", refused: "非最新" },
   );
 

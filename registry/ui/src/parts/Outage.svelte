@@ -10,9 +10,9 @@
     {
       stalled: "The cluster does not answer",
       lost: "The agent does not answer",
-      refused: "The agent refuses to keep this page current",
-      asOf: "You see the state of {time}.",
-      goesOn: "The page goes on by itself.",
+      refused: "The agent refused live updates for this page",
+      asOf: "Showing data from {time}.",
+      goesOn: "The page reconnects automatically.",
     },
     {
       stalled: "集群没有响应",

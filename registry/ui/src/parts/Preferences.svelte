@@ -4,7 +4,7 @@
   import Icon, { type IconName } from "./Icon.svelte";
 
   const t = words(
-    { colours: "Colours", system: "As the system", light: "Light", dark: "Dark", language: "中文" },
+    { colours: "Colours", system: "System default", light: "Light", dark: "Dark", language: "中文" },
     { colours: "颜色", system: "跟随系统", light: "浅色", dark: "深色", language: "English" },
   );
 

@@ -9,7 +9,7 @@ import { adopt, type Token } from "./session";
 
 const t = words(
   {
-    foreign: "This tab has not started that sign-in. Sign in again.",
+    foreign: "That sign-in was not started in this tab. Sign in again.",
     refused: "The provider answered: {error}",
   },
   {

@@ -3,7 +3,7 @@ import { words } from "../../lib/words";
 export const t = words(
   {
     title: "Access",
-    own: "My rights",
+    own: "My permissions",
     tokens: "Tokens",
     policies: "Policies",
     roles: "Roles",
@@ -58,10 +58,10 @@ export const t = words(
     difference: "The saved version and your version",
     save: "Save",
     saved: "Saved",
-    conflict: "Another user has changed this meanwhile",
+    conflict: "Another user changed this while you were editing",
     conflictAbout: "Nothing was saved. The comparison now shows that version; saving again replaces it.",
-    tokenRights: "What may this token do?",
-    ownRights: "What may I do?",
+    tokenRights: "What can this token do?",
+    ownRights: "What can I do?",
     policyRights: "What do these rules allow?",
     resource: "Resource",
     appliesTo: "Applies to",

@@ -3,11 +3,11 @@ import { words } from "../../lib/words";
 export const t = words(
   {
     title: "Events",
-    about: "The latest that {node} has seen",
+    about: "Recent events seen by {node}",
     fire: "Fire an event",
     none: "No events yet",
-    noneAbout: "Events reach every agent of the datacenter within moments. Watches run on them.",
-    nothing: "No event fits",
+    noneAbout: "Events reach every agent of the datacenter within moments. They can trigger watches.",
+    nothing: "No matching events",
     nothingAbout: "Change the filter, or remove it.",
     search: "Filter by name or payload",
     noPayload: "No payload",

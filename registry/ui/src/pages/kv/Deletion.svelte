@@ -16,9 +16,9 @@
       title: "Delete {name}",
       done: "Deleted {name}",
       key: "Applications that read this key will no longer find it.",
-      folder: "{n} {n|key|keys} will be deleted, also in the folders below. Export the folder first if you may want them back. Exports contain no secret values.",
+      folder: "{n} {n|key|keys} will be deleted, including subfolders. Export the folder first if you may want them back. Exports contain no secret values.",
       counting: "Counting the keys…",
-      changed: "Somebody has changed {name} meanwhile, so it was kept. Look at it again.",
+      changed: "Someone else changed {name}, so it was not deleted. Review it and try again.",
     },
     {
       title: "删除 {name}",

@@ -41,7 +41,7 @@
       noneAbout: "Create one here, or import a file.",
       gone: "There is no such folder",
       goneAbout: "It has no keys. They may have been deleted or moved.",
-      inIt: "What is in {name}",
+      inIt: "Contents of {name}",
       drafts: "You have not saved these keys yet",
       withoutSecrets: "The export lacks the {n|value|values} of {n} {n|secret|secrets}.",
     },

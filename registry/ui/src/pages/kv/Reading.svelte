@@ -42,7 +42,7 @@
       copyValue: "Copy the value",
       copied: "Copied",
       download: "Download",
-      upload: "Replace by a file",
+      upload: "Replace with a file",
       rename: "Rename",
       copy: "Copy to…",
       history: "History",

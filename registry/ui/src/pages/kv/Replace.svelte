@@ -12,13 +12,13 @@
 
   const t = words(
     {
-      title: "Replace {name} by a file",
+      title: "Replace {name} with a file",
       file: "File",
       sizes: "{before} are replaced by {after}",
       action: "Replace",
       done: "Saved",
       none: "Choose a file first",
-      changed: "Somebody has changed this key meanwhile, so nothing was saved. Look at it again.",
+      changed: "Someone else changed this key, so nothing was saved. Review it and try again.",
     },
     {
       title: "用文件替换 {name}",

@@ -26,7 +26,7 @@
       found: "{n} {n|key|keys} found",
       more: "These are the first {n}. Type more to see others.",
       nothing: "No key or value has this text",
-      results: "Found keys",
+      results: "Matching keys",
     },
     {
       found: "找到 {n} 个键",

@@ -24,10 +24,10 @@
       copyAbout: "The original stays as it is.",
       goMove: "Move",
       goCopy: "Copy",
-      same: "This is the present name",
-      inside: "A folder cannot go into itself",
+      same: "This is the current name",
+      inside: "A folder cannot be placed inside itself",
       folder: "A key's name cannot end with a slash",
-      gone: "{name} is not there any more",
+      gone: "{name} no longer exists",
     },
     {
       move: "重命名或移动 {name}",

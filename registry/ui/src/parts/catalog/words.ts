@@ -33,7 +33,7 @@ export const t = words(
     close: "Close",
     working: "Working…",
     again: "Try again",
-    failed: "It did not work",
+    failed: "The action failed",
     removeTitle: "Remove {what}?",
     removeInstance:
       "{id} is deleted from the catalog and from the agent on {node}, which would register it again. Clients that look up {name} no longer get it.",
@@ -49,7 +49,7 @@ export const t = words(
     beginNode:
       "All {services} {services|service|services} on {node} count as critical until you end the maintenance: DNS, and clients that ask for healthy instances, no longer get them. The processes themselves keep running.",
     reason: "Reason",
-    reasonHint: "Shown to all who look at it",
+    reasonHint: "Shown in the health check",
     endTitle: "End the maintenance of {what}?",
     endAbout: "DNS and clients get it again as soon as its other checks allow.",
     removed: "{what} was removed",
