@@ -33,13 +33,45 @@ class ReadState(msgspec.Struct, frozen=True):
     index: int
 
 
+_EXPLANATIONS = {
+    "asked-to": "there is no active leader",
+    "binding-lost": "the log engine no longer accepts this server",
+    "clock-jumped": "the process or the machine was paused",
+    "cut-off": "cut off from the other servers",
+    "diverged": "this server's log differs from the log engine's",
+    "engine-unavailable": "the log engine is unavailable",
+    "entries-lost": "the log engine lost entries",
+    "foreign-entries": "another server wrote to the log engine",
+    "higher-term": "another server has a newer term",
+    "leader-heard": "heard from the leader",
+    "lease-acquired": "acquired the log engine's lease",
+    "lease-lost": "lost the log engine's lease",
+    "lease-unused": "cannot use the log engine's lease",
+    "migration": "the log was migrated",
+    "no-quorum": "lost contact with a majority of the voters",
+    "pre-votes-won": "won the pre-vote",
+    "removed": "no longer a voter",
+    "repeated-epoch": "the log engine reused an epoch",
+    "stuck-disk": "the disk is not responding",
+    "timeout": "timed out waiting for a leader",
+    "transfer": "leadership is being transferred",
+    "votes-lost": "lost the election",
+    "votes-won": "won the election",
+}
+
+
 class RoleChange(msgspec.Struct, frozen=True):
-    """A new role or a new leader of this server; `reason` is for the log."""
+    """A new role or a new leader of this server."""
 
     role: RaftRole
     term: int
     leader_id: str  # "" = unknown
-    reason: str
+    reason: str  # a code from a core, or a phrase from the shell
+
+    @property
+    def explanation(self) -> str:
+        """The reason in plain words, for the log."""
+        return _EXPLANATIONS.get(self.reason, self.reason)
 
 
 class Ready(msgspec.Struct, frozen=True, kw_only=True):

@@ -76,7 +76,9 @@ class LeaderTasks:
             self._ended = asyncio.Event()
             self._leading.set()
         elif self._leading.is_set():
-            logger.warning("cluster leadership lost: term=%d reason=%s", change.term, change.reason)
+            logger.warning(
+                'cluster leadership lost: term=%d reason="%s"', change.term, change.explanation
+            )
             self._leading.clear()
             self._ended.set()
         if change.leader_id:
@@ -98,7 +100,7 @@ class LeaderTasks:
             except RegistryError as error:
                 if ended.is_set():
                     continue  # it failed because leadership was lost
-                logger.warning("leader work failed, starting it again: error=%s", error)
+                logger.warning("leader task failed, restarting it: error=%s", error)
                 await is_set_within(ended, RETRY_SECONDS)
 
     async def _lead(self) -> None:
@@ -107,7 +109,7 @@ class LeaderTasks:
             await self._consensus.barrier()
         while True:
             if self._machine.freeze.is_on:
-                logger.warning("the cluster is frozen, and takes no writes")
+                logger.warning("the cluster is frozen, and is not accepting writes")
                 await self._until_freeze(is_on=False)
                 self._on_start()
             await self._first()

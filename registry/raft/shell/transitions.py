@@ -53,9 +53,9 @@ class Transitions:
     def change_role(self, change: RoleChange) -> None:
         core = self._state.core
         logger.info(
-            "raft role is %s: %s; node=%s term=%d leader=%s",
+            "raft role is %s (%s): node=%s term=%d leader=%s",
             change.role.value,
-            change.reason,
+            change.explanation,
             self._name_of(core.config.id),
             change.term,
             self._name_of(change.leader_id) if change.leader_id else "unknown",
