@@ -394,7 +394,7 @@ class ConfigError(RegistryError):
         """The message for users, with one line per error if there are several."""
         if len(self.errors) == 1:
             return str(self)
-        return "\n  ".join([f"{len(self.errors)} mistakes", *map(str, self.errors)])
+        return "\n  ".join([f"{len(self.errors)} errors", *map(str, self.errors)])
 
 
 class ConfigErrors(ConfigError):

@@ -538,7 +538,9 @@ class HttpRoute(msgspec.Struct, frozen=True):
 
         route: object = self.route
         if not isinstance(route, routing.Route | routing.Mount):
-            raise TypeError(f"HttpRoute.route: gave {type(route).__name__}, not a Route or Mount")
+            raise TypeError(
+                f"HttpRoute.route: returned {type(route).__name__}, not a Route or Mount"
+            )
 
     @property
     def name(self) -> str:
@@ -911,7 +913,7 @@ class CallHandler(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         for field, kind in (("request", self.request), ("response", self.response)):
             if not (kind is None or isinstance(kind, type) or get_origin(kind)):
-                raise TypeError(f"CallHandler.{field}: gave {type(kind).__name__}, not a type")
+                raise TypeError(f"CallHandler.{field}: returned {type(kind).__name__}, not a type")
         match self.needs:
             case (_, "{argument}" | "{each}" as name, _):
                 raise ValueError(f"CallHandler.needs: a call has no {name}")

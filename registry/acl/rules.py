@@ -133,7 +133,7 @@ def _levels(word: str, name: str, body: dict[str, Any]) -> Iterator[tuple[str, s
 
 def _level(value: Any, resource: str, word: str, name: str | None = None) -> str:
     if not isinstance(value, str):
-        raise _unreadable(f'the level of {word} must be a text such as "read"')
+        raise _unreadable(f'the level of {word} must be a string such as "read"')
     levels = _LEVELS.get(resource, _USUAL_LEVELS)
     if value.lower() not in levels:
         remedy = "" if name is None else f" for {quote(name)}: use one of {', '.join(levels)}"

@@ -39,8 +39,8 @@ def prepare_data_directory(data_dir: Path) -> Path:
                 sync_directory(directory)
     except OSError as error:
         raise StorageError(
-            f"cannot make the data directory {data_dir}: {error.strerror}; choose one that this "
-            "user may write with -data-dir"
+            f"cannot create the data directory {data_dir}: {error.strerror}; choose one that this "
+            "user can write to, with -data-dir"
         ) from error
     return own
 

@@ -129,7 +129,7 @@ class AgentNode:
         if self.failure is None:
             self.failure = cause = self._diagnose(cause)
             foreign = None if isinstance(cause, RegistryError) else cause
-            logger.error("the agent cannot go on and ends: %s", cause, exc_info=foreign)
+            logger.error("the agent cannot continue and is exiting: %s", cause, exc_info=foreign)
             self.failed.publish(cause)
             self._failing.set()
 
@@ -221,7 +221,7 @@ class AgentNode:
             if self._leaving:
                 await role.finish_leave()
         except (RegistryError, TimeoutError) as error:
-            why = str(error) or "not done in time"
+            why = str(error) or "timed out"
             logger.warning("could not leave gracefully: error=%s", why)
 
     async def _announce_restart(self, role: AgentRole, parts: AgentParts) -> bool:

@@ -94,7 +94,7 @@ async def _answer(
     handler = plugins.isolated_call_handler(message.plugin, message.handler)
     if handler is None or (tuple(handler.needs), handler.where) != (message.needs, where):
         raise NotFound(
-            "the server has no such call of a plugin; install and configure the same version of "
+            "the server does not know this plugin call; install and configure the same version of "
             "the plugin on every server"
         )
     if where == "leader":

@@ -20,7 +20,7 @@ _KEYRING, _REGISTRATIONS = "serf/local.keyring", "registrations"
 #: The files whose damage stops the start, and the effect of their loss.
 _EFFECTS = {
     "node-id": "this agent gets a new id, unless one is configured",
-    "cluster-id": "this agent enters the first cluster that it joins",
+    "cluster-id": "this agent adopts the first cluster that it joins",
     "acl-tokens.json": "this agent uses only the tokens of its configuration",
     _REGISTRATIONS: "services and checks that came over HTTP must be registered again",
     _KEYRING: "this agent uses the key in `encrypt`",

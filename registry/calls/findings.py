@@ -17,8 +17,8 @@ from registry.values.server_profile import ServerProfile
 HIDDEN = Finding(
     check="hidden",
     severity="unknown",
-    text="The registry has found a problem that this token may not read.",
-    remedy="Ask with operator:read, node:read and service:read.",
+    text="The registry has found a problem that this token is not allowed to read.",
+    remedy="Use a token with operator:read, node:read and service:read.",
 )
 
 

@@ -57,7 +57,7 @@ CLIENT_FLAGS = (
     ),
     Flag(
         "token",
-        "ACL token of the request. Also from REGISTRY_HTTP_TOKEN or CONSUL_HTTP_TOKEN.",
+        "ACL token for the request. Also from REGISTRY_HTTP_TOKEN or CONSUL_HTTP_TOKEN.",
         default="",
     ),
     Flag("token-file", "File that holds the token.", default="", metavar="path"),
@@ -69,9 +69,10 @@ CLIENT_FLAGS = (
 )
 
 SERVER_FLAGS = (
-    Flag("datacenter", "Datacenter to ask; default: the agent's own.", default=""),
+    Flag("datacenter", "Datacenter to query; default: the agent's own.", default=""),
     switch(
-        "stale", "Let any server answer, even one that has lost its leader; the answer may be old."
+        "stale",
+        "Let any server answer, even one that has lost its leader; the answer might be stale.",
     ),
 )
 

@@ -152,7 +152,7 @@ def change_owner(directory: Path, account: Account) -> None:
             except OSError as error:
                 kept.append(error)
     if kept:
-        print(f"==> {len(kept)} files keep their owner: {kept[0]}", file=sys.stderr)
+        print(f"==> could not change the owner of {len(kept)} file(s): {kept[0]}", file=sys.stderr)
 
 
 def run(command: Sequence[str], account: Account | None) -> int:

@@ -58,5 +58,5 @@ def validate_variables(command: Sequence[str], environment: Mapping[str, str]) -
     ]
     if ignored:
         raise ValueError(
-            f"this image does not read the variables of Bitnami's; remove {', '.join(ignored)}"
+            f"this image does not read the Bitnami image's variables; remove {', '.join(ignored)}"
         )

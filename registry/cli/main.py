@@ -194,7 +194,7 @@ def _plugins_overview() -> str:
     from registry.cli.commands.plugins import cli_commands
 
     found = {name: command.help for name, command in cli_commands().items()}
-    return "\n\nCommands of plugins:\n" + _listing(found) if found else ""
+    return "\n\nPlugin commands:\n" + _listing(found) if found else ""
 
 
 def group_help(group: str) -> str:

@@ -100,7 +100,7 @@ class Response:
     def incomplete(self) -> str:
         """Why access control has made the answer incomplete, or may have; "" if it has not."""
         if _FILTERED in self.headers:
-            return "ACLs hide results that the token may not read"
+            return "ACLs hide results that the token is not allowed to read"
         if _MAYBE_FILTERED in self.headers:
             return "ACLs may hide results, because the request has no token"
         return ""

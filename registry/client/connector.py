@@ -117,10 +117,10 @@ def _parse_address(address: str) -> tuple[str, str]:
         parts = urlsplit(address)
         port = parts.port
     except ValueError as error:
-        raise ConfigError(f"not an address of an agent: {redacted} ({INVALID_URL})") from error
+        raise ConfigError(f"invalid agent address: {redacted} ({INVALID_URL})") from error
     if not parts.hostname:
         raise ConfigError(
-            f"not an address of an agent: {redacted} (want host:port, http://, https:// or unix://)"
+            f"invalid agent address: {redacted} (want host:port, http://, https:// or unix://)"
         )
     host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
     port = port or (443 if parts.scheme == "https" else 80)

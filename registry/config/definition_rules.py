@@ -188,8 +188,8 @@ def service_warnings(service: ServiceDefinition) -> list[str | Finding]:
     if "." in service.name and fits_dns(service.name):
         tag, _, other = service.name.rpartition(".")
         warnings.append(
-            f"service name {service.name!r} may not be found in DNS: "
-            f"a service {other!r} with the tag {tag!r} would have the same name, and go first"
+            f"service name {service.name!r} may not be found in DNS: a service {other!r} with the "
+            f"tag {tag!r} would have the same name, and take precedence"
         )
     if "SidecarService" in (service.connect or ()):
         what = f"connect.sidecar_service of service {service.name!r}"

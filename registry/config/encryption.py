@@ -167,8 +167,8 @@ def encryption_warnings(config: AgentConfig) -> Iterator[str]:
         )
     if rpc.verify_outgoing and not rpc.verify_server_hostname:
         yield (
-            "verify_outgoing without verify_server_hostname takes any certificate of the authority"
-            " for a server's; set verify_server_hostname"
+            "verify_outgoing without verify_server_hostname accepts any certificate from the CA "
+            "as a server's; set verify_server_hostname"
         )
     elif (config.acl.enabled or config.auto_encrypt.tls) and not (
         config.server or rpc.verify_server_hostname

@@ -59,5 +59,5 @@ def _line(group: list[Finding]) -> str:
     if verdict is Verdict.NO_EFFECT:
         text = f"without effect: {', '.join(each.subject for each in group)}: {text}"
     elif verdict is Verdict.TRANSLATED:
-        return f"the key {subject} is a former name: write {text} instead"
+        return f"the key {subject} has been renamed: write {text} instead"
     return f"{place}: {text}" if place else text

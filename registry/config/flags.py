@@ -81,7 +81,7 @@ AGENT_FLAGS = (
     ),
     _flag(
         "allow-write-http-from",
-        "Network (CIDR) whose requests may write; repeatable. Default: any.",
+        "Network (CIDR) allowed to make write requests; repeatable. Default: any.",
         "http_config.allow_write_http_from",
     ),
     _flag("alt-domain", "Second DNS domain to answer for."),
@@ -91,19 +91,21 @@ AGENT_FLAGS = (
     ),
     _flag(
         "bind",
-        "Address for the traffic of the cluster: one IP or a template. Default: 0.0.0.0.",
+        "Address for cluster traffic: one IP or a template. Default: 0.0.0.0.",
         "bind_addr",
     ),
-    _flag("bootstrap", "Let this one server elect itself at once."),
+    _flag("bootstrap", "Let this one server elect itself immediately."),
     _flag("bootstrap-expect", "Number of servers to wait for before the first election."),
-    _flag("check_output_max_size", "Bytes of a check's output that are kept. Default: 4096."),
+    _flag("check_output_max_size", "Maximum bytes of check output to keep. Default: 4096."),
     _flag(
         "client",
         "Addresses for HTTP, HTTPS and DNS, separated by spaces. Default: 127.0.0.1.",
         "client_addr",
     ),
     _flag(
-        "config-dir", "Directory of *.json and *.hcl files to read by name; repeatable.", **_PATHS
+        "config-dir",
+        "Directory of *.json and *.hcl files to read in name order; repeatable.",
+        **_PATHS,
     ),
     _flag("config-file", "Configuration file to read, .json or .hcl; repeatable.", **_PATHS),
     _flag("config-format", "Read every configuration file as this format: json or hcl."),
@@ -113,7 +115,7 @@ AGENT_FLAGS = (
     _flag("datacenter", "Datacenter of this agent. Default: dc1."),
     _flag(
         "default-query-time",
-        "How long a blocking read without a wait time may take. Default: 300s.",
+        "Wait time of a blocking read that does not set one. Default: 300s.",
     ),
     _flag(
         "dev", "A single server that keeps everything in memory, for development.", convert=boolean
@@ -130,12 +132,12 @@ AGENT_FLAGS = (
     _flag("encrypt", "Gossip key: 16, 24 or 32 bytes in base64.", metavar="key"),
     _flag("grpc-port", "gRPC port of the service mesh; accepted and ignored.", "ports.grpc"),
     _flag("grpc-tls-port", "Like -grpc-port, with TLS.", "ports.grpc_tls"),
-    _flag("hcl", "A piece of configuration in HCL; repeatable.", repeat=True),
+    _flag("hcl", "A configuration fragment in HCL; repeatable.", repeat=True),
     _flag("http-port", "HTTP port. Default: 8500.", "ports.http"),
     _flag("https-port", "HTTPS port. Default: off.", "ports.https"),
     _flag(
         "join",
-        "Like -retry-join, but the first attempt is part of the start.",
+        "Like -retry-join, but the first attempt is made during startup.",
         "start_join",
     ),
     _flag("join-wan", "Like -join, for a server of another datacenter.", "start_join_wan"),
@@ -145,11 +147,11 @@ AGENT_FLAGS = (
     _flag("log-rotate-bytes", "Start a new log file at this size."),
     _flag("log-rotate-duration", "Start a new log file after this time. Default: 24h."),
     _flag("log-rotate-max-files", "Number of old log files to keep; 0 keeps all, -1 none."),
-    _flag("max-query-time", "Longest wait of a blocking read. Default: 600s."),
+    _flag("max-query-time", "Maximum wait time of a blocking read. Default: 600s."),
     _flag("node", "Name of this node. Default: the host name.", "node_name"),
     _flag("node-id", "UUID of this node. Default: generated once, then stored.", metavar="uuid"),
     _flag("node-meta", "key:value metadata of this node; repeatable."),
-    _flag("non-voting-server", "Accepted without effect."),
+    _flag("non-voting-server", "Accepted and ignored."),
     _flag("pid-file", "Write the process id to this file.", metavar="path"),
     _flag(
         "plugin-dir",
@@ -164,7 +166,7 @@ AGENT_FLAGS = (
     ),
     _flag("protocol", "Version of the member protocol. Default: 2."),
     _flag("raft-protocol", "Version of the Raft protocol. Default: 3."),
-    _flag("read-replica", "Accepted without effect."),
+    _flag("read-replica", "Accepted and ignored."),
     _flag("recursor", "DNS server to ask about other domains; repeatable.", "recursors"),
     _flag("rejoin", "Rejoin after a restart even if this node left.", "rejoin_after_leave"),
     _flag("retry-interval", "Pause between attempts of -retry-join. Default: 30s."),
@@ -173,8 +175,8 @@ AGENT_FLAGS = (
     _flag("retry-join-wan", "Like -retry-join, for a server of another datacenter."),
     _flag("retry-max", "Attempts of -retry-join before the agent exits. Default: no limit."),
     _flag("retry-max-wan", "Like -retry-max, for -retry-join-wan."),
-    _flag("segment", "Accepted without effect."),
-    _flag("serf-lan-allowed-cidrs", "Network (CIDR) that may gossip; repeatable. Default: any."),
+    _flag("segment", "Accepted and ignored."),
+    _flag("serf-lan-allowed-cidrs", "Network (CIDR) allowed to gossip; repeatable. Default: any."),
     _flag(
         "serf-lan-bind",
         "Address for gossip in the datacenter. Default: the bind address.",
@@ -183,7 +185,7 @@ AGENT_FLAGS = (
     _flag("serf-lan-port", "Port for gossip in the datacenter. Default: 8301.", "ports.serf_lan"),
     _flag(
         "serf-wan-allowed-cidrs",
-        "Network (CIDR) that may gossip between datacenters; repeatable. Default: any.",
+        "Network (CIDR) allowed to gossip between datacenters; repeatable. Default: any.",
     ),
     _flag(
         "serf-wan-bind",

@@ -157,7 +157,7 @@ def examine_flags(
     if plugins and (service := config.secrets.key_service) != "file":
         known = sorted(each.name for each in plugins.key_services())
         if service not in known:
-            text = f"there is no key service {service!r}; known are {', '.join(known)}"
+            text = f"there is no key service {service!r}; available: {', '.join(known)}"
             errors.add(located(sources, InvalidKey("secrets.key_service", text)))
     if plugins:
         warnings += plugins.selection_warnings(config.plugins.disable)
@@ -410,7 +410,7 @@ class _Definitions:
         """Record a valid definition, and warn if it replaces another."""
         subject = f"{kind} {name}"
         if earlier := self._origins.get((kind, name)):
-            self._warn([f"{kind} {name!r} replaces the one of {earlier}"], subject, place)
+            self._warn([f"{kind} {name!r} replaces the one from {earlier}"], subject, place)
         self._origins[kind, name] = place
         self._findings.append(Finding(Verdict.WORKS, subject, "", place))
 

@@ -164,7 +164,10 @@ def _secrets(config: AgentConfig) -> _Errors:
     if secrets.key_service == "file" and not secrets.key_file:
         yield "secrets.prefixes", "secrets.prefixes requires secrets.key_file or a key_service"
     if any(prefix.startswith("/") for prefix in secrets.prefixes):
-        yield "secrets.prefixes", "secrets.prefixes must not begin with a '/', as keys do not"
+        yield (
+            "secrets.prefixes",
+            "secrets.prefixes must not begin with a '/', because keys never do",
+        )
 
 
 def _secrets_file(config: AgentConfig) -> _Errors:
@@ -225,7 +228,7 @@ def _listeners_unique(config: AgentConfig) -> _Errors:
         # The path of a Unix socket is unique without its port.
         listener = (address, 0 if address.startswith("unix://") else port)
         if port > 0 and listener in taken:
-            yield key, f"{key}: {address}:{port} is already the listener of {taken[listener]}"
+            yield key, f"{key}: {address}:{port} is already used by {taken[listener]}"
         taken[listener] = name
 
 
@@ -412,9 +415,9 @@ def config_warnings(config: AgentConfig) -> Iterator[str | Finding]:
     if held := config.feature_level_max:
         yield f"feature_level_max = {held}: newer features are off; remove it after the upgrade"
     if expect == 2:
-        yield "bootstrap_expect = 2: two servers do not survive the loss of either"
+        yield "bootstrap_expect = 2: two servers cannot survive the loss of either"
     elif expect and expect % 2 == 0:
-        reason = f"an even number of servers survives no more losses than {expect - 1}"
+        reason = f"an even number of servers tolerates no more failures than {expect - 1}"
         yield f"bootstrap_expect = {expect}: {reason}"
     if expect:
         yield f"bootstrap_expect > 0: expecting {expect} servers"
@@ -434,6 +437,6 @@ def config_warnings(config: AgentConfig) -> Iterator[str | Finding]:
     yield from tls_warnings(config)
     yield from encryption_warnings(config)
     if config.acl.observes:
-        yield 'acl.mode = "observe": rules are NOT enforced; each client can read and change data'
+        yield 'acl.mode = "observe": rules are NOT enforced; any client can read and change data'
     yield from dns_warnings("node name", config.node_name)
     yield from telemetry_warnings(config)

@@ -53,7 +53,9 @@ _BROWSER_HEADERS = ("accept-language", "origin", "sec-fetch-mode")
 #: Source: https://fetch.spec.whatwg.org/#cors-safelisted-request-header
 _FORM_TYPES = ("", "application/x-www-form-urlencoded", "multipart/form-data", "text/plain")
 
-FORM_POST = "A web page may not post a form to this API; send Content-Type: application/json"
+FORM_POST = (
+    "A web page is not allowed to post a form to this API; send Content-Type: application/json"
+)
 
 #: Accepted `Host` values to remember. Clients use only a few.
 _KNOWN_MAX = 100

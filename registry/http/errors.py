@@ -115,11 +115,13 @@ def _unexplained_response(error: Exception) -> ApiResponse:
     if isinstance(error, errors.CommandRefused):
         return _error_text(str(error), REFUSED_STATUS.get(error.kind, 500))
     if isinstance(error, errors.PluginError):  # the reason may contain secrets
-        text = f"plugin {error.plugin} failed in {error.hook}; the agent's log has more"
+        text = f"plugin {error.plugin} failed in {error.hook}; the agent's log has details"
         return _error_text(text, 500)
     if isinstance(error, errors.RegistryError):
         status = next((code for kind, code in ERROR_STATUS if isinstance(error, kind)), 500)
         headers = (("Retry-After", "1"),) if isinstance(error, errors.Overloaded) else ()
         return to_response(HttpError(status, str(error), headers))
     logger.error("Request handler failed: error=%s", type(error).__name__, exc_info=error)
-    return text_response(f"internal error: {type(error).__name__}; the agent's log has more", 500)
+    return text_response(
+        f"internal error: {type(error).__name__}; the agent's log has details", 500
+    )

@@ -102,7 +102,7 @@ INVALID_CACHE_CONTROL: Final = ErrorResponse(400, "Invalid Cache-Control header.
 
 DATACENTER: Final = Parameter(
     "dc",
-    "The datacenter to query, by default the agent's own. Its other name is `datacenter`.",
+    "The datacenter to query, by default the agent's own. Alias: `datacenter`.",
     {"type": "string", "examples": ["dc1"]},
     errors=(NO_PATH, ErrorResponse(500, NO_LEADER)),
 )
@@ -119,12 +119,12 @@ INDEX: Final = Parsed(
 )
 WAIT: Final = Parsed(
     "wait",
-    "Longest time to block, such as `10s` or `5m`.",
+    "Maximum time to block, such as `10s` or `5m`.",
     DURATION,
     parse=parse_duration,
     invalid=ErrorResponse(400, "Invalid wait time"),
 )
-STALE: Final = QueryFlag("stale", "Any server may respond, maybe with old data.")
+STALE: Final = QueryFlag("stale", "Allow any server to respond, possibly with stale data.")
 CONSISTENT: Final = QueryFlag(
     "consistent",
     "The leader verifies its leadership before it responds.",

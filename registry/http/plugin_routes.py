@@ -50,8 +50,8 @@ from registry.runtime.tasks import run_on
 T = TypeVar("T")
 
 AMBIGUOUS_PATH = (
-    "The path has a second meaning: remove the escaped dots, doubled slashes, backslashes and "
-    "control characters from it"
+    "The path is ambiguous: remove the escaped dots, doubled slashes, backslashes and control "
+    "characters from it"
 )
 
 _AMBIGUOUS_CHARACTER = re.compile(r"[\\\x00-\x1f]")

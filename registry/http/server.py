@@ -157,7 +157,7 @@ class HttpServer:
         try:
             tls.current = server_context(self.agent.config)
         except ConfigError as error:  # the files were valid when the reload began
-            logger.error("the HTTPS certificate is not renewed: error=%s", error)
+            logger.error("could not renew the HTTPS certificate: error=%s", error)
 
     async def start(self) -> None:
         try:

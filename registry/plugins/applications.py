@@ -156,16 +156,16 @@ async def _run_validated(app: ASGIApp, scope: Scope, receive: Receive, send: Sen
 def _valid_start(message: Message) -> Message:
     status, headers = message["status"], [(a, b) for a, b in message.get("headers", ())]
     if not isinstance(status, int) or not 200 <= status <= 599:
-        raise TypeError(f"gave the status {status!r}, expected a number from 200 to 599")
+        raise TypeError(f"returned the status {status!r}, expected a number from 200 to 599")
     for name, value in headers:
         if not (_HEADER_NAME.fullmatch(name) and isinstance(value, bytes)):
-            raise TypeError(f"gave the invalid header {name!r}")
+            raise TypeError(f"returned the invalid header {name!r}")
     return {"type": message["type"], "status": int(status), "headers": headers}
 
 
 def _valid_body(message: Message) -> Message:
     body = message.get("body", b"")
     if not isinstance(body, bytes | bytearray | memoryview):
-        raise TypeError(f"gave {type(body).__name__}, expected bytes")
+        raise TypeError(f"returned {type(body).__name__}, expected bytes")
     more_body = bool(message.get("more_body"))
     return {"type": message["type"], "body": bytes(body), "more_body": more_body}

@@ -172,12 +172,12 @@ class Plugins:
             if name == BUILTIN:
                 yield f"plugins.disable: {name!r} is the core and cannot be disabled"
             elif name not in known:
-                hint = did_you_mean(closest_name(name, known)) or f"; known are {', '.join(known)}"
+                hint = did_you_mean(closest_name(name, known)) or f"; available: {', '.join(known)}"
                 yield f"plugins.disable: there is no feature or plugin {name!r}{hint}"
 
     def _unknown(self, name: str, names: Iterable[str], key: str) -> ConfigError:
         known = ", ".join(sorted(names)) or "none"
-        return ConfigError(f"there is no plugin {name!r}; known are {known}", field=key)
+        return ConfigError(f"there is no plugin {name!r}; available: {known}", field=key)
 
     def close(self) -> None:
         """End the threads of all plugins. Waits at most `CLOSE_LIMIT_S` in total."""
@@ -328,7 +328,7 @@ class Plugins:
             return None
         if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
             return kind
-        record.failed(hook, f"gave {kind!r}, expected a subclass of msgspec.Struct")
+        record.failed(hook, f"returned {kind!r}, expected a subclass of msgspec.Struct")
         return None
 
     # -- life
@@ -378,7 +378,7 @@ class Plugins:
         if name not in engines:
             known = ", ".join(sorted(engines))
             raise ConfigError(
-                f"there is no storage engine {name!r}; known are {known}", field="storage_engine"
+                f"there is no storage engine {name!r}; available: {known}", field="storage_engine"
             )
         return engines[name]
 
@@ -537,7 +537,9 @@ class Plugins:
             # Consume the result within the call: it may be a generator, which runs plugin code.
             result = self.hook_of(record, hook)(**arguments)
             if not isinstance(result, Iterable | None):
-                raise TypeError(f"gave {type(result).__name__}, expected a list of {kind.__name__}")
+                raise TypeError(
+                    f"returned {type(result).__name__}, expected a list of {kind.__name__}"
+                )
             return [] if result is None else list(result)
 
         try:

@@ -19,7 +19,7 @@ _NONE = type(None)
 def struct_error(result: object, kind: type[msgspec.Struct]) -> str | None:
     """The error text if `result` is not a valid `kind`, else None."""
     if not isinstance(result, kind):
-        return f"gave {type(result).__name__}, expected {kind.__name__}"
+        return f"returned {type(result).__name__}, expected {kind.__name__}"
     return field_error(result)
 
 

@@ -124,7 +124,7 @@ def isolate_source(source: DefinitionSource, record: PluginRecord, hook: str) ->
         except PluginError as error:
             raise ConfigError(str(error), file=str(path)) from error
         if not isinstance(value, Mapping):
-            wrong = record.failed(hook, f"gave {type(value).__name__}, expected a mapping")
+            wrong = record.failed(hook, f"returned {type(value).__name__}, expected a mapping")
             raise ConfigError(str(wrong), file=str(path))
         return value
 
@@ -143,7 +143,7 @@ def _begin_creation(
     def create_valid() -> Any:
         made = create()
         if not callable(getattr(made, method, None)):
-            raise TypeError(f"gave {type(made).__name__}, which has no method {method}")
+            raise TypeError(f"returned {type(made).__name__}, which has no method {method}")
         return made
 
     record.calls += 1
@@ -302,7 +302,7 @@ class IsolatedTransform(ServiceTransform, frozen=True, kw_only=True):
     def _checked(self, changed: object, definition: dict[str, Any]) -> dict[str, Any]:
         if isinstance(changed, Mapping):
             return dict(changed)
-        self.record.failed(self.hook, f"gave {type(changed).__name__}, expected a mapping")
+        self.record.failed(self.hook, f"returned {type(changed).__name__}, expected a mapping")
         return definition
 
 
@@ -328,10 +328,10 @@ class IsolatedPanel(UiPanel, frozen=True, kw_only=True):
 
 def _html_error(given: object) -> str | None:
     if type(given) is not str:  # no subclass: its methods would be plugin code
-        return f"gave {type(given).__name__}, expected text"
+        return f"returned {type(given).__name__}, expected text"
     # Compare the number of characters first, which needs no encoding.
     size = len(given) if len(given) > PANEL_BYTES_MAX else len(given.encode("utf-8", "replace"))
-    return f"gave {size} bytes, at most {PANEL_BYTES_MAX}" if size > PANEL_BYTES_MAX else None
+    return f"returned {size} bytes, at most {PANEL_BYTES_MAX}" if size > PANEL_BYTES_MAX else None
 
 
 def isolate_panel(panel: UiPanel, record: PluginRecord, hook: str) -> UiPanel:

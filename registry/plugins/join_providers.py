@@ -61,7 +61,7 @@ def _texts(function: Any, arguments: Mapping[str, str]) -> list[str] | Discovery
         result = function(dict(arguments)) or ()
         texts = list(result)
         if isinstance(result, str) or not all(isinstance(each, str) for each in texts):
-            raise TypeError(f"gave {type(result).__name__}, expected a list of texts")
+            raise TypeError(f"returned {type(result).__name__}, expected a list of strings")
     except DiscoveryFailed as error:
         return DiscoveryFailed(without_credentials(str(error), arguments))
     except Exception as error:

@@ -33,8 +33,8 @@ def log_opener(plugins: Plugins, engine: str) -> Callable[[str], Awaitable[Exter
     if report and not report["Configured"]:
         raise ConfigError(f"the plugin {engine!r} lacks settings: {SETTINGS_KEY}.{engine}")
     raise ConfigError(
-        f"there is no log engine {engine!r}; known are {', '.join(sorted(known))}; "
-        "another engine needs its plugin installed, enabled and configured"
+        f"there is no log engine {engine!r}; available: {', '.join(sorted(known))}; another "
+        "engine needs its plugin installed, enabled and configured"
     )
 
 

@@ -49,4 +49,4 @@ def isolate_login_type(kind: LoginType, record: PluginRecord, hook: str) -> Logi
 def _names_error(names: object) -> str | None:
     if isinstance(names, list | tuple) and all(isinstance(name, str) for name in names):
         return None
-    return f"gave {type(names).__name__}, expected a list of names"
+    return f"returned {type(names).__name__}, expected a list of names"

@@ -50,4 +50,4 @@ def isolate_key_service(service: KeyService, record: PluginRecord, hook: str) ->
 
 
 def _key_error(given: object) -> str | None:
-    return None if type(given) is bytes else f"gave {type(given).__name__}, expected bytes"
+    return None if type(given) is bytes else f"returned {type(given).__name__}, expected bytes"

@@ -31,6 +31,6 @@ def isolate_self_check(given: SelfCheck, record: PluginRecord, hook: str) -> Sel
 
 def missing_self_check(plugin: str, hook: str) -> SelfCheck:
     async def run(agent: object) -> list[Finding]:
-        raise PluginError(plugin, hook, "it gave no checks")
+        raise PluginError(plugin, hook, "it returned no checks")
 
     return SelfCheck(name=plugin, run=run)

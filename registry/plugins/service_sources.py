@@ -127,13 +127,13 @@ def _validated(services: object) -> tuple[list[SourcedService], list[tuple[str, 
     Raises `TypeError` and `ValueError` if this is not a list of services.
     """
     if not isinstance(services, list | tuple):
-        raise TypeError(f"gave {type(services).__name__}, expected a list of SourcedService")
+        raise TypeError(f"returned {type(services).__name__}, expected a list of SourcedService")
     if len(services) > SERVICES_MAX:
-        raise ValueError(f"gave {len(services)} services, at most {SERVICES_MAX}")
+        raise ValueError(f"returned {len(services)} services, at most {SERVICES_MAX}")
     valid, invalid = [], []
     for each in services:
         if not isinstance(each, SourcedService):
-            raise TypeError(f"gave {type(each).__name__}, expected SourcedService")
+            raise TypeError(f"returned {type(each).__name__}, expected SourcedService")
         if error := field_error(each) or _encoding_error(each):
             invalid.append((str(each.service_id), error))
         else:

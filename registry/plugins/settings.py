@@ -53,7 +53,7 @@ def read_settings(plugin: str, kind: type[msgspec.Struct], given: object) -> msg
         raise ConfigError("must be an object", field=field)
     known = [one.encode_name for one in msgspec.structs.fields(kind)]
     if unknown := [name for name in given if name not in known]:
-        hint = f"known are {', '.join(known)}" if known else "the plugin has no settings"
+        hint = f"available: {', '.join(known)}" if known else "the plugin has no settings"
         raise ConfigError(f"unknown key {unknown[0]!r}; {hint}", field=field)
     try:
         return msgspec.convert(given, kind, strict=True)

@@ -38,7 +38,7 @@ def _open(engine: Any, record: PluginRecord) -> None:
     with tempfile.TemporaryDirectory(prefix="registry-trial-") as directory:
         store = engine.open(Path(directory, "store"))
         if not isinstance(store, Store):
-            raise record.failed(_ENGINES, f"gave {type(store).__name__}, expected a Store")
+            raise record.failed(_ENGINES, f"returned {type(store).__name__}, expected a Store")
         store.close()
 
 

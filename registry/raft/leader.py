@@ -117,7 +117,9 @@ class Leader:
             self._proposed_count + len(data) > config.max_proposals
             or self._proposed_bytes + size > config.max_proposal_bytes
         ):
-            raise Overloaded(f"{self._proposed_count} proposals wait to be applied; retry later")
+            raise Overloaded(
+                f"{self._proposed_count} proposals are waiting to be applied; retry later"
+            )
         if not data:
             return []
         first = log.last_index + 1
@@ -274,7 +276,7 @@ class Leader:
     def read(self, context: int, *, consistent: bool) -> None:
         replica = self._replica
         if len(self.rounds) >= replica.config.max_reads:
-            raise Overloaded("too many reads wait to be confirmed; retry later")
+            raise Overloaded("too many reads are waiting to be confirmed; retry later")
         index = self.lease_index() if not consistent else None
         if index is None:
             self.rounds.waiting.append(context)

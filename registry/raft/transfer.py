@@ -51,5 +51,5 @@ def choose_target(voters: Mapping[str, Progress], wanted: str | None) -> str:
     if chosen is None:
         raise ChangeRejected("there is no other voter to hand leadership to")
     if chosen not in voters:
-        raise ChangeRejected(f"{chosen} can not lead: it is not another voter of this cluster")
+        raise ChangeRejected(f"{chosen} cannot lead: it is not another voter of this cluster")
     return chosen

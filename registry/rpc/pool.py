@@ -260,7 +260,7 @@ class Pool:
             if isinstance(error, Declined) and _OTHER_CLUSTER in str(error):
                 self.foreign_servers.publish(address)
             pause = self._back_off(peer)
-            logger.debug("peer is not reached: peer=%s error=%s pause=%.3f", address, error, pause)
+            logger.debug("peer is unreachable: peer=%s error=%s pause=%.3f", address, error, pause)
             waiting.set_exception(error)
         else:
             peer.missing_hellos, peer.handshake_error = 0, ""

@@ -469,7 +469,7 @@ class _Session(asyncio.Protocol):
         """End the connection if the peer is silent, or takes too long to send one request."""
         settings, now = self._server.settings, self._loop.time()
         if now - self._heard_at > settings.silence_max_s:
-            logger.info("peer fell silent: peer=%s", self.host)
+            logger.info("peer stopped responding: peer=%s", self.host)
             self.end()
         elif now > self._frame_deadline:
             logger.warning("a request did not arrive in time: peer=%s", self.host)
@@ -561,7 +561,7 @@ class _Session(asyncio.Protocol):
         except Exception:
             # The edge of a connection: a bug here must not end the listener for all others.
             logger.exception("peer authentication failed: peer=%s", self.host)
-            reason = "internal error: the log has more"
+            reason = "internal error: the log has details"
         if self._stream.phase is not StreamPhase.OPENING:
             return  # this server is ending
         if reason:
@@ -669,7 +669,7 @@ class _Session(asyncio.Protocol):
             logger.exception("request failed: peer=%s method=%s", self.host, request.method)
             self._server.count("rpc.request_error")
             node, name = self._server.hello.node, type(error).__name__
-            bug = RegistryError(f"internal error: {name}; the log of {node} has more")
+            bug = RegistryError(f"internal error: {name}; the log of {node} has details")
             self._stream.fail(request.id, fault_of(bug))
         else:
             self._stream.respond(request.id, body)

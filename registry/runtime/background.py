@@ -51,7 +51,7 @@ class ComputationCancelled(RegistryError):
     """The computation was cancelled because its result is no longer needed."""
 
     def __init__(self) -> None:
-        super().__init__("the computation was given up")
+        super().__init__("the computation was abandoned")
 
 
 class Throttle:

@@ -80,7 +80,7 @@ def _encode_job(function: Callable[..., object], arguments: tuple[object, ...]) 
     try:
         encoded = [Raw(msgpack.encode(each)) for each in arguments]
     except UnicodeEncodeError:
-        raise InvalidInput("the input has a text that is not valid UTF-8") from None
+        raise InvalidInput("the input contains text that is not valid UTF-8") from None
     return msgpack.encode(Job(function.__module__, function.__name__, encoded, CPU_S_MAX))
 
 

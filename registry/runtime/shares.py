@@ -208,7 +208,7 @@ class Budget:
         """
         holder = self.largest(within)
         if self._log_limiter.admits():
-            text = "too many %s, dropping some of the caller that has the most: caller=%s"
+            text = "too many %s, dropping some from the busiest caller: caller=%s"
             logger.warning(text, self.things, "".join(holder.caller[-1:]))
         holder.is_displaced = True
         holder.release()

@@ -94,7 +94,7 @@ class Migrations:
         if reasons := self._unready_servers():
             raise ChangePending(f"{refused}: {_listed(reasons)}")
         if not self._driver.is_configuration_committed:
-            raise ChangePending(f"{refused}: a change of the servers is not committed yet")
+            raise ChangePending(f"{refused}: a membership change is not committed yet")
         try:
             seal = self._seal = await self._driver.prepare_seal(engine)
         except Unavailable as error:

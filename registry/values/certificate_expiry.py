@@ -34,7 +34,7 @@ class Expiry(msgspec.Struct, frozen=True):
         subject = "CA certificate" if self.is_authority else "certificate"
         date = datetime.fromtimestamp(self.at_s, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
         if self.at_s <= now_s:
-            return f"The {subject} of {self.node} has expired on {date}"
+            return f"The {subject} of {self.node} expired on {date}"
         left_s = max(1, self.at_s - now_s)
         count, unit = next((round(left_s / size), unit) for unit, size in _UNITS if left_s >= size)
         left = f"{count} {unit}{'s' * (count != 1)}"

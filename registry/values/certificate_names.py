@@ -34,5 +34,5 @@ def client_name_error(name: str, domain: str) -> str | None:
     if error := dns_name_error(name):
         return error
     if re.fullmatch(rf"(.*\.)?(server|\*)\.[^.]+\.{re.escape(domain.strip('.'))}", name, re.I):
-        return f"{name!r} is a name of servers"
+        return f"{name!r} is reserved for servers"
     return None

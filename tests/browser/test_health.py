@@ -180,7 +180,7 @@ def test_a_quiet_overview_shows_a_new_finding(
             return text in main.inner_text()
 
         agent.write_config("late.json", {"no_such_key": 1})  # it causes no event
-        wait_until(lambda: shows_later("could not start again"), "the finding")
+        wait_until(lambda: shows_later("would fail to restart"), "the finding")
         agent.write_config("late.json", {})
         wait_until(lambda: shows_later("All is well"), "its end")
         page.close()

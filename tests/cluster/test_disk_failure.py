@@ -291,7 +291,7 @@ def stopped(agent: AgentProcess) -> float:
     began = time.monotonic()
     agent.process.send_signal(signal.SIGTERM)
     agent.process.wait(STOPPED_WITHIN)
-    assert "hangs, perhaps" in agent.log_tail().splitlines()[-1]
+    assert "is stuck, perhaps" in agent.log_tail().splitlines()[-1]
     return time.monotonic() - began
 
 

@@ -203,4 +203,4 @@ def _longest_pause(load: KvLoad, moment: float) -> float:
 
 
 def _handed_over(server: AgentProcess) -> int:
-    return server.log_path.read_text(errors="replace").count("leadership was taken over")
+    return server.log_path.read_text(errors="replace").count("leadership transferred")

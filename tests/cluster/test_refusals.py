@@ -171,7 +171,7 @@ def test_an_unusable_data_directory_is_rejected(tmp_path: Path) -> None:
     line = refusal(*arguments, "-data-dir=file", cwd=tmp_path)
     assert line == 'command line: data_dir "file" is not a directory'
     line = refusal(*arguments, "-data-dir=file/below", cwd=tmp_path)
-    assert line.startswith("cannot make the data directory file/below: ")
+    assert line.startswith("cannot create the data directory file/below: ")
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "store").write_text("no directory")
     line = refusal(*arguments, "-data-dir=data", *dev()[1:], cwd=tmp_path)

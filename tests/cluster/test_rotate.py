@@ -398,7 +398,7 @@ def test_a_key_from_an_earlier_run_does_not_pass_for_a_new_one(site: Site, capsy
     said = capsys.readouterr().err
     assert ("key exists" in said, "finished an earlier rotation" in said) == (True, True)
     assert site.rotate("gossip", flag) == 1
-    assert "has the present key" in capsys.readouterr().err
+    assert "has the current key" in capsys.readouterr().err
 
 
 def test_a_datacenter_that_is_down_is_not_forgotten(site: Site, capsys: Output) -> None:

@@ -372,7 +372,7 @@ def test_agents_and_servers_are_lost_and_replaced(cluster: AgentCluster, tmp_pat
         leaving.join()
         assert leader.process is not None
         assert leader.process.wait(20) == 0
-        assert "this server is out of the raft configuration" in leader.log_path.read_text()
+        assert "this server was removed from the raft configuration" in leader.log_path.read_text()
         assert peers(last) == {last.name: ("leader", "true")}
         both = {leader.name: "left", "client1": "left"}
         wait_until(lambda: both.items() <= statuses(last).items(), "both have left")

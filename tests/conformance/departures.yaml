@@ -258,12 +258,12 @@
         expect:
           exit: 0
           stdout: ['${p}/a:x']
-          stderr: [Warning! ACLs hide results that the token may not read.]
+          stderr: [Warning! ACLs hide results that the token is not allowed to read.]
       8:
         expect:
           exit: 0
           stdout: ['${p}/']
-          stderr: [Warning! ACLs hide results that the token may not read.]
+          stderr: [Warning! ACLs hide results that the token is not allowed to read.]
       9:
         expect:
           exit: 0
@@ -310,7 +310,7 @@
         expect:
           exit: 0
           stdout: ['{}']
-          stderr: [Warning! ACLs hide results that the token may not read.]
+          stderr: [Warning! ACLs hide results that the token is not allowed to read.]
 
 - what: '`kv export` fails unless the token may read everything under the prefix, or `-partial` is given'
   why: An incomplete backup must not look good

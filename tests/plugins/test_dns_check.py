@@ -92,7 +92,7 @@ def test_checks_are_validated_over_http(tmp_path: Path) -> None:
             "a passing check",
         )
         refused = agent.client.put("/v1/agent/check/register", json_body=wrong, accept=(400, 500))
-        assert "dns: unknown key 'nome'; known are name, expect, family" in refused.text
+        assert "dns: unknown key 'nome'; available: name, expect, family" in refused.text
 
 
 def test_without_the_plugin_its_key_is_rejected(tmp_path: Path) -> None:

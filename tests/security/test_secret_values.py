@@ -217,7 +217,7 @@ def test_streams_search_sinks_and_history_hide_it_from_all(
         text = agent.send(f"GET /v1/{path}").text
         assert ('"Secret":true' in text, ENCODED in text) == (True, False)
     assert "hidden" not in agent.send(f"GET /v1/internal/ui/search?text={TEXT}").text
-    assert "is erased" in agent.send(f"PUT /v1/history-rollback/hidden?to={index}").text
+    assert "was erased" in agent.send(f"PUT /v1/history-rollback/hidden?to={index}").text
     assert shown(agent, "hidden") == (ENCODED, True)
 
 

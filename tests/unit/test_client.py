@@ -131,7 +131,7 @@ def test_addresses(given: str, url: str) -> None:
 
 @pytest.mark.parametrize("given", ["http://", "a:70000", "a:b", "http://:8500", "["])
 def test_invalid_addresses(given: str) -> None:
-    with pytest.raises(ConfigError, match="not an address of an agent"):
+    with pytest.raises(ConfigError, match="invalid agent address"):
         Client(Settings(address=given))
 
 

@@ -26,7 +26,7 @@ def seconds(duration: Duration) -> float:
             return sum(float(n) * _UNITS_S[unit] for n, unit in re.findall(_PART, duration))
     elif duration >= 0:
         return duration
-    raise ValueError(f'not a duration: {duration!r}; give seconds, or a text such as "10s"')
+    raise ValueError(f'not a duration: {duration!r}; give seconds, or a string such as "10s"')
 
 
 def api_duration(duration_s: float) -> str:

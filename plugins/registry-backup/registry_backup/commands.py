@@ -20,7 +20,7 @@ VERIFY_PATH = f"{PATH}/verify"
 
 def _configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-http-addr", "--http-addr", default="", help="address of a server's agent")
-    parser.add_argument("-token", "--token", default="", help="token of the request")
+    parser.add_argument("-token", "--token", default="", help="token for the request")
 
 
 def _configure_status(parser: argparse.ArgumentParser) -> None:
@@ -73,7 +73,7 @@ def rows(report: Report) -> Iterator[tuple[str, str]]:
 def _now(arguments: argparse.Namespace) -> int:
     if _send("POST", arguments) is None:
         return 1
-    print("The leader begins a backup; see `registry backup status`")
+    print("The leader is starting a backup; see `registry backup status`")
     return 0
 
 

@@ -36,7 +36,7 @@ def validate_installed(extra: str, package: str, *modules: str) -> None:
 def unknown_arguments(arguments: Arguments, known: Collection[str]) -> list[str]:
     """Return a warning for each argument that the provider does not read."""
     return [
-        f"the argument {name!r} has no effect; known are {', '.join(known)}"
+        f"the argument {name!r} has no effect; available: {', '.join(known)}"
         for name in arguments
         if name not in known
     ]

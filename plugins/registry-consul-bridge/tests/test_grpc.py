@@ -291,7 +291,7 @@ async def test_refusals(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
         (scene.call(b"\xff"), "INVALID_ARGUMENT: the request is not valid"),
         (scene.call(b"", "/a.B/PeeringList"), "UNIMPLEMENTED: PeeringList is not served"),
         (scene.call(b"", TRANSFER), "PERMISSION_DENIED"),
-        (scene.call(message({1: "s9"}), TRANSFER, ROOT), "s9 can not lead"),
+        (scene.call(message({1: "s9"}), TRANSFER, ROOT), "s9 cannot lead"),
     ):
         assert error in await error_of(call)
     for index, kept in ((0, set()), (7, {"of/another server"})):

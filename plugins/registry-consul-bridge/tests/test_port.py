@@ -182,8 +182,8 @@ async def test_certificates(tmp_path: Path, caplog: pytest.LogCaptureFixture) ->
             (("agent/client/dc/dc1/id/web2",), "Permission denied"),
             (("agent/client/dc/dc2/id/web1",), "only agents of dc1"),
             (("ns/default/dc/dc1/svc/web",), "service mesh"),
-            (("agent/client/dc/dc1/id/web1", "server.dc1.consul"), "name of servers"),
-            (("agent/client/dc/dc1/id/web1", "*.dc1.consul"), "name of servers"),
+            (("agent/client/dc/dc1/id/web1", "server.dc1.consul"), "reserved for servers"),
+            (("agent/client/dc/dc1/id/web1", "*.dc1.consul"), "reserved for servers"),
         ):
             assert error in await sign(signing_request(key, *arguments))
 

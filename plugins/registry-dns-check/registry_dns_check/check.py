@@ -59,7 +59,7 @@ def create(definition: Any) -> DnsRunner:
     if isinstance(settings.get("dns"), str):  # the short form, "dns": "db.example.net"
         settings["name"] = settings.pop("dns")
     if unknown := [key for key in settings if key not in KEYS]:
-        raise ValueError(f"dns: unknown key {unknown[0]!r}; known are {', '.join(KEYS)}")
+        raise ValueError(f"dns: unknown key {unknown[0]!r}; available: {', '.join(KEYS)}")
     name, expect = settings.get("name", ""), settings.get("expect", [])
     family = settings.get("family", "")
     if not isinstance(name, str) or not name:

@@ -75,7 +75,10 @@ async def test_the_resolver_of_the_system_is_used() -> None:
     [
         ({}, "dns: a name is needed"),
         ({"name": 5}, "dns: a name is needed"),
-        ({"name": "a", "server": "b"}, "dns: unknown key 'server'; known are name, expect, family"),
+        (
+            {"name": "a", "server": "b"},
+            "dns: unknown key 'server'; available: name, expect, family",
+        ),
         ({"name": "a", "family": "ipx"}, "dns: family must be ipv4 or ipv6, not 'ipx'"),
         ({"name": "a", "expect": "10.0.0.1"}, "dns: expect must be a list of addresses"),
         ({"name": "a", "expect": ["10.0.0"]}, "dns: expect: '10.0.0' does not appear to be"),

@@ -145,7 +145,9 @@ def _warn_of_weight(
     """Eureka takes any metadata, and a client's own balancer may understand it."""
     weight, former = (it.instance.metadata.get("weight") if it else None for it in (new, old))
     if weight and weight != former and not weights_of(weight):
-        text = "a weight that is no integer from 1 to 65535 counts as 1: service=%r weight=%.20r"
+        text = (
+            "a weight that is not an integer from 1 to 65535 counts as 1: service=%r weight=%.20r"
+        )
         request.state.context.logger.warning(text, app, weight)
 
 
@@ -154,7 +156,7 @@ def _app(request: Request) -> str:
     if ":" in app:  # it separates the parts of a service's id
         raise HTTPException(400, "The name of an application cannot contain a colon")
     if app.upper().lower() != app:  # "ß" would be listed as "SS"
-        raise HTTPException(400, f"The name {app!r} would be another one in upper case")
+        raise HTTPException(400, f"The name {app!r} would be a different name in upper case")
     if app == SERVERS:
         raise HTTPException(403, f"The name {app!r} is reserved for the registry's servers")
     if not _settings(request).covers(app):

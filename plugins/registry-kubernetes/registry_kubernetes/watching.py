@@ -105,7 +105,7 @@ class Watcher:
     def _note_success(self) -> None:
         """Only a watch counts: an account may be allowed to list, but not to watch."""
         if self._error:
-            self._context.logger.info("Kubernetes is watched again: %s", self._subject)
+            self._context.logger.info("resumed watching Kubernetes: %s", self._subject)
         self._error, self._failures = "", 0
 
     def _note_failure(self, error: Exception) -> float:
@@ -151,7 +151,9 @@ def _connect(kubeconfig: str) -> AsyncClient:
         try:
             return AsyncClient(KubeConfig.from_service_account(SERVICE_ACCOUNT))
         except (ConfigError, KeyError):
-            raise ConfigError("this is no pod with a service account; set kubeconfig") from None
+            raise ConfigError(
+                "not running in a pod with a service account; set kubeconfig"
+            ) from None
     try:
         return AsyncClient(KubeConfig.from_file(kubeconfig))
     except (yaml.YAMLError, LookupError, TypeError, ValueError, AttributeError, AssertionError):

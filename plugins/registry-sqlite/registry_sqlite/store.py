@@ -153,8 +153,8 @@ class SqliteStore(_View):
             lock = _locked(directory)
         except OSError as error:
             raise StorageError(
-                f"data directory {directory}: {error.strerror}; choose one that this user may "
-                "write with -data-dir"
+                f"data directory {directory}: {error.strerror}; choose one that this user can "
+                "write to, with -data-dir"
             ) from error
         try:
             store = cls(directory, lock)

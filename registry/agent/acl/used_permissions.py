@@ -54,7 +54,7 @@ class UsedPermissions:
             waiting, self._waiting = self._waiting, set()
         if len(waiting) >= WAITING_MAX:
             logger.warning(
-                "too many uses of permissions to report: suggested policies may lack rules"
+                "too many permission checks to report: suggested policies might be incomplete"
             )
         by_token: dict[str, list[Permission]] = {}
         for token, need in waiting:

@@ -59,11 +59,11 @@ class AgentApi:
 
     @cached_property
     def overrides(self) -> Overrides:
-        return self._of_feature(lambda each: each.overrides, "has no overrides")
+        return self._of_feature(lambda each: each.overrides, "does not support overrides")
 
     @cached_property
     def leases(self) -> Leases:
-        return self._of_feature(lambda each: each.leases, "takes no leases")
+        return self._of_feature(lambda each: each.leases, "does not support leases")
 
     def _of_feature(
         self, part: Callable[[AgentExtension], Callable[[Actor], T] | None], lack: str

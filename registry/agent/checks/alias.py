@@ -128,7 +128,7 @@ class AliasRunner(BoundRunner):
     async def _remote_result(self, index: int) -> tuple[int, CheckResult]:
         """Wait for a state newer than `index`. Returns the index of that state, and the result."""
         if self.context.backend is None:
-            raise RegistryError("this agent knows no servers")
+            raise RegistryError("this agent does not know of any servers")
         node = self.definition.alias_node or self.context.node_name
         options = ReadOptions(min_index=index, wait_ms=WAIT_MS, mode="stale")
         caller = self._caller()

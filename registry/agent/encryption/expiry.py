@@ -144,7 +144,7 @@ class ExpiryWarnings:
             pauses.append(repeat_s if left_s > 0 else EXPIRED_REPEAT_S)
         if tags != self._tags:
             if not tags:
-                logger.info("no certificate of this agent expires soon any more")
+                logger.info("this agent's certificates are no longer about to expire")
             self._tags = tags
             self._announce(tags)
         return min(pauses, default=None)

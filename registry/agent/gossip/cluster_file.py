@@ -25,7 +25,7 @@ FILE_NAME = "cluster-id"
 #: The number of servers to remember. The oldest is dropped.
 SERVERS_MAX = 16
 
-_RESET = "this agent enters the first cluster that it joins"
+_RESET = "this agent adopts the first cluster that it joins"
 
 
 class ClusterFile:

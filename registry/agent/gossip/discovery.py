@@ -20,7 +20,7 @@ async def discover(text: str, providers: Sequence[DiscoveryProvider]) -> list[st
         name, arguments = parse_discovery(text)
         found = list(dict.fromkeys(await provider_named(name, providers).discover(arguments)))
         if not found:
-            raise DiscoveryFailed("nothing matches yet; if that lasts, check the arguments")
+            raise DiscoveryFailed("nothing matches yet; if that persists, check the arguments")
     except (ValueError, DiscoveryFailed, RegistryError) as error:
         raise Unavailable(f"provider {name} found no address: {error}") from None
     logger.info("Discovered servers: provider=%s servers=%s", name, ",".join(found))

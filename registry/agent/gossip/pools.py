@@ -240,7 +240,7 @@ class Pools:
             if marker:
                 await asyncio.to_thread(marker.touch, 0o600)
         except OSError as error:
-            logger.warning("could not note that other datacenters exist: error=%s", error)
+            logger.warning("could not record that other datacenters exist: error=%s", error)
 
     async def _join_missing(self, wan: GossipPool, member: Member) -> None:
         server = read_server(member.tags) if member.status is MemberStatus.ALIVE else None

@@ -98,7 +98,7 @@ class RecordFile:
                 self._damaged.append(_SKIPPED + line.removeprefix(_SKIPPED) + b"\n")
             self._size_bytes += len(line) + 1
         if content[self._size_bytes :].strip(b"\0"):
-            logger.warning("the last line is incomplete, it is dropped: file=%s", self.path)
+            logger.warning("discarding an incomplete last line: file=%s", self.path)
             self.has_old_values = True
 
     def values(self, kind: str) -> dict[str, msgspec.Raw]:

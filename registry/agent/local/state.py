@@ -404,7 +404,9 @@ class LocalState:
                 return LocalChange(
                     removed_service=known, removed_checks=checks, token=token, origin=origin
                 )
-            logger.warning("Failed to deregister service, it is not there: service=%s", service_id)
+            logger.warning(
+                "Failed to deregister service, it is not registered: service=%s", service_id
+            )
             return None
 
         return await self._changes.submit(plan, service_id)

@@ -39,7 +39,7 @@ class CannotStart(Exception):
         """Raise `Overloaded` if the reason is a lack of files, memory or processes."""
         raise_if_exhausted(self)
         if isinstance(self.__cause__, BlockingIOError):  # EAGAIN of `fork`
-            raise Overloaded("no further process can be started") from self
+            raise Overloaded("cannot start any more processes") from self
 
 
 async def run_process(

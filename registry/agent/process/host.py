@@ -109,7 +109,7 @@ def _socket_error(path: Path) -> str | None:
 
 def _files(config: AgentConfig) -> Iterator[MissingOnHost]:
     if config.data_dir and (reason := _path_error(config.data_dir)):
-        reason = f"cannot make the data directory {config.data_dir}: {reason}"
+        reason = f"cannot create the data directory {config.data_dir}: {reason}"
         yield MissingOnHost("data_dir", reason)
     log, pid = config.log_file and str(log_path(config.log_file)), config.pid_file
     for key, path in (("log_file", log), ("pid_file", pid)):

@@ -26,7 +26,7 @@ from registry.runtime.open_files import BACKLOG
 _REASONS = {
     errno.EADDRINUSE: "the port is taken; stop the other program or choose another port",
     errno.EADDRNOTAVAIL: "no interface of this host has that address",
-    errno.EACCES: "no permission for that port",
+    errno.EACCES: "permission denied for that port",
 }
 
 
@@ -100,7 +100,9 @@ def bound_socket(
     try:
         ip = ipaddress.ip_address(listener.address.strip("[]"))
     except ValueError:
-        raise ConfigError(f'"{listener.address}" is no IP address', field="client_addr") from None
+        raise ConfigError(
+            f'"{listener.address}" is not an IP address', field="client_addr"
+        ) from None
     family = socket.AF_INET6 if ip.version == 6 else socket.AF_INET
     try:
         with ExitStack() as on_failure:

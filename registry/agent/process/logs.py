@@ -333,7 +333,7 @@ def syslog_handler(config: AgentConfig) -> logging.Handler:
         raise ConfigError(f'"{config.syslog_facility}" is unknown', field="syslog_facility")
     # Without the socket the handler would print a traceback for each line.
     if not Path(SYSLOG).is_socket():
-        raise ConfigError(f"no syslog listens on {SYSLOG}", field="enable_syslog")
+        raise ConfigError(f"no syslog daemon is listening on {SYSLOG}", field="enable_syslog")
     handler = SysLogHandler(SYSLOG, facility)
     handler.ident = "consul: "
     return handler

@@ -36,7 +36,7 @@ from registry.runtime.tasks import task_group
 
 logger = logging.getLogger("registry.agent")
 
-_HANGS = "something hangs, perhaps the disk"
+_HANGS = "something is stuck, perhaps the disk"
 
 
 def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignals) -> int:
@@ -99,14 +99,14 @@ def _signals(
         if caught:
             # A second signal means that the user does not want to wait. All acknowledged writes are
             # on disk.
-            watchdog.exit_now(f"Caught second signal, exiting at once: reason={reason}")
+            watchdog.exit_now(f"Caught second signal, exiting immediately: reason={reason}")
         caught = True
 
         def stop() -> None:
             watchdog.exit_after(LEAVING_S if leave else STOPPING_S, _HANGS)
             node.stop(reason, leave=leave, may_return=True)
 
-        watchdog.exit_after(REACTION_S, "its event loop hangs, perhaps because of the disk")
+        watchdog.exit_after(REACTION_S, "its event loop is stuck, perhaps because of the disk")
         loop.call_soon_threadsafe(stop)
 
     return {

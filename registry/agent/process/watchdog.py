@@ -109,5 +109,5 @@ def exit_reason(cause: Exception) -> str:
             "no acknowledged write is lost"
         )
     if isinstance(cause, RegistryError):
-        return f"{text}: start the agent again, and report this if it comes back"
+        return f"{text}: start the agent again, and report this if it happens again"
     return f"{type(cause).__name__}: {text}: this is a bug; the traceback is in the log"

@@ -55,7 +55,7 @@ class AgentRole:
         try:
             self.security.rules = security_rules(agent.config)
         except ConfigError as error:  # the files were valid when the reload began
-            logger.error("the certificate for RPC is not renewed: error=%s", error)
+            logger.error("could not renew the RPC certificate: error=%s", error)
 
     async def keep_certificate(self, agent: AgentFacade, on_renewed: Callable[[], None]) -> None:
         """Fetch and renew the certificate of `auto_encrypt.tls` until cancelled."""

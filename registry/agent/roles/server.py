@@ -271,10 +271,10 @@ class ServerRole(AgentRole):
                     leader = driver.name_of(await driver.wait_for_leader())
             except (RegistryError, TimeoutError) as error:
                 why = str(error) or "no answer"
-                logger.warning("leadership was not taken over: error=%s", why)
+                logger.warning("leadership transfer failed: error=%s", why)
             else:
                 took_ms = int((time.monotonic() - began) * 1000)
-                logger.info("leadership was taken over: leader=%s took_ms=%d", leader, took_ms)
+                logger.info("leadership transferred: leader=%s took_ms=%d", leader, took_ms)
         if not leave:
             await self._drain_clients("stopping")
 

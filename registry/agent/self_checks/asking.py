@@ -30,7 +30,7 @@ async def read_findings(agent: AgentFacade) -> list[Finding]:
         unknown = Finding(
             check=SERVERS,
             severity="unknown",
-            text=f"The servers are not checked: {error}.",
+            text=f"The servers could not be checked: {error}.",
             remedy="Ask a running server of this version.",
         )
         found = [*expiries.visible_to(permissions), unknown]

@@ -68,8 +68,8 @@ async def datacenters(server: Server, agent: AgentFacade) -> list[Finding]:
         Finding(
             severity="warning",
             text=f"{agent.node_name} cannot use the datacenter {name}: {error}.",
-            remedy="Run `registry status` there. Both need the other's authority and RPC port. "
-            "If it is gone for good, run `registry force-leave NODE.DATACENTER` for its servers.",
+            remedy="Run `registry status` there. Both need the other's CA and RPC port. If it is "
+            "gone for good, run `registry force-leave NODE.DATACENTER` for its servers.",
         )
         for name, error in zip(names, await asyncio.gather(*map(error_of, names)), strict=True)
         if error
@@ -97,7 +97,7 @@ async def frozen(server: Server, agent: AgentFacade) -> list[Finding]:
     state = "is frozen" if freeze.stage == "frozen" else "has handed over its data"
     finding = Finding(
         severity="critical",
-        text=f"The server {agent.node_name} {state}, and takes no writes.",
+        text=f"The server {agent.node_name} {state}, and is not accepting writes.",
         remedy="`registry to-consul status` says how to finish or abort the switch.",
         is_public=True,
     )
@@ -114,8 +114,8 @@ async def restart(agent: AgentFacade) -> list[Finding]:
         places = dict.fromkeys(each.field or each.file or "its files" for each in error.errors)
         finding = Finding(
             severity="warning",
-            text=f"{agent.node_name} could not start again, because of {', '.join(places)}.",
-            remedy="Keep it running, and mend what `registry validate` reports on its host.",
+            text=f"{agent.node_name} would fail to restart, because of {', '.join(places)}.",
+            remedy="Keep it running, and fix what `registry validate` reports on its host.",
         )
         return [finding]
     return []
@@ -138,7 +138,8 @@ async def lost_plugins(server: Server, agent: AgentFacade) -> list[Finding]:
         Finding(
             severity="warning",
             text=f'The plugin "{name}" has stopped: the leader lacks it or its settings.',
-            remedy="Give both to every server. To end it on purpose, add it to plugins.disable.",
+            remedy="Install and configure it on every server. To stop it on purpose, add it to "
+            "plugins.disable.",
         )
         for name in plugins_with_key(server.machine.reader, EXPECTED_KEY)
         if name not in running and name not in agent.config.plugins.disable
@@ -166,9 +167,10 @@ async def silent_agents(server: Server, agent: AgentFacade) -> list[Finding]:
     return [
         Finding(
             severity="warning",
-            text=f"{name} gossips but does not reach the leader, so its dead instances stay.",
-            remedy="`registry status` on its host shows the error. For one of TLS, give it the "
-            "present ca_file and certificate, and reload. Otherwise open the servers' RPC port.",
+            text=f"{name} gossips but cannot reach the leader, so its dead instances stay listed.",
+            remedy="`registry status` on its host shows the error. For a TLS error, give it the "
+            "current ca_file and certificate, and reload. Otherwise open the servers' RPC "
+            "port.",
             node=name,
             is_public=True,
         )
@@ -182,8 +184,8 @@ async def rotations(server: Server, agent: AgentFacade) -> list[Finding]:
         Finding(
             severity="warning",
             text=f"`registry rotate {kind}` has not finished, so the old key may still be valid.",
-            remedy="Unless it is running, repeat it in the same directory. If you have finished "
-            f"by hand, run `registry kv delete {ROTATIONS_PREFIX}{kind}`.",
+            remedy="If it is not still running, run it again in the same directory. If you have "
+            f"finished by hand, run `registry kv delete {ROTATIONS_PREFIX}{kind}`.",
         )
         for kind in ("ca", "gossip", "secrets")
         if (note := get_entry(server.machine.reader, f"{ROTATIONS_PREFIX}{kind}".encode()))

@@ -48,7 +48,7 @@ _NO_LEADER = Finding(
     check=SERVERS,
     severity="unknown",
     text="No leader has answered, so its checks did not run.",
-    remedy="Ask again when there is a leader.",
+    remedy="Try again when there is a leader.",
 )
 
 
@@ -141,7 +141,8 @@ class SelfChecks:
                 severity="unknown",
                 node=name,
                 text=f"The server {name} is not checked: {_reason(error)}.",
-                remedy="Make sure that it runs, with the version and the settings of the others.",
+                remedy="Make sure that it is running, with the same version and settings as the "
+                "others.",
             )
             return OwnFindings([finding])
 

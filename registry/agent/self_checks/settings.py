@@ -34,7 +34,7 @@ _SHOWN = (
 
 _AUTHORITIES, _KEYS, _PRIMARY = "their authorities", "their gossip keys", "the primary gossip key"
 
-_GOSSIP_REMEDY = "Finish the rotation of the key. `registry keyring -list` shows how far it is."
+_GOSSIP_REMEDY = "Finish the key rotation. `registry keyring -list` shows its progress."
 _REMEDIES = {
     _AUTHORITIES: "Give all servers the same `ca_file`, and run `registry reload` on each.",
     _KEYS: _GOSSIP_REMEDY,

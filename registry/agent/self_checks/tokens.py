@@ -34,7 +34,7 @@ _REMEDY = (
 )
 _TOO_MANY = Finding(
     severity="unknown",
-    text="This datacenter lacks too many tokens of agents to ask the primary one for each.",
+    text="Too many agent tokens are missing in this datacenter to look each one up in the primary.",
     remedy="Set acl.enable_token_replication on its servers.",
 )
 
@@ -64,7 +64,8 @@ class TokenCheck:
         found += [
             Finding(
                 severity="warning",
-                text=f"The DNS of {node} finds no service, because its token may read none.",
+                text=f"DNS on {node} finds no services, because its token is not allowed to read "
+                "any.",
                 remedy="Give acl.tokens.dns a policy with service:read and node:read.",
                 node=node,
             )

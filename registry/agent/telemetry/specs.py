@@ -14,7 +14,7 @@ FLAG = "0 or 1"
 AGENT = (
     gauge("version", "1", "The label has `reported_version`.", "version", "pre_release"),
     counter("agent.checks.late", "runs", "Checks that were over a second late, or could not run."),
-    timer("api.http", "An HTTP request, with the wait of a blocking read.", "method", "path"),
+    timer("api.http", "An HTTP request, including the wait of a blocking read.", "method", "path"),
     timer("http.METHOD.PATH", "The same under its old name, unless `disable_compat_1.9` is set."),
     counter("client.api.catalog_CALL", "requests", "Requests to `/v1/catalog`.", "node"),
     counter("client.api.success.catalog_CALL", "requests", "Those that succeeded.", "node"),
@@ -22,9 +22,9 @@ AGENT = (
     counter("client.rpc", "calls", "Calls of this agent to a server."),
     counter("client.rpc.exceeded", "calls", "Calls that `limits.rpc_rate` refused."),
     counter("client.rpc.failed", "attempts", "A client agent got no server to answer."),
-    gauge("admission.waiting", "requests", "Those that wait for their turn, from all ports."),
+    gauge("admission.waiting", "requests", "Queued requests, from all ports."),
     gauge("admission.refused", "requests", "Refused under overload since the start."),
-    gauge("admission.abandoned", "requests", "Given up while they waited, since the start."),
+    gauge("admission.abandoned", "requests", "Requests abandoned while queued, since startup."),
     gauge("http.cache.responses", "responses", "The content of the response cache."),
     gauge("http.cache.bytes", "bytes", "Its size."),
     gauge("http.cache.hits", "requests", "Answered from the cache since the start."),
@@ -56,7 +56,7 @@ STANDARD = (
     gauge("process_max_fds", "files", "Their limit."),
     gauge("process_resident_memory_bytes", "bytes", "Resident memory."),
     gauge("process_virtual_memory_bytes", "bytes", "Virtual memory."),
-    gauge("process_start_time_seconds", "s", "The time of the start, since 1970."),
+    gauge("process_start_time_seconds", "s", "Start time, since the Unix epoch."),
 )
 
 POOL = tuple(
@@ -70,9 +70,9 @@ POOL = tuple(
         counter("serf.member.reap", "members", "Failed or left members that were removed."),
         counter("serf.events", "events", "User events that arrived."),
         counter("serf.queries", "queries", "Gossip queries that arrived."),
-        summary("serf.queue.Intent", "messages", "Joins and leaves that wait to be sent."),
-        summary("serf.queue.Event", "messages", "Events that wait to be sent."),
-        summary("serf.queue.Query", "messages", "Queries that wait to be sent."),
+        summary("serf.queue.Intent", "messages", "Joins and leaves waiting to be sent."),
+        summary("serf.queue.Event", "messages", "Events waiting to be sent."),
+        summary("serf.queue.Query", "messages", "Queries waiting to be sent."),
         gauge("memberlist.health.score", "score", "Above 0, this agent doubts its own probes."),
         counter("memberlist.degraded.probe", "probes", "Probes while that score was above 0."),
         timer("memberlist.probeNode", "A probe of another member."),
@@ -92,7 +92,7 @@ POOL = tuple(
 ACL = (
     timer("acl.ResolveToken", "Finding the permissions of a token."),
     counter("acl.token.cache_hit", "lookups", "The token was in the cache."),
-    counter("acl.token.cache_miss", "lookups", "It was not."),
+    counter("acl.token.cache_miss", "lookups", "The token was not in the cache."),
     counter("acl.would_deny", "denials", "What observe mode allowed.", "resource", "access"),
 )
 
@@ -123,12 +123,16 @@ SERVER = (
         FLAG,
         "1 if all servers are healthy. 0 without a leader, NaN if the leader does not answer.",
     ),
-    gauge("autopilot.failure_tolerance", "servers", "Voters that may fail. 0 and NaN as above."),
+    gauge(
+        "autopilot.failure_tolerance",
+        "servers",
+        "Voter failures that can be tolerated. 0 and NaN as above.",
+    ),
     gauge("members.servers", "agents", "Servers that are alive.", "datacenter"),
     gauge("members.clients", "agents", "Client agents that are alive.", "datacenter"),
     gauge("members.failed", "agents", "Agents that are gone without leaving.", "datacenter"),
     gauge("state.nodes", "nodes", "Nodes in the catalog.", "datacenter"),
-    gauge("state.services", "services", "Names of services.", "datacenter"),
+    gauge("state.services", "services", "Distinct service names.", "datacenter"),
     gauge("state.service_instances", "instances", "Instances of services.", "datacenter"),
     gauge("state.billable_service_instances", "instances", "As Consul counts them.", "datacenter"),
     gauge("state.kv_entries", "keys", "Keys in the KV store.", "datacenter"),
@@ -141,9 +145,11 @@ SERVER = (
         "service",
         "state",
     ),
-    gauge("catalog.services_down", "services", "Those without a healthy instance.", "datacenter"),
-    gauge("findings", "findings", "Those of the self-checks of all servers.", "check", "severity"),
-    gauge("state.differing_servers", "servers", "Those whose state is known to differ."),
+    gauge(
+        "catalog.services_down", "services", "Services without a healthy instance.", "datacenter"
+    ),
+    gauge("findings", "findings", "Self-check findings on all servers.", "check", "severity"),
+    gauge("state.differing_servers", "servers", "Servers whose state is known to differ."),
     gauge(
         "state.comparison_age",
         "seconds",
@@ -164,10 +170,10 @@ SERVER = (
     summary("raft.thread.main.saturation", "0 to 1", "The CPU time of the event loop."),
     summary("raft.thread.fsm.saturation", "0 to 1", "The same value."),
     counter("rpc.accept_conn", "connections", "Connections to the server port."),
-    counter("rpc.request", "calls", "Calls of other agents."),
+    counter("rpc.request", "calls", "Calls from other agents."),
     counter("rpc.request_error", "calls", "Those that ended with an error."),
     counter("rpc.query", "reads", "Reads of the state."),
-    gauge("rpc.queries_blocking", "reads", "Blocking reads that wait now."),
+    gauge("rpc.queries_blocking", "reads", "Blocking reads currently waiting."),
     counter("rpc.cross-dc", "calls", "Calls to another datacenter."),
     counter(
         "rpc.rate_limit.exceeded",
@@ -224,13 +230,13 @@ DISK = (
 
 HOST = (
     gauge("host.memory.total", "bytes", "The machine's memory."),
-    gauge("host.memory.available", "bytes", "What programs can still get."),
-    gauge("host.memory.free", "bytes", "What not even a cache uses."),
-    gauge("host.memory.used", "bytes", "What is in use."),
+    gauge("host.memory.available", "bytes", "Memory available to programs."),
+    gauge("host.memory.free", "bytes", "Unused memory, not counting caches."),
+    gauge("host.memory.used", "bytes", "Memory in use."),
     gauge("host.memory.used_percent", "%", "The share that is not available."),
     gauge("host.cpu.total", "%", "Busy time of all processors since the last measurement."),
     gauge("host.cpu.STATE", "%", "Their time in `user`, `system`, `idle` and `iowait`."),
-    gauge("host.uptime", "s", "The time since the machine's start."),
+    gauge("host.uptime", "s", "Time since the machine booted."),
 )
 
 

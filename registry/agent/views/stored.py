@@ -181,7 +181,7 @@ def _decode(content: bytes, owner: str, throttle: Throttle) -> StoredViews:
         raise ValueError("the file is damaged, or from another version")
     file = msgpack.decode(body, type=_File)
     if file.owner != owner:
-        raise ValueError("they are from another cluster, or other settings of access control")
+        raise ValueError("they are from another cluster, or different ACL settings")
     if (passed_s := time.time() - file.written_at_s) < -_CLOCK_STEP_S:
         raise ValueError("the clock was set back, so their age is unknown")
     stored, written_at_s = StoredViews(file.position), time.monotonic() - max(0, passed_s)

@@ -29,8 +29,8 @@ _KINDS = {
     "float": "Number",
     "duration": "Duration",
     "durations": "Map of durations",
-    "strings": "List of texts",
-    "map": "Map of texts",
+    "strings": "List of strings",
+    "map": "Map of strings",
     "open": "Object",
 }
 

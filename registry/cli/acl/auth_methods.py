@@ -32,7 +32,7 @@ _FLAGS = (
     Flag("config", "The configuration in JSON, @FILE, or - for standard input.", default=""),
     Flag("display-name", "A name for user interfaces.", default=""),
     duration_flag(
-        "max-token-ttl", "Lifetime of the tokens from login. Default: unlimited; 8h for oidc"
+        "max-token-ttl", "Lifetime of tokens created by login. Default: unlimited; 8h for oidc"
     ),
     Flag("token-locality", "Kind of these tokens: local or global. Default: local", default=""),
     Flag(

@@ -38,7 +38,7 @@ class _Declared(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_fie
 @command(
     "acl token ensure [options] FILE",
     duration_flag("wait", "How long to wait for a leader; default 1m.", 60),
-    switch("watch", "Keep running, and repeat after each change of tokens, such as a restore."),
+    switch("watch", "Keep running, and repeat whenever tokens change, such as after a restore."),
 )
 def ensure(call: Invocation) -> None:
     """Creates the tokens of FILE that the cluster lacks. It can run any number of times.

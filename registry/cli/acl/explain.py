@@ -17,12 +17,12 @@ ACCESSOR = Flag("accessor", "The accessor of the token, or a unique prefix of it
 @command(
     "acl explain [options] [RESOURCE:ACCESS[:NAME]...]",
     ACCESSOR,
-    Flag("rules", "Rules to try, alone or added to -accessor: a text, @FILE, or - for input."),
+    Flag("rules", "Rules to try, alone or added to -accessor: text, @FILE, or - for stdin."),
     FORMAT,
     flags_anywhere=True,
 )
 def explain(call: Invocation) -> int:
-    """Says whether a token may do something, and which rule decides. Nothing is changed.
+    """Shows whether a token has a permission, and which rule decides. Nothing is changed.
     Without arguments it lists the rules. Without -accessor and -rules it is about your
     own token. The exit status is 2 if an access is denied.
 

@@ -85,6 +85,6 @@ def _bearer_token(path: str) -> str:
 
 @command("logout [options]")
 def logout(call: Invocation) -> None:
-    """Destroys the token of this request, which must come from login."""
+    """Destroys the token in use, which must come from login."""
     with fails_as("Error destroying token"):
         call.client.request("POST", "/v1/acl/logout")

@@ -18,7 +18,7 @@ UUID_LENGTH = 36
 
 ID = Flag("id", "The ID, or a unique prefix of it.", default="")
 NAME = Flag("name", "The name.", default="")
-DESCRIPTION = Flag("description", "A description for people.", default="")
+DESCRIPTION = Flag("description", "A human-readable description.", default="")
 NO_MERGE = switch("no-merge", "Clear the fields that have no flag, instead of keeping them.")
 
 

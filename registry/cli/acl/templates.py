@@ -18,7 +18,7 @@ _PATH = "/v1/acl/templated-policy"
 
 @command("acl templated-policy list [options]", FORMAT)
 def list_templates(call: Invocation) -> None:
-    """Lists the templated policies, which tokens and roles can use instead of own rules."""
+    """Lists the templated policies, which tokens and roles can use instead of custom rules."""
     call.validate_argument_count(0)
     with fails_as("Failed to retrieve the templated policies list"):
         templates = call.client.get("/v1/acl/templated-policies").json()
@@ -48,7 +48,7 @@ def read(call: Invocation) -> None:
     FORMAT,
 )
 def preview(call: Invocation) -> None:
-    """Shows the policy that a templated policy gives. Nothing is stored.
+    """Shows the policy that a templated policy produces. Nothing is stored.
 
     $ registry acl templated-policy preview -name builtin/service -var name:web
     """

@@ -25,7 +25,7 @@ _ID_FLAGS = (
     ID._replace(help="The same as -accessor-id."),
     ID._replace(name="accessor-id", into="id"),
 )
-_NAME = Flag("name", "A name for people; it need not be unique.", default="")
+_NAME = Flag("name", "A human-readable name; need not be unique.", default="")
 _APPEND_FLAGS = tuple(
     flag._replace(name=f"append-{flag.name}", help=f"Like -{flag.name}, but keep the current ones.")
     for flag in (*LINK_FLAGS, *ROLE_FLAGS)
@@ -127,7 +127,7 @@ def list_tokens(call: Invocation) -> None:
     "acl token read [options] -accessor-id TOKENID",
     *_ID_FLAGS,
     switch("expanded", "Also show all policies and roles of the token, with their rules."),
-    switch("self", "Show the token of this request, which needs no permissions."),
+    switch("self", "Show the token in use; needs no permissions."),
     *OUTPUT_FLAGS,
 )
 def read(call: Invocation) -> None:

@@ -90,7 +90,7 @@ def _columns(member: dict[str, Any], *, detailed: bool) -> dict[str, str]:
 
 @command("info [options]", FORMAT, http="client")
 def info(call: Invocation) -> None:
-    """Shows statistics of an agent, in blocks."""
+    """Shows an agent's statistics, grouped by subsystem."""
     stats = call.agent_facts("Error querying agent")["Stats"]
     if call.wants_json:
         print_json(stats)
@@ -137,7 +137,7 @@ def leave(call: Invocation) -> None:
 
 @command(
     "force-leave [options] name",
-    switch("prune", "Remove it from the list at once."),
+    switch("prune", "Remove it from the list immediately."),
     switch("wan", "The member is a server of any datacenter, named node.datacenter. Ask a server."),
     PARTITION_FLAG,
     http="client",

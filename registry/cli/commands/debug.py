@@ -53,7 +53,9 @@ DURATION_SECONDS_MIN, INTERVAL_SECONDS_MIN = 10, 5
     duration_flag("duration", "How long to collect; default 2m.", default_s=120),
     duration_flag("interval", "Time between two samples of metrics; default 30s.", default_s=30),
     Flag("output", "Path of the result, without .tar.gz.", default="", metavar="path"),
-    duration_flag("since", "Do not wait: collect the present state. The agent keeps no past."),
+    duration_flag(
+        "since", "Collect the current state without waiting. The agent keeps no history."
+    ),
     http="client",
 )
 def debug(call: Invocation) -> None:
@@ -83,7 +85,7 @@ def debug(call: Invocation) -> None:
         raise _invalid(reason) from error
     wanted = _targets(call["capture"])
     if call["since"]:
-        warn("The agent keeps no earlier log or metrics: -since collects only the present state.")
+        warn("The agent keeps no earlier log or metrics: -since collects only the current state.")
         wanted, length_s, length = [each for each in wanted if each != "logs"], 0, "0s"
     if root.exists():
         raise _invalid(f"output directory already exists: {root}")

@@ -28,7 +28,7 @@ def show(call: Invocation) -> None:
     name = call.only_argument("NAME")
     path = documents.get(name.removesuffix(".md"))
     if path is None:
-        raise CommandError(f"There is no document {name}; {PROGRAM} docs lists them.")
+        raise CommandError(f"There is no document {name}; `{PROGRAM} docs` lists them.")
     text = text_of(path)
     if call.wants_json:
         print_json({"Name": path.stem, "Text": text})

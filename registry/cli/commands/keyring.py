@@ -33,7 +33,7 @@ _LISTS = {
     switch("list-primary", "List the keys and how many nodes encrypt with them."),
     switch("local-only", "Ask only this datacenter, with -list or -list-primary."),
     Flag("relay-factor", "Nodes to relay answers through, 0 to 5.", integer, 0),
-    Flag("remove", "Drop a key that is not in use.", default="", metavar="key"),
+    Flag("remove", "Remove a key that is not in use.", default="", metavar="key"),
     Flag("use", "Encrypt with this installed key.", default="", metavar="key"),
     http="client",
 )

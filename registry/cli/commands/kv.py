@@ -27,7 +27,12 @@ _BASE64_GROUPS = re.compile(rb"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-
 
 
 EXACT = switch("exact", "Keep a leading slash as a part of the name.")
-REASON = Flag("reason", "Why, for the history and the timeline.", default="", metavar="text")
+REASON = Flag(
+    "reason",
+    "Reason for the change, shown in the history and the timeline.",
+    default="",
+    metavar="text",
+)
 
 _CAS_FLAGS = (
     switch("cas", "Check-and-set: change only if -modify-index matches."),
@@ -80,11 +85,11 @@ def _exists(call: Invocation, key: str) -> bool:
     FORMAT,
     switch("keys", "List key names only."),
     switch("recurse", "Read everything below the prefix."),
-    Flag("separator", 'Where -keys cuts names; default "/".', default="/"),
+    Flag("separator", 'Separator at which -keys truncates names; default "/".', default="/"),
 )
 def get(call: Invocation) -> None:
     """Reads a key, or with -recurse or -keys everything below a prefix. In JSON, values are in
-    base64; a secret value that the token may not read is null.
+    base64; a secret value that the token cannot read is null.
 
     $ registry kv get app/port
     $ registry kv get -recurse app/
@@ -248,12 +253,12 @@ def delete(call: Invocation) -> None:
 @command(
     "kv export [options] [KEY_OR_PREFIX]",
     EXACT,
-    switch("partial", "Export what the token may read, even if that is not everything."),
-    switch("secrets", "Include secret values, not encrypted."),
+    switch("partial", "Export what the token can read, even if that is not everything."),
+    switch("secrets", "Include secret values, in plain text."),
 )
 def export(call: Invocation) -> None:
     """Prints everything below a prefix as a JSON array that `kv import` reads. Fails if the
-    token may not read all of it.
+    token cannot read all of it.
     """
     from registry.values.watch_types import (
         encode,  # imported here, because `kv get` does not need it

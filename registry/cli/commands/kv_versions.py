@@ -35,7 +35,9 @@ def _request(
         except ApiError as error:
             text = error.text.strip()
             if error.status == 404 and not text:
-                text = "this agent has no versions of keys: upgrade it, or see plugins.disable"
+                text = (
+                    "this agent does not support key versioning: upgrade it, or see plugins.disable"
+                )
             elif error.status not in (400, 404, 409):
                 raise
             for flag in ("partial", "chunked"):
@@ -64,10 +66,10 @@ def _point(text: str) -> str | None:
     "kv history [options] KEY_OR_PREFIX",
     _RECURSE,
     EXACT,
-    Flag("since", f"Only versions from then on: {_POINT}.", default=""),
-    Flag("until", "Like -since, for the end.", default=""),
-    Flag("at", "Print only the value that the key had then.", default=""),
-    Flag("limit", "Show at most this many, the newest; default 50.", unsigned, 50),
+    Flag("since", f"Only versions since this point: {_POINT}.", default=""),
+    Flag("until", "Only versions up to this point; same format as -since.", default=""),
+    Flag("at", "Print only the value that the key had at this point.", default=""),
+    Flag("limit", "Show at most this many of the newest versions; default 50.", unsigned, 50),
     FORMAT,
     flags_anywhere=True,
 )
@@ -176,7 +178,7 @@ def _difference_lines(difference: dict[str, Any]) -> Iterator[str]:
         return
     yield from (f"--- {names[0]}", f"+++ {names[1]}")
     lines = list(difflib.unified_diff(old.splitlines(), new.splitlines(), lineterm=""))[2:]
-    yield from lines or (["Only line ends differ"] if old != new else [])
+    yield from lines or (["Only line endings differ"] if old != new else [])
     if (flags := [side["Flags"] if side else 0 for side in sides])[0] != flags[1]:
         yield f"Flags {flags[0]} -> {flags[1]}"
 
@@ -236,10 +238,15 @@ def purge(call: Invocation) -> None:
     Flag(
         "add", 'Keep versions of keys with this prefix; "" is all.', repeat=True, metavar="prefix"
     ),
-    Flag("remove", "Stop that, and drop their versions.", repeat=True, metavar="prefix"),
-    Flag("versions-max", "The most versions of one key.", unsigned),
+    Flag(
+        "remove",
+        "Stop keeping versions for this prefix, and delete them.",
+        repeat=True,
+        metavar="prefix",
+    ),
+    Flag("versions-max", "Maximum number of versions per key.", unsigned),
     Flag("age-max", "How long a replaced version is kept, such as 90d.", metavar="duration"),
-    Flag("bytes-max", "The largest size of all replaced versions.", unsigned),
+    Flag("bytes-max", "Maximum total size of replaced versions.", unsigned),
     REASON,
     FORMAT,
 )

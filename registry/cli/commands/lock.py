@@ -61,7 +61,7 @@ FAILURES = {
     "lock [options] prefix child...",
     switch("child-exit-code", "Exit with status 2 if the program fails."),
     Flag("monitor-retry", "Failed checks of the lock to tolerate; default 3.", integer, 3),
-    Flag("n", "How many may hold it at once; more than 1 is a semaphore.", integer, 1),
+    Flag("n", "Maximum number of holders; more than 1 makes it a semaphore.", integer, 1),
     Flag("name", "Name of the session.", default=""),
     switch("pass-stdin", "Pass standard input to the program."),
     switch("shell", "Run the program through a shell; default true.", default=True),
@@ -73,11 +73,11 @@ FAILURES = {
     takes_program=True,
 )
 def lock(call: Invocation) -> int:
-    """Takes a lock, or with -n one of several places, runs a program and releases the
+    """Takes a lock, or with -n one of several slots, runs a program and releases the
     lock when it ends. If the lock is lost or a signal ends this command, the program and all
     its children get SIGTERM, and SIGKILL after 5 s. If the session cannot be renewed, they get
     SIGTERM after 11 s and SIGKILL after 14 s, before another holder can start. A lost lock
-    gives exit status 1. The wait for the lock goes on through restarts and elections.
+    gives exit status 1. It keeps waiting for the lock across restarts and elections.
 
     Do not delete the keys of a held lock: the next holder then starts at once, while the old
     program may run for 5 s more.

@@ -15,8 +15,8 @@ from registry.values.overrides import is_drain_id
 
 @command(
     "maint [options]",
-    switch("enable", "Switch maintenance on."),
-    switch("disable", "Switch maintenance off."),
+    switch("enable", "Enable maintenance mode."),
+    switch("disable", "Disable maintenance mode."),
     FORMAT,
     Flag("reason", "Reason shown in the health check, with -enable.", default=""),
     Flag("service", "ID of a service; without it the whole node.", default=""),

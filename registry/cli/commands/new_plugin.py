@@ -100,7 +100,7 @@ def _validate(name: str, parts: Iterable[str]) -> None:
         raise CommandError(f"Error! {name!r} is used by the registry itself; choose another name")
     for part in parts:
         if part not in PARTS:
-            raise CommandError(f"Error! There is no part {part!r}; known are {', '.join(PARTS)}")
+            raise CommandError(f"Error! There is no part {part!r}; available: {', '.join(PARTS)}")
 
 
 def files(name: str, parts: Iterable[str]) -> Iterator[tuple[Path, str]]:

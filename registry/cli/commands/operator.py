@@ -23,7 +23,7 @@ STOP_PATH = "/v1/operator/ok-to-stop"
 
 @command(
     "operator raft list-peers [options]",
-    switch("detailed", "Show how far each server's log is; needs a leader."),
+    switch("detailed", "Show each server's replication progress; needs a leader."),
     FORMAT,
     no_client=NO_CLIENT,
 )
@@ -180,7 +180,7 @@ def migrate(call: Invocation) -> int:
 
 @command(
     "operator take-over [options]",
-    switch("force", "Also if other servers are alive. They stop answering."),
+    switch("force", "Take over even if other servers are alive. They stop answering."),
     http="client",
 )
 def take_over(call: Invocation) -> int:
@@ -217,7 +217,7 @@ def ok_to_stop(call: Invocation) -> int:
     $ registry operator ok-to-stop server-1 && systemctl stop registry
     """
     node = call.only_argument("NODE")
-    with fails_as("Error asking the cluster"):
+    with fails_as("Error querying the cluster"):
         found = call.client.request("GET", STOP_PATH, {"node": node}, accept=(200, 409)).json()
     if call.wants_json:
         print_json(found)
@@ -253,7 +253,7 @@ _SETTING_FLAGS = (
     ),
     Flag(
         "last-contact-threshold",
-        "A server without contact to the leader for this time is unhealthy.",
+        "A server with no leader contact for this long is unhealthy.",
         _duration_text,
         metavar="duration",
     ),
@@ -264,7 +264,7 @@ _SETTING_FLAGS = (
     ),
     Flag(
         "min-quorum",
-        "Keep dead servers if fewer voters would remain; at first bootstrap_expect.",
+        "Keep dead servers if fewer voters would remain; initially bootstrap_expect.",
         _count,
     ),
     Flag(
@@ -287,7 +287,7 @@ _SETTINGS = {flag.name: flag.name.title().replace("-", "") for flag in _SETTING_
     no_client=NO_CLIENT,
 )
 def autopilot_state(call: Invocation) -> None:
-    """Shows the health and the role of each server, and how many servers may fail."""
+    """Shows the health and the role of each server, and how many failures can be tolerated."""
     state = _autopilot_state(call)
     if call.wants_json:
         print_json(state)

@@ -36,7 +36,7 @@ _PREFIX = "registry_"
 _HOOKS_MIN = 20
 #: Columns and lines if the output is not a terminal: then each plugin is one line, for scripts.
 _NO_TERMINAL = (1 << 16, 24)
-_DISABLED = "disabled: it is in plugins.disable, or missing in plugins.enable"
+_DISABLED = "disabled: it is in plugins.disable, or missing from plugins.enable"
 
 
 @command("plugins list [options]", FORMAT, http="client", flags_anywhere=True)
@@ -90,7 +90,7 @@ def _describe(plugin: dict[str, Any]) -> None:
         ["Version", plugin["Version"] or "-"],
         ["Source", plugin["Source"]],
         *([["State", _DISABLED]] if plugin.get("Disabled") else []),
-        ["Calls", f"{plugin['Calls']}, {plugin['TimeMs']} ms in all"],
+        ["Calls", f"{plugin['Calls']}, {plugin['TimeMs']} ms in total"],
         *_settings(plugin),
         *(["Permission", rule] for rule in plugin.get("Permissions", ())),
         *(["Hook", late.get(hook, hook)] for hook in plugin["Hooks"]),

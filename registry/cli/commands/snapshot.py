@@ -57,7 +57,7 @@ def save(call: Invocation) -> None:
 
     $ registry snapshot save backup.snap
 
-    A file for Consul is no complete backup. The command names what it lacks.
+    A file for Consul is not a complete backup. The command names what it lacks.
     """
     path = Path(call.only_argument("FILE"))
     if call["append-filename"]:
@@ -121,7 +121,7 @@ def restore(call: Invocation) -> None:
     """Replaces the replicated state with that of a snapshot file. All changes since the file
     was saved are lost. It names the drains and other overrides that end or return.
 
-    The file may be a snapshot of Consul. `snapshot inspect` shows what is taken of it.
+    The file may be a snapshot of Consul. `snapshot inspect` shows what is imported.
     """
     path = call.only_argument("FILE")
     with (

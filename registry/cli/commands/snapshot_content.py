@@ -35,7 +35,12 @@ _NOT_RESTORABLE = "Warning! The file is intact, but this program cannot restore 
 @command(
     "snapshot inspect [options] FILE",
     FORMAT,
-    Flag("kvdepth", "Parts of a name that group keys, with -kvdetails; default 2.", unsigned, 2),
+    Flag(
+        "kvdepth",
+        "Number of path segments to group keys by, with -kvdetails; default 2.",
+        unsigned,
+        2,
+    ),
     switch("kvdetails", "Also show the space that keys take, by prefix."),
     Flag("kvfilter", "Only keys with this prefix, with -kvdetails.", default=""),
     http="",

@@ -30,7 +30,7 @@ ALARM_S = 10.0
 RECENT_S = 300.0
 
 OPEN_THE_PORT = (
-    "Open the RPC port (8300) of every new server to the clients. For errors of TLS, read the logs "
+    "Open the RPC port (8300) of every new server to the clients. For TLS errors, read the logs "
     "of both."
 )
 

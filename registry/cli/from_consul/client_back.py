@@ -42,7 +42,7 @@ _SERVICES = "/v1/agent/services"
     http="client",
 )
 def client(call: Invocation) -> int:
-    """Replaces the client agent at -http-addr by Consul. The agent writes its services, checks,
+    """Replaces the client agent at -http-addr with Consul. The agent writes its services, checks,
     tokens and keys into its data directory in Consul's formats, and stops without leaving. The
     node keeps its id and its sessions. The token needs agent:write and operator:write.
 

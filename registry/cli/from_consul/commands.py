@@ -71,7 +71,7 @@ SOURCE_FLAGS = consul_flags("source")
 
 CLIENT = Flag(
     "client",
-    "HTTP address of a Consul client that shall try the ports of the new servers. It receives "
+    "HTTP address of a Consul client that should test the ports of the new servers. It receives "
     "the token of its cluster. Can be repeated.",
     repeat=True,
     metavar="URL",
@@ -88,7 +88,7 @@ CLIENT = Flag(
     flags_anywhere=True,
 )
 def check(call: Invocation) -> int:
-    """Reads the Consul at URL, and reports what would not come along and what to do about it.
+    """Reads the Consul at URL, and reports what would not carry over and what to do about it.
     It takes a snapshot and converts it, but changes nothing. If -http-addr names one of the
     new servers, it also checks that all of them are ready.
 
@@ -117,8 +117,8 @@ def check(call: Invocation) -> int:
     ),
     ACCEPT,
     CLIENT,
-    duration_flag("wait", "How long to wait for a call of each client after the join.", WAIT_S),
-    switch("ignore-differences", "Switch although the new servers answer differently."),
+    duration_flag("wait", "How long to wait for each client to call after the join.", WAIT_S),
+    switch("ignore-differences", "Switch even if the new servers answer differently."),
     switch("trust-copy", "Confirm that no old server was started since an earlier run's copy."),
     *SOURCE_FLAGS,
     http="client",
@@ -127,10 +127,10 @@ def check(call: Invocation) -> int:
 def run(call: Invocation) -> int:
     """Switches from the Consul servers at URL to the new servers at -http-addr. It stops the old
     servers, restores their snapshot, compares the answers, and joins the new servers to the
-    pool of Consul's client agents. Writes pause for some seconds.
+    pool of Consul's client agents. Writes pause for a few seconds.
 
     The exit status is 0 when all clients have called the new servers, and 2 if only some have.
-    The command goes on if its terminal dies.
+    The command keeps running if its terminal is closed.
 
     After an error or an interruption, run the same command again. Read `registry docs
     from-consul` first.

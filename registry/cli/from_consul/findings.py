@@ -137,7 +137,7 @@ _LIMITS = (
     Finding(
         Level.NOTE,
         "lock-delays",
-        "A running lock delay ends with the move, because Consul's snapshots do not have it.",
+        "An active lock delay ends with the move, because Consul's snapshots do not include it.",
         "If the holder of a lock has just lost its session, wait for that delay: at most 60 s.",
     ),
     Finding(
@@ -220,7 +220,7 @@ def _servers(source: SourceSurvey) -> Iterator[Finding]:
         yield Finding(
             Level.WARNING,
             "leave-on-terminate",
-            "Consul's servers leave on SIGTERM, and then their leader goes on alone.",
+            "Consul's servers leave on SIGTERM, and then their leader continues alone.",
             "Stop them with SIGKILL during the switch.",
         )
     for name, residents in source.on_servers.items():
@@ -330,7 +330,7 @@ def pause_finding(pause_s: float, more: str = "") -> Finding:
     text = f"Writes will pause for about {pause_s:.0f} s{more}."
     if pause_s < LOCK_SAFE_S:
         return Finding(Level.NOTE, "pause", text)
-    remedy = "Holders of locks may give up. Delete unused keys, or choose a quiet hour."
+    remedy = "Lock holders might give up. Delete unused keys, or choose a quiet hour."
     return Finding(Level.WARNING, "pause", text, remedy)
 
 
@@ -433,7 +433,7 @@ def _bridges(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
         yield bridge_finding(off)
     if hidden := [name for name, new in greetings if new.is_served is None]:
         text = f"This machine cannot connect to the RPC port of {some(hidden)}."
-        remedy = "See that all client agents can, and that the bridge is on there."
+        remedy = "Make sure that all client agents can, and that the bridge is on there."
         yield Finding(Level.WARNING, "bridge", text, remedy)
     yield from certificate_findings(source.greeting, target.greetings, source.settings.datacenter)
     distrusting = target.lacking("plugins.settings.consul-bridge.client_ca_file")

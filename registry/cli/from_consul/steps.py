@@ -171,8 +171,8 @@ ONE_VOTER = (
     "snapshot"
 )
 SECOND_VOTER = (
-    "Start one more Consul server for the time of the switch (consul agent -server -retry-join=…), "
-    "and wait until `consul operator raft list-peers` shows it as a voter."
+    "Start one more Consul server for the duration of the switch (consul agent -server "
+    "-retry-join=…), and wait until `consul operator raft list-peers` shows it as a voter."
 )
 
 
@@ -232,7 +232,7 @@ def _while_consul_works(seen: Observation, leader: Leader) -> Step:
 def _while_frozen(seen: Observation, leader: Leader) -> Step:
     plan = seen.plan
     if plan is None or plan.without_copy() != leader.plan:
-        reason = "Consul is paused for another switch than that of the new servers."
+        reason = "Consul is paused for a different switch than the new servers."
         return Step(Action.REFUSE, reason=reason)
     if others := _running_followers(plan, seen):
         return Step(Action.STOP_FOLLOWERS, others)

@@ -36,8 +36,8 @@ BY_HAND_TIMEOUT_S = 900.0
 GRACE_S = 0.5
 
 HOW_TO_STOP = (
-    "Send SIGKILL, or SIGTERM unless leave_on_terminate is set, and see that nothing starts it\n"
-    "again. Do not use `consul leave`, or a service unit that calls it."
+    "Send SIGKILL, or SIGTERM unless leave_on_terminate is set, and make sure nothing starts "
+    "it\nagain. Do not use `consul leave`, or a service unit that calls it."
 )
 
 
@@ -99,7 +99,7 @@ class OldServers:
         deadline = time.monotonic() + STOP_TIMEOUT_S
         for name, command in self._commands.items():
             if command.status(deadline - time.monotonic()) is None:
-                warn(f"    The stop command for {name} has not ended in time, and is killed.")
+                warn(f"    The stop command for {name} timed out and was killed.")
         self._end_commands()
 
     def _end_commands(self) -> None:
@@ -186,7 +186,7 @@ def command_line(template: str, server: OldServer) -> str:
     """Fill in `{name}` and `{address}`. A member chooses its own name, so both are quoted."""
     for field, word in ("{name}", server.name), ("{address}", server.host):
         if field in template and word.startswith("-"):
-            raise CommandError(f"The command would take the server {word!r} for an option.")
+            raise CommandError(f"The command would mistake the server {word!r} for an option.")
     host = shlex.quote(server.host)
     parts = [part.replace("{address}", host) for part in template.split("{name}")]
     return shlex.quote(server.name).join(parts)

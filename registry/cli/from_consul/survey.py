@@ -80,8 +80,8 @@ def survey_source(source: Source, snapshot: BinaryIO) -> SourceSurvey:
         text = f"Consul cannot be reached: {error}"
         if "mismatch" in text:
             text += (
-                "\nGive a name of its certificate. That of `consul tls cert create -server` needs "
-                "-source-tls-server-name=server.DATACENTER.consul."
+                "\nUse a name from its certificate. One made by `consul tls cert create -server` "
+                "needs -source-tls-server-name=server.DATACENTER.consul."
             )
         raise CommandError(text) from error
 

@@ -94,7 +94,9 @@ def init(call: Invocation) -> None:
 def _host(flag: str, text: str) -> Host:
     name, _, address = text.partition("=")
     if not re.fullmatch(_NODE_NAME, name):
-        raise UsageError(f"-{flag}={text}: a name has up to 63 letters, digits, dashes and dots")
+        raise UsageError(
+            f"-{flag}={text}: a name can have up to 63 letters, digits, dashes and dots"
+        )
     if flag == "client" and not address:
         return Host(name, "", is_server=False)
     try:
@@ -108,14 +110,16 @@ def _host(flag: str, text: str) -> Host:
 
 def _create(directory: ClusterDirectory, datacenter: str, hosts: Sequence[Host]) -> None:
     if not re.fullmatch(_DATACENTER, datacenter):
-        raise UsageError("-datacenter has up to 63 small letters, digits, dashes and underscores")
+        raise UsageError(
+            "-datacenter can have up to 63 lowercase letters, digits, dashes and underscores"
+        )
     validate_hosts(hosts)
     directory.create(datacenter, hosts)
     _print_hosts(directory, hosts)
-    print(f"  {directory.admin}: the authority's key and the management token; copy it to no host")
+    print(f"  {directory.admin}: the CA key and the management token; do not copy it to any host")
     print(
-        f"The certificates expire on {_day_in(CERTIFICATE_DAYS)},"
-        f" and their authority on {_day_in(AUTHORITY_DAYS)}."
+        f"The certificates expire on {_day_in(CERTIFICATE_DAYS)}, and their CA on "
+        f"{_day_in(AUTHORITY_DAYS)}."
     )
     if sum(each.is_server for each in hosts) < 3:
         print("With fewer than three servers, the cluster stops when one of them fails.")
@@ -156,7 +160,7 @@ def _create_tokens(directory: ClusterDirectory, wait_s: float, revived: Sequence
     if DNS_TOKEN in revoked:
         raise CommandError(
             f"The DNS token was deleted: bring it back with -revive={DNS_TOKEN}, or write the "
-            f"present one to {directory.admin / 'cluster.json'}"
+            f"current one to {directory.admin / 'cluster.json'}"
         )
     for name in revoked:
         warn(

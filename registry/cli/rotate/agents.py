@@ -13,7 +13,9 @@ from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.values.goflags import switch
 
 WAIT = duration_flag("wait", "How long each step waits for the agents; default 5m.", 300)
-ONLY_DATACENTER = switch("only-datacenter", "All former other datacenters are gone for good.")
+ONLY_DATACENTER = switch(
+    "only-datacenter", "Confirm that all other datacenters are permanently gone."
+)
 
 #: Why each agent has not confirmed a step, by its name.
 Behind = dict[str, str]
@@ -58,7 +60,9 @@ class Agents:
         while reason := self._reason(check):
             waited_s = time.monotonic() - began_s
             if waited_s >= self.wait_s:
-                raise CommandError(f"Stopped before {goal}: {reason}. The same command continues")
+                raise CommandError(
+                    f"Stopped before {goal}: {reason}. Run the same command to resume"
+                )
             if waited_s > _QUIET_S and reason != told:
                 warn(f"Waiting: {(told := reason)}.")
             self._entries.rotate(-1)  # this server may be the one that is cut off

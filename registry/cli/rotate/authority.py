@@ -41,8 +41,8 @@ _BY_HAND = f'follow "Rotations" in `{PROGRAM} docs security`'
 def rotate_ca(call: Invocation) -> None:
     """Replaces the certificate authority of `init` and its certificates, without a restart.
 
-    All agents must run. After an interruption, the same command continues. Your other clients of
-    the HTTPS API need the new authority and a certificate of it.
+    All agents must be up. If interrupted, run the command again to resume. Your other clients of
+    the HTTPS API need the new authority and a certificate signed by it.
     """
     call.validate_argument_count(0)
     with open_rotation(call, "ca", _BY_HAND) as rotation:
@@ -54,7 +54,7 @@ def rotate_ca(call: Invocation) -> None:
             _deploy(rotation, "all agents trust the new authority")
         rotation.advance(2, partial(_signed_files, rotation))
         if rotation.progress.step == 2:
-            _deploy(rotation, "all servers have certificates of it")
+            _deploy(rotation, "all servers have certificates signed by it")
             if call["keep-old"]:
                 rotation.note_unfinished(paused_until_ms=now_ms() + _KEEP_OLD_DAYS * 86_400_000)
                 print("The old authority is trusted until you repeat this without -keep-old.")
@@ -83,7 +83,9 @@ def _begin(rotation: Rotation, *, others_are_gone: bool) -> None:
     path = rotation.directory.admin / SECRET_FILES.authority
     old = next(iter(by_fingerprint(path.read_text())), "")
     running = rotation.by_fingerprints(
-        lambda agent: None if agent["Issuer"] in ("", old) else f"has no certificate of {path}"
+        lambda agent: (
+            None if agent["Issuer"] in ("", old) else f"has no certificate signed by {path}"
+        )
     )
 
     def is_ready() -> Behind:
@@ -91,7 +93,7 @@ def _begin(rotation: Rotation, *, others_are_gone: bool) -> None:
         rotation.agents.validate_alone(refusal, others_are_gone=others_are_gone)
         return running()
 
-    rotation.agents.until("all agents run", is_ready)
+    rotation.agents.until("all agents are running", is_ready)
     key = new_key()
     authority = new_authority(key, AUTHORITY_NAME, timedelta(days=AUTHORITY_DAYS))
     files = partial(_trusting, rotation, lambda trusted: trusted | by_fingerprint(authority))

@@ -46,7 +46,7 @@ from registry.values.members import MemberStatus
 def rotate_gossip(call: Invocation) -> None:
     """Replaces the gossip key on all agents and in the files of `init`, without a restart.
 
-    All agents must run. After an interruption, the same command continues.
+    All agents must be up. If interrupted, run the command again to resume.
 
     $ registry rotate gossip
     $ registry rotate gossip -http-addr=127.0.0.1:8500 -key-file=new.key
@@ -89,8 +89,8 @@ def _rotate(rotation: Rotation, given: str, *, others_are_gone: bool) -> None:
 
     if not rotation.progress.step:
         if given and given == directory.cluster().gossip_key:
-            raise CommandError("-key-file has the present key. To replace it, name a new file")
-        agents.until("all agents run", is_ready)
+            raise CommandError("-key-file has the current key. To replace it, name a new file")
+        agents.until("all agents are running", is_ready)
     rotation.advance(1, key=given or new_gossip_key())
     key = rotation.progress.key
     if given not in ("", key):

@@ -41,7 +41,12 @@ FLAGS = (
         default="",
         metavar="command",
     ),
-    Flag("dir", f"Directory of `init`; default {DEFAULT_DIRECTORY}.", default="", metavar="path"),
+    Flag(
+        "dir",
+        f"Directory created by `init`; default {DEFAULT_DIRECTORY}.",
+        default="",
+        metavar="path",
+    ),
     WAIT,
 )
 
@@ -77,7 +82,7 @@ class Rotation:
         try:
             self.agents.ask("PUT", self._note, parameters={"flags": paused_until_ms})
         except (AgentUnreachable, ApiError) as error:
-            warn(f"Warning! `status` may not know how far this rotation is: {error}")
+            warn(f"Warning! `status` might not show this rotation's progress: {error}")
 
     def write(self, files: Callable[[], dict[Path, str]]) -> None:
         with self.directory.locked():  # `init -add` comes before or after
@@ -88,7 +93,7 @@ class Rotation:
             self.agents.ask("DELETE", self._note)
             return {}
 
-        self.agents.until("the servers know of the end", remove_note)
+        self.agents.until("the servers have recorded the completion", remove_note)
         self._file.unlink()
         if self._is_continued:
             warn("Warning! This finished an earlier rotation. After a break-in, rotate once more.")
@@ -157,7 +162,8 @@ class Rotation:
         variables = os.environ | {"NODE": folder.name, "FILES": str(folder.absolute())}
         if status := subprocess.call(["sh", "-c", self._deploy], env=variables):
             raise CommandError(
-                f"-deploy failed for {folder.name}: {exit_text(status)}. The same command continues"
+                f"-deploy failed for {folder.name}: {exit_text(status)}. Run the same command to "
+                "resume"
             )
 
     def _reload(self, folder: Path) -> None:

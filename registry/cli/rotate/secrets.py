@@ -22,7 +22,7 @@ from registry.values.goflags import Flag, switch
 @command(
     "rotate secrets [options]",
     *FLAGS,
-    switch("reencrypt", "Only encrypt all secrets with the present key; it needs no `init`."),
+    switch("reencrypt", "Only encrypt all secrets with the current key; it needs no `init`."),
     Flag(
         "restore-key",
         "Only give a retired key back to the servers, for an older snapshot; repeatable.",
@@ -32,7 +32,7 @@ from registry.values.goflags import Flag, switch
     http="client",
 )
 def rotate_secrets(call: Invocation) -> None:
-    """Replaces the key of secret values, and encrypts all of them again, without a restart.
+    """Replaces the key that encrypts secrets, and re-encrypts all of them, without a restart.
 
     That includes old versions and stored releases. Clients may write meanwhile. All servers must
     run. After an interruption, the same command continues. admin/secrets.keys keeps the old keys.
@@ -59,7 +59,9 @@ def _reencrypt(agents: Agents) -> None:
         report = agents.ask("GET", SECRETS_KEYS)
         needed = {each["Fingerprint"] for each in report["Needed"]}
         return _behind(
-            report, lambda server: needed <= {server["Encrypts"]}, "has secrets of another key"
+            report,
+            lambda server: needed <= {server["Encrypts"]},
+            "has secrets encrypted with another key",
         )
 
     def checked_attempt() -> Behind:
@@ -113,7 +115,7 @@ class _Keys:
             self._used = used
             return self._absent(report) | _behind(report, lambda server: True, "")
 
-        self._rotation.agents.until("all servers run", check)
+        self._rotation.agents.until("all servers are running", check)
 
     def restore(self, wanted: Sequence[str]) -> None:
         for key in wanted:
@@ -136,7 +138,7 @@ class _Keys:
         _reencrypt(rotation.agents)
         self._give([new], "no server has an old key")
         rotation.finish()
-        print(f"The key of secret values is now {new}. Back up {self._path} again.")
+        print(f"The secrets key is now {new}. Back up {self._path} again.")
         print(f"Earlier snapshots need a retired key: save one, or run `{PROGRAM} backup now`.")
 
     def _give(self, keys: Sequence[str], goal: str) -> None:
@@ -148,7 +150,9 @@ class _Keys:
         def check() -> Behind:
             report = self._rotation.agents.ask("GET", SECRETS_KEYS)
             if any(each["Fingerprint"] not in keys for each in report["Needed"]):
-                raise CommandError("A secret of an old key has come back: repeat the command")
+                raise CommandError(
+                    "A secret encrypted with an old key has come back: repeat the command"
+                )
             return self._absent(report) | _behind(
                 report, is_done, "has not loaded its secrets.keys"
             )

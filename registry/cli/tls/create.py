@@ -70,17 +70,17 @@ def create_authority(call: Invocation) -> None:
 
 @command(
     "tls cert create [options]",
-    Flag("additional-dnsname", "A further DNS name; repeatable.", repeat=True),
-    Flag("additional-ipaddress", "A further IP address; repeatable.", repeat=True),
+    Flag("additional-dnsname", "An additional DNS name; repeatable.", repeat=True),
+    Flag("additional-ipaddress", "An additional IP address; repeatable.", repeat=True),
     Flag("ca", "Certificate of the authority; default DOMAIN-agent-ca.pem.", metavar="path"),
-    switch("cli", "Make a certificate for the command line and other HTTPS clients."),
-    switch("client", "Make a certificate for a client agent."),
+    switch("cli", "Create a certificate for the command line and other HTTPS clients."),
+    switch("client", "Create a certificate for a client agent."),
     Flag("days", "Days until the certificate expires; default 365.", integer, CERTIFICATE_DAYS),
     Flag("dc", "Datacenter; default dc1.", default="dc1"),
     _DOMAIN_FLAG,
     Flag("key", "Key of the authority; default DOMAIN-agent-ca-key.pem.", metavar="path"),
     Flag("node", "With -server: add the name NODE.server.DC.DOMAIN.", default=""),
-    switch("server", "Make a certificate for a server."),
+    switch("server", "Create a certificate for a server."),
     http="",
 )
 def create_certificate(call: Invocation) -> None:

@@ -28,8 +28,8 @@ from registry.membership.addresses import parse_address
 ASKED_MAX = 32
 
 _REMEDY = (
-    "Their logs say why. Open the RPC port of Consul's servers, and see that both sides trust each "
-    "other's certificates."
+    "Their logs say why. Open the RPC port of Consul's servers, and make sure that both sides "
+    "trust each other's certificates."
 )
 
 

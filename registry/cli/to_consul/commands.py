@@ -55,8 +55,8 @@ _NO_LEADER = (
 _NEXT = {
     "none": "The registry's servers take writes. To begin: registry to-consul check",
     "frozen": (
-        "The registry's servers are frozen, and take no writes. Unless `to-consul run` is at work, "
-        "run it again, or `registry to-consul abort`."
+        "The registry's servers are frozen, and take no writes. Unless `to-consul run` is still "
+        "running, run it again, or `registry to-consul abort`."
     ),
     "handed-over": (
         "The registry's servers have handed over, and answer at most stale reads. To finish, "
@@ -71,7 +71,7 @@ _NEXT = {
     "to-consul check [options] [URL]", FORMAT, *_DESTINATION, http="client", flags_anywhere=True
 )
 def check(call: Invocation) -> int:
-    """Reports what would not come along from the servers at -http-addr to Consul, and what to do
+    """Reports what would not carry over from the servers at -http-addr to Consul, and what to do
     about it. It changes nothing. With the URL of a fresh Consul server, it also checks all
     servers there. With -in-place, it checks the files of each of our servers.
 
@@ -101,16 +101,16 @@ def check(call: Invocation) -> int:
         default="",
         metavar="command",
     ),
-    duration_flag("wait", "How long to wait for a call of each client; 0: not at all.", WAIT_S),
-    switch("ignore-differences", "Switch although Consul answers differently."),
+    duration_flag("wait", "How long to wait for each client to call; 0 skips the wait.", WAIT_S),
+    switch("ignore-differences", "Switch even if Consul answers differently."),
     *_DESTINATION,
     http="client",
     flags_anywhere=True,
 )
 def run(call: Invocation) -> int:
     """Switches from the servers at -http-addr to the fresh Consul servers at URL, or to Consul
-    on the same servers (-in-place). Writes pause for some seconds. Sessions, locks
-    and tokens come along. Read `registry docs from-consul` first.
+    on the same servers (-in-place). Writes pause for a few seconds. Sessions, locks
+    and tokens carry over. Read `registry docs from-consul` first.
 
     The exit status is 0 when all clients have called Consul, and 2 if only some have. After
     an error or an interruption, run the same command again.
@@ -170,7 +170,7 @@ def _switch(call: Invocation, consul: Client | None, handover: Handover | None) 
 
 @command(
     "to-consul abort [options]",
-    switch("force", "Accept the loss of all that Consul has taken. In place: skip dead servers."),
+    switch("force", "Accept the loss of all writes made to Consul. In place: skip dead servers."),
     http="client",
 )
 def abort(call: Invocation) -> None:
@@ -206,7 +206,7 @@ def _validate_return(plan: Plan | None, *, is_forced: bool) -> None:
 
 @command("to-consul status [options]", FORMAT, http="client")
 def status(call: Invocation) -> int:
-    """Shows how far the switch is at the server at -http-addr, and what to do next.
+    """Shows the progress of the switch at the server at -http-addr, and what to do next.
 
     The exit status is 0 if no switch is under way, 2 if one is, and 1 if the command failed.
     """
@@ -238,7 +238,7 @@ def _consul(call: Invocation) -> Client | None:
 
 def _handover(call: Invocation) -> Handover:
     if program_at(call.client) == "consul":
-        raise CommandError(f"{call.client.url} is no server of this version. See -http-addr.")
+        raise CommandError(f"{call.client.url} is not a server of this version. See -http-addr.")
     with fails_as("Error querying the registry's servers (-http-addr)"):
         try:
             return Handover(call.client)

@@ -181,10 +181,12 @@ def of_directories(found: Mapping[str, Sequence[Finding] | None]) -> Iterator[Fi
     """`found` has what each server says about its own files, or None if it cannot be asked."""
     if unasked := [name for name, each in found.items() if each is None]:
         text = f"The HTTP API of {some(unasked)} does not answer at the port of -http-addr."
-        remedy = "All servers must run, with their own address in client_addr."
+        remedy = "All servers must be running, with their own address in client_addr."
         yield Finding(Level.BLOCKER, "reach", text, remedy)
     for findings in found.values():
         yield from findings or ()
-    text = "Until its first election, Consul answers no DNS. Holders of locks may give up."
+    text = (
+        "Until its first election, Consul does not answer DNS queries. Lock holders might give up."
+    )
     remedy = "With performance.raft_multiplier = 1 in its files, the election takes 1 to 2 s."
     yield Finding(Level.NOTE, "election", text, remedy)

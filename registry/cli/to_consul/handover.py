@@ -46,7 +46,7 @@ class Overtaken(CommandError):
     def __init__(self) -> None:
         super().__init__(
             "Another `to-consul` command has taken over, or an answer was lost. If no other one "
-            "runs, run this again: writes may be frozen."
+            "is running, run this again: writes may be frozen."
         )
 
 

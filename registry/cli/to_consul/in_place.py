@@ -59,7 +59,7 @@ class InPlace:
         except RegistryError as error:
             raise CommandError(
                 f"{error}\nIf a server still runs the registry, repeat this with its -http-addr. "
-                "Otherwise see that Consul runs on all servers."
+                "Otherwise make sure that Consul runs on all servers."
             ) from error
         if stored is None:
             deleted_at = self.entry.get(PLAN_PATH, accept=(404,), timeout=TIMEOUT_S).index
@@ -98,7 +98,7 @@ class InPlace:
                     return self._write_and_swap(handover)
                 with suppress(CommandError, RegistryError):
                     undo(handover, plan)
-                advice = THAWED if handover.stage == "none" else "All servers must run."
+                advice = THAWED if handover.stage == "none" else "All servers must be running."
                 raise CommandError(f"{error}\n{advice}") from error
         self._swap(plan, programs)
         return plan

@@ -240,7 +240,7 @@ def _slice(value: str | list[Interface], *bounds: object) -> object:
     numbers = [each for each in bounds if isinstance(each, int)]
     limits = [0, *numbers, len(value)]
     if len(bounds) > 2 or len(numbers) < len(bounds) or limits != sorted(limits):
-        raise ValueError(f"give at most two rising numbers from 0 to {len(value)}")
+        raise ValueError(f"give at most two ascending numbers from 0 to {len(value)}")
     return value[limits[1] : limits[2]] if numbers else value
 
 

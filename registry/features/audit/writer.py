@@ -108,7 +108,9 @@ class AuditWriter:
             self._lose(batch.lines.count(b"\n"), error)
         elif mentioned:
             self._lost -= mentioned
-            logger.warning("the audit log is written again: sink=%s lost=%d", self._name, mentioned)
+            logger.warning(
+                "the audit log is writable again: sink=%s lost=%d", self._name, mentioned
+            )
         if self._batches:
             self._send_first()
 

@@ -143,11 +143,10 @@ def failed(panel: PanelObject, reason: str, theme: str = "") -> str:
     """Return the document to show if a panel fails."""
     return framed(
         panel.title,
-        '<div class="failed" role="alert">'
-        f"<strong>{escape(panel.title)}</strong> of the plugin <strong>{escape(panel.plugin)}"
-        f"</strong> cannot be shown.<p>{escape(reason)}</p>"
-        f'<span class="faint">The log and <code>registry plugins info {escape(panel.plugin)}</code>'
-        " have more.</span></div>",
+        f'<div class="failed" role="alert"><strong>{escape(panel.title)}</strong> of the plugin '
+        f"<strong>{escape(panel.plugin)}</strong> cannot be shown.<p>{escape(reason)}</p><span "
+        f'class="faint">The log and <code>registry plugins info {escape(panel.plugin)}</code> '
+        "have details.</span></div>",
         theme,
     )
 
@@ -181,7 +180,7 @@ def _cards(panels: Sequence[PanelObject]) -> str:
     if not panels:
         return (
             '<h2>Overview</h2><div class="card"><p class="empty">No plugin has a panel for the '
-            "overview. A plugin adds one by the hook <code>registry_ui_panels</code>.</p></div>"
+            "overview. A plugin adds one with the hook <code>registry_ui_panels</code>.</p></div>"
         )
     return '<h2>Overview</h2><div class="cards">' + "".join(map(_card, panels)) + "</div>"
 
@@ -235,7 +234,7 @@ def _plugins(plugins: Iterable[Mapping[str, Any]], panels: Sequence[PanelObject]
 
 def _state(plugin: Mapping[str, Any]) -> str:
     if plugin["LeftAlone"]:
-        return '<span class="state bad">left alone</span>'
+        return '<span class="state bad">paused</span>'
     if plugin["ErrorCount"]:
         return '<span class="state warn">has failed</span>'
     return '<span class="state good">fine</span>'

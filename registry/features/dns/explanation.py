@@ -55,7 +55,7 @@ def name_error(lookup: Lookup, rules: Rules) -> str | None:
 def name_warning(lookup: Lookup) -> str | None:
     if _HOST_LABEL.fullmatch(lookup.name):
         return None
-    return "Some resolvers reject names with other characters than letters, digits and hyphens."
+    return "Some resolvers reject names with characters other than letters, digits and hyphens."
 
 
 @dataclass(frozen=True)

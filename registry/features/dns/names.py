@@ -63,7 +63,7 @@ def domain_name(text: str) -> Name:
     try:
         return dns.name.from_text(text or ".")
     except dns.exception.DNSException as error:
-        raise ValueError(f'"{text}" is no domain name') from error
+        raise ValueError(f'"{text}" is not a domain name') from error
 
 
 def labels_of(text: str) -> tuple[bytes, ...] | None:

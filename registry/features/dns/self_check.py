@@ -26,7 +26,10 @@ async def dns_answers(agent: AgentFacade) -> list[Finding]:
             await answerer.probe(request)
         await agent.acting_as(tokens.dns).permissions()
     except RegistryError as error:
-        text = f"The DNS of {agent.node_name} answers SERVFAIL: {error}."
-        remedy = "Check that its token exists (acl.tokens.dns, else default), and a server leads."
+        text = f"DNS on {agent.node_name} answers SERVFAIL: {error}."
+        remedy = (
+            "Check that its token exists (acl.tokens.dns, else default), and that there is a "
+            "leader."
+        )
         return [Finding(severity="critical", text=text, remedy=remedy)]
     return []

@@ -222,7 +222,7 @@ class Dispatcher:
         if not self.probers:
             return "there is no prober: set external_check_cidrs on an agent, or see its log"
         if not entry.runs and not self._candidates(entry):
-            return "its address is in the external_check_cidrs of no prober"
+            return "its address is not in any prober's external_check_cidrs"
         results = [run.result for run in entry.runs.values() if run.result]
         if any(each.outcome != "refused" for each in results):
             return ""

@@ -16,7 +16,9 @@ from registry.values.catalog import Check
 
 routes = Routes(is_namespaced=True)
 
-_SERVICE = Parameter("service", "List all external checks of this service, also those that run.")
+_SERVICE = Parameter(
+    "service", "List all external checks of this service, including those that run."
+)
 
 
 @routes.get("/v1/internal/ui/external-checks", DATACENTER, _SERVICE)

@@ -57,7 +57,7 @@ ARRIVAL_S = 3.0
 
 #: The check that consul-esm writes for a node that asks for pings.
 _PING_ID = "externalNodeHealth"
-_NO_PING = "only consul-esm sends pings: replace the metadata external-probe by a TCP check"
+_NO_PING = "only consul-esm sends pings: replace the metadata external-probe with a TCP check"
 _TOPICS = frozenset((ALL, table_topic("checks"), table_topic("nodes")))
 
 

@@ -105,4 +105,4 @@ def _text(value: Any, source: str) -> str:
         return value
     if isinstance(value, bool | int | float):
         return str(value).lower().removesuffix(".0")
-    raise LoginRefused(f"the claim {quote(source)} is not a text, a number or a boolean")
+    raise LoginRefused(f"the claim {quote(source)} is not a string, a number or a boolean")

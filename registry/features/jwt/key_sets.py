@@ -98,7 +98,9 @@ class DiscoveredKeySet(RemoteKeySet):
         url = f"{self._url.rstrip('/')}/.well-known/openid-configuration"
         provider = decoded(await fetch(url, self._ca_cert), Provider, "discovery document")
         if provider.issuer != self._url:
-            raise ValueError("the discovery document names another issuer than OIDCDiscoveryURL")
+            raise ValueError(
+                "the discovery document names a different issuer than OIDCDiscoveryURL"
+            )
         if not provider.jwks_uri.startswith(("https://", f"{urlsplit(self._url).scheme}://")):
             raise ValueError("the jwks_uri of the discovery document must start with https://")
         self._provider = provider

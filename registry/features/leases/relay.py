@@ -179,4 +179,4 @@ class RestoreLeases:
         except RegistryError as error:
             if isinstance(error, Unavailable) and not isinstance(error, ServerTooOld):
                 raise
-            logger.warning("the servers take no leases: error=%s", error)
+            logger.warning("the servers do not accept leases: error=%s", error)

@@ -13,7 +13,7 @@ async def overdue_leases(agent: AgentFacade) -> list[Finding]:
             severity="warning",
             text=f"Overdue leases of {each.service} still count: {each.overdue}. "
             f"Many ran out together, so they stay up to {each.seconds_left} s more.",
-            remedy="Check that the programs run and reach an agent.",
+            remedy="Check that the programs are running and can reach an agent.",
             service=each.service,
             is_public=True,
         )

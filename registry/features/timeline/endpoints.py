@@ -149,8 +149,8 @@ def _id_parameter(name: str, about: str) -> Parsed[Position]:
     return Parsed(name, about, schema, parse=parse_id, invalid=_invalid(name, "an entry's ID"))
 
 
-_SINCE: Final = _time_parameter("since", "Only changes from then on")
-_UNTIL: Final = _time_parameter("until", "Only changes until then")
+_SINCE: Final = _time_parameter("since", "Only changes since this time")
+_UNTIL: Final = _time_parameter("until", "Only changes up to this time")
 _BEFORE: Final = _id_parameter("before", "Only entries before the one with this `ID`.")
 _AFTER: Final = _id_parameter("after", "The first entries after the one with this `ID`.")
 _SERVICE: Final = Parameter("service", "Only those of this service, and the health of its nodes.")
@@ -169,7 +169,7 @@ _KIND: Final = Parsed(
 )
 _LIMIT: Final = Parsed(
     "limit",
-    f"The most entries to return, {LIMIT} by default.",
+    f"Maximum number of entries to return, {LIMIT} by default.",
     {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX},
     parse=_parse_limit,
     invalid=_invalid("limit", f"1 to {LIMIT_MAX}"),

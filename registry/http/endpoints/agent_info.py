@@ -331,7 +331,9 @@ async def leave(request: ApiRequest) -> None:
     await request.agent.leave()
 
 
-_FORCE = QueryFlag("force", "Also if other servers are alive. They stop answering.", is_strict=True)
+_FORCE = QueryFlag(
+    "force", "Take over even if other servers are alive. They stop answering.", is_strict=True
+)
 _NO_TAKEOVER = ErrorResponse(400, "cannot take over: …")
 
 

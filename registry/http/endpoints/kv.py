@@ -84,7 +84,7 @@ class KvEntryObject(TypedDict):
 
 
 _NO_KEY = ErrorResponse(400, "Missing key name")
-_KEY = argument("key", "The key; it may hold slashes.", _NO_KEY.text)
+_KEY = argument("key", "The key; it can contain slashes.", _NO_KEY.text)
 RECURSE = QueryFlag("recurse", "All keys with this prefix.")
 _TREE = msgspec.structs.replace(RECURSE, is_strict=True)
 KEYS = QueryFlag("keys", "Only the names of the keys with this prefix.")

@@ -130,7 +130,7 @@ async def remove_peer(request: ApiRequest) -> None:
     DATACENTER,
     _NEW_LEADER,
     ErrorResponse(500, "there is no other voter to hand leadership to"),
-    ErrorResponse(500, "… can not lead: it is not another voter of this cluster"),
+    ErrorResponse(500, "… cannot lead: it is not another voter of this cluster"),
     ErrorResponse(500, "leadership was not taken over within …"),
 )
 async def transfer_leader(request: ApiRequest) -> TransferObject:

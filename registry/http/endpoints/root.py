@@ -16,7 +16,9 @@ ROBOTS = "User-agent: *\nDisallow: /\n"
 @routes.add("HEAD", "/")  # for monitors
 @routes.add("OPTIONS", "/")
 @routes.get(
-    "/", PLAIN_TEXT, SuccessResponse(TEXT, "To the web UI, where it is on", 301, ("text/html",))
+    "/",
+    PLAIN_TEXT,
+    SuccessResponse(TEXT, "Redirect to the web UI, if it is enabled", 301, ("text/html",)),
 )
 async def index(request: ApiRequest) -> ApiResponse:
     """Return the name of the service."""

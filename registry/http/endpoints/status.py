@@ -35,7 +35,7 @@ async def ready(request: ApiRequest) -> ApiResponse:
     try:
         problem = await agent.backend.acting_as("").ask(call)
     except Unavailable:  # its text may name hosts, and the caller needs no token
-        problem = "reaches no leader"
+        problem = "cannot reach a leader"
     if problem:
         return text_response(f"This agent {problem}.", status=503)
     return text_response("This agent is ready.")

@@ -83,7 +83,7 @@ class PoolFiles:
             for mark in directory.glob(f"*{_UNTRIED}"):
                 mark.unlink(missing_ok=True)
         except OSError as error:
-            self._live.log.error("could not note that the gossip key works: reason=%s", error)
+            self._live.log.error("could not record that the gossip key works: reason=%s", error)
 
     def save_snapshot(self, write: SnapshotWrite) -> None:
         """The thread completes it also after `close`."""

@@ -88,7 +88,7 @@ class Joins:
                 self._live.log.info("rejoined: peer=%s", text)
                 return
         if known:
-            self._live.log.warning("rejoin failed: no member of the last run answers")
+            self._live.log.warning("rejoin failed: no previously known member responded")
 
     def finished(self, output: JoinFinished) -> None:
         waiting = self._waiting.pop(output.token, None)

@@ -148,7 +148,7 @@ class LeaseHolder:
 
     def read(self, context: int, *, consistent: bool) -> None:
         if len(self.reads) >= self._replica.config.max_reads:
-            raise Overloaded("too many reads wait to be confirmed; retry later")
+            raise Overloaded("too many reads are waiting to be confirmed; retry later")
         if consistent or (index := self.lease_index()) is None:
             self.reads.append(context)
         else:
@@ -251,7 +251,7 @@ class LeaseHolder:
         voters = self._voters()
         able = {peer: each for peer, each in voters.items() if not each.condition.problem}
         if target in voters and target not in able:
-            raise ChangeRejected(f"{target} can not lead: it cannot use the log engine")
+            raise ChangeRejected(f"{target} cannot lead: it cannot use the log engine")
         self._successor = choose_target(able or voters, target)
 
     def end(self) -> None:

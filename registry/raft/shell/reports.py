@@ -31,8 +31,8 @@ _QUIET_S = 10.0
 
 _LEFT_BEHIND = "left-behind"
 _LEFT_BEHIND_REASON = (
-    "the other servers go on, but this one gets their entries neither from the log engine nor from "
-    "the leader; mend its connection to either. The engine's error: {error}"
+    "the other servers are making progress, but this one gets their entries neither from the log "
+    "engine nor from the leader; fix its connection to either. The engine's error: {error}"
 )
 
 

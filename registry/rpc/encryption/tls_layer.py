@@ -116,7 +116,7 @@ def _authorities(context: ssl.SSLContext | None) -> set[bytes]:
 def _reason(error: ssl.SSLError) -> str:
     text = getattr(error, "verify_message", "") or getattr(error, "reason", "")
     if text == "certificate has expired":
-        return "its certificate has expired, or that of the CA"
+        return "its certificate has expired, or the CA's has"
     if text and text.endswith("ALERT_CERTIFICATE_EXPIRED"):
-        return "it says that the caller's certificate has expired, or that of the CA"
+        return "it says that the caller's certificate has expired, or the CA's has"
     return (text or "the peer ended it").lower().replace("_", " ")

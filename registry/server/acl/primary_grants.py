@@ -95,7 +95,9 @@ class PrimaryGrants:
             if len(self._asked) >= ASKED_MAX:
                 if not waits:
                     return
-                raise Overloaded("too many tokens wait for the primary datacenter; retry later")
+                raise Overloaded(
+                    "too many tokens are waiting for the primary datacenter; retry later"
+                )
             self._asked[secret] = asyncio.get_running_loop().create_future()
             self._to_ask.put_nowait(secret)
         policy = self._settings.down_policy

@@ -96,8 +96,8 @@ class SecondaryAcl:
     async def _relay(self, call: RelayCall) -> bytes:
         if self._relayed >= _RELAYED_MAX:
             raise Overloaded(
-                "too many requests wait for the primary datacenter; if this lasts, check that "
-                "all servers have the same primary_datacenter"
+                "too many requests are waiting for the primary datacenter; if this persists, "
+                "check that all servers have the same primary_datacenter"
             )
         self._relayed += 1
         try:

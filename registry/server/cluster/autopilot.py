@@ -121,7 +121,7 @@ def health_error(inputs: AutopilotInput, server_id: str) -> str | None:
             "a recovery has left it out"
         )
     if follower.silence_ms * MILLISECOND > settings.last_contact_threshold_ns:
-        return "it answers later than autopilot.last_contact_threshold"
+        return "it has not responded within autopilot.last_contact_threshold"
     trailing = inputs.last_index - follower.match
     if follower.match_term != inputs.last_term or trailing > settings.max_trailing_logs:
         return "its log is behind the leader's"

@@ -167,7 +167,7 @@ def _decide_alone(
         return Wait("the gossip pool does not list this server yet")
     voters = sum(not server.non_voter for server in alive)
     if voters < expect:
-        return Wait(f"{voters} of {expect} expected servers are here")
+        return Wait(f"{voters} of {expect} expected servers found")
     ours = candidates(alive)
     for server in alive:
         answer = answers.get(server.id)
@@ -264,7 +264,8 @@ class Bootstrap(Inquiry):
         """Return when this server has created a cluster, or a cluster has added it."""
         if self.expect > 1 and self.expect % 2 == 0:
             logger.warning(
-                "an even number of servers survives no more failures than one less: expect=%d",
+                "an even number of servers tolerates no more failures than one server fewer: "
+                "expect=%d",
                 self.expect,
             )
         await self._repeat_rounds(until=lambda: not self.consensus.is_blank)

@@ -36,7 +36,7 @@ class Departure:
                 with suppress(RegistryError):
                     await ask(RemoveCall(server_id=self._consensus.server_id))
                 await self._consensus.wait_until_removed()
-            logger.info("this server is out of the raft configuration")
+            logger.info("this server was removed from the raft configuration")
         except TimeoutError:
             logger.warning(
                 "the others have not removed this server from the raft configuration; if it stays "

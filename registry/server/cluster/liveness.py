@@ -122,7 +122,7 @@ class _Absence:
         if self.reason == "restarting" and now < self.until_s:
             return  # it may still be stopping
         if self.reason != "no-gossip" and self.member.status is MemberStatus.FAILED:
-            logger.warning("member answers, but not by gossip: member=%s", self.member.name)
+            logger.warning("member answers, but not over gossip: member=%s", self.member.name)
         if now - self.last_answer_s > RECONNECT_S:
             self.first_answer_s = now
         self.last_answer_s = now

@@ -127,12 +127,16 @@ def judge(
         problems += [f"{_name(server)} cannot reach {_name(each)}." for each in missed]
         left = max(left, len(ready) - len(missed))
     needed = 1 if report.log.is_on_engine else majority(len(voters))
-    count = f"Without {name}, {left} of {len(voters)} voters can work; writes need {needed}."
+    count = (
+        f"Without {name}, {left} of {len(voters)} voters would be available; writes need {needed}."
+    )
     if left < needed:
         return Verdict(False, (count, *problems))
     if alone := tuple(_passed_alone(name, set(map(_name, ready)), findings)):
         return Verdict(False, (*alone, *problems))
-    leads = [f"{name} is the leader. It hands over on SIGTERM."] if stopping.leader else []
+    leads = (
+        [f"{name} is the leader. It hands over leadership on SIGTERM."] if stopping.leader else []
+    )
     warnings = dict.fromkeys(text for each in others for text in each.condition.warnings)
     return Verdict(True, (count, *leads), (*problems, *warnings))
 

@@ -135,8 +135,8 @@ class Rejoin(Inquiry):
         if address is None:
             raise Unavailable("gossip no longer lists the servers that answered")
         logger.warning(
-            "the cluster lists this server, but its disk is blank: it has its former entry removed "
-            "and joins as a new server"
+            "the cluster lists this server, but its disk is blank: removing its old entry and "
+            "joining as a new server"
         )
         await self.remove(address)
 
@@ -158,7 +158,7 @@ class Rejoin(Inquiry):
                 raise DuplicateServer(
                     f"this server has the same id as {twin.node} at {address}, which is running: "
                     "its data directory is a copy; empty it to join as a new server. In a drill, "
-                    "keep the copy from reaching the servers of production"
+                    "keep the copy from reaching the production servers"
                 )
         if unreached:
             raise Unavailable(f"gossip lists its original as alive at {' '.join(unreached)}")

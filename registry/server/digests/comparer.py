@@ -250,7 +250,7 @@ class Comparer:
                     finding.comparison.index,
                 )
             elif not finding.tables and former is not None and former.tables:
-                logger.info("the state of a server is equal again: server=%s", name)
+                logger.info("the state of a server matches the others again: server=%s", name)
         batch = Batch()
         batch.put(_FINDINGS_KEY, msgspec.msgpack.encode(self._known))
         try:

@@ -119,8 +119,9 @@ class AddressBook:
         holder = self._holders[server_id]
         others = [f"{m.name} at {m.rpc_address}" for m in alive if m.name != holder.name]
         logger.error(
-            "two servers have one id, so one of them is probably a copy of the other's disk; stop "
-            "the copy, and empty its data directory before it joins: id=%s accepted=%s ignored=%s",
+            "two servers have the same id, so one of them is probably a copy of the other's disk; "
+            "stop the copy, and empty its data directory before it joins: id=%s accepted=%s "
+            "ignored=%s",
             server_id,
             f"{holder.name} at {holder.rpc_address}",
             ", ".join(others),

@@ -231,7 +231,7 @@ class SharedResults:
         except Exception:
             # The edge of a request: a bug in one query must not end the server.
             logger.exception("a view could not be read: query=%s", type(result.query).__name__)
-            error = RegistryError("internal error: the log of the server has more")
+            error = RegistryError("internal error: the log of the server has details")
             _fail(result.audiences.values(), error)
         took_s = now_s() - began_s
         if has_changed:

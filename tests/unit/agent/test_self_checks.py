@@ -179,9 +179,9 @@ async def test_a_client_without_its_token_and_a_full_disk(
         token = await agent.issue("", SecretID=LOST)
         assert await found(agent) == []
         await agent.ok("PUT agent/token/dns", body={"Token": LOST})
-        await agent.until(PATH, lambda it: "The DNS of b finds no service" in str(it))
+        await agent.until(PATH, lambda it: "DNS on b finds no service" in str(it))
         await agent.ok("PUT agent/token/dns", body={"Token": ROOT})
-        await agent.until(PATH, lambda it: "The DNS of b" not in str(it))
+        await agent.until(PATH, lambda it: "DNS on b" not in str(it))
         await agent.ok(f"DELETE acl/token/{token.accessor}")
         fill_disk(monkeypatch, 91)
         assert await found(agent) == ["disk warning", "tokens warning"]
@@ -223,7 +223,7 @@ async def test_another_datacenter_judges_the_rights_of_a_global_dns_token() -> N
         server.syncs.tokens_by_node = lambda: of_nodes
         server.authorizer.compile = lambda it: ResolvedToken(permissions_of(it, "deny", "dc2"))
         [finding] = await tokens.TokenCheck(server).run(Mock(datacenter="dc2"))
-        assert "The DNS of blind finds no service" in finding.text
+        assert "DNS on blind finds no service" in finding.text
 
 
 @pytest.mark.parametrize("kind", ["jwt", "oidc"])
@@ -358,7 +358,7 @@ async def test_a_server_that_could_not_start_again_must_not_stop(tmp_path: Path)
             away = path.rename(tmp_path / "away")
             assert "restart warning" in await found(agent)
             verdict = (await agent.send(f"GET {question}")).json()
-            [reason] = (each for each in verdict["Reasons"] if "could not start" in each)
+            [reason] = (each for each in verdict["Reasons"] if "would fail to restart" in each)
             assert (verdict["OK"], reason[:2], key in reason) == (False, "b ", True)
             away.rename(path)
 

@@ -12,9 +12,7 @@ from registry.testing.command_line import RunCommand
 @pytest.mark.parametrize(
     ("words", "error"),
     [
-        pytest.param(
-            ["members", "-http-addr=http://["], "not an address of an agent", id="address"
-        ),
+        pytest.param(["members", "-http-addr=http://["], "invalid agent address", id="address"),
         pytest.param(
             ["members", "-token=\udcff"], "the ACL token contains invalid characters", id="token"
         ),

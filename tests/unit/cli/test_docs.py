@@ -33,8 +33,8 @@ def test_notes_for_tests_are_left_out(cli: RunCommand) -> None:
 @pytest.mark.parametrize(
     ("names", "error"),
     [
-        (["nope"], "There is no document nope; registry docs lists them.\n"),
-        (["../hooks"], "There is no document ../hooks; registry docs lists them.\n"),
+        (["nope"], "There is no document nope; `registry docs` lists them.\n"),
+        (["../hooks"], "There is no document ../hooks; `registry docs` lists them.\n"),
         (["gossip", "raft"], "Too many arguments (expected 1, got 2)\n"),
     ],
 )

@@ -390,9 +390,9 @@ def test_an_agent_that_is_not_running(cli: RunCommand, words: list[str], tmp_pat
             "Error connecting to registry agent: Unknown protocol scheme: ftp\n",
             id="scheme",
         ),
-        pytest.param("http://", "not an address of an agent", id="no-host"),
+        pytest.param("http://", "invalid agent address", id="no-host"),
         pytest.param("a:70000", "check its host and port", id="port-range"),
-        pytest.param("a:b", "not an address of an agent: http://a:b", id="port-text"),
+        pytest.param("a:b", "invalid agent address: http://a:b", id="port-text"),
         pytest.param(
             "unix:///no/such.sock", "dial unix /no/such.sock: connect: no such", id="unix"
         ),

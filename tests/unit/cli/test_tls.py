@@ -53,7 +53,7 @@ def test_an_authority_with_its_own_name_and_a_cluster_id() -> None:
         ("cert create", "either -server, -client, or -cli"),
         ("cert create -server -cli", "either -server, -client, or -cli"),
         ("cert create -client -node=a", "-node requires -server"),
-        ("cert create -client -additional-dnsname=server.dc1.consul", "a name of servers"),
+        ("cert create -client -additional-dnsname=server.dc1.consul", "reserved for servers"),
         ("cert create -server -additional-ipaddress=x", "IPv4 or IPv6"),
         ("cert create -server -dc=a/b", "is not a DNS name"),
         ("cert create -server -days=0", "-days must be between"),

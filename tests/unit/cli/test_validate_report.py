@@ -75,7 +75,7 @@ def test_errors_of_all_steps_hide_neither_each_other_nor_the_rest(
     ]
     assert "connect.enabled" in others
     assert "d/c.hcl" not in others
-    assert (done.status, done.err.splitlines()[0]) == (1, "Config validation failed: 4 mistakes")
+    assert (done.status, done.err.splitlines()[0]) == (1, "Config validation failed: 4 errors")
     assert cli("validate", "-quiet", "d") == (1, "", done.err)
 
 

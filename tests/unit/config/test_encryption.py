@@ -65,7 +65,7 @@ def test_the_start_names_each_gap(
     keys: dict[str, Any], gaps: list[str], banner: str, tmp_path: Path
 ) -> None:
     loaded = load(keys, tmp_path)
-    warnings = [line for line in loaded.warnings if "is a former name" not in line]
+    warnings = [line for line in loaded.warnings if "has been renamed" not in line]
     for gap, warning in zip(gaps, warnings, strict=True):
         assert gap in warning
     line = "Gossip: {}, TLS-Outgoing: {}, TLS-Incoming: {}".format(*banner.split())

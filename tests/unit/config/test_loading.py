@@ -146,7 +146,7 @@ def test_the_later_of_two_services_with_one_id_wins(tmp_path: Path) -> None:
     loaded = load("-dev", f"-config-dir={tmp_path}")
     assert loaded.services == (ServiceDefinition(id="a", name="x", port=2),)
     assert loaded.warnings == (
-        f"{tmp_path}/b.json:2: service 'a' replaces the one of {tmp_path}/a.json:1",
+        f"{tmp_path}/b.json:2: service 'a' replaces the one from {tmp_path}/a.json:1",
     )
 
 
@@ -364,7 +364,7 @@ def test_an_unknown_format() -> None:
         ),
         pytest.param(
             ["-dev", "-http-port=8600"],
-            "command line: ports.http: 127.0.0.1:8600 is already the listener of dns",
+            "command line: ports.http: 127.0.0.1:8600 is already used by dns",
             id="one port twice",
         ),
         pytest.param(
@@ -595,7 +595,7 @@ def test_the_data_of_a_consul_server_is_never_ignored(tmp_path: Path, log: str) 
             600000,
             id="transactions hold a value",
         ),
-        pytest.param('acl_down_policy = "deny"', "acl.down_policy", "deny", id="former name"),
+        pytest.param('acl_down_policy = "deny"', "acl.down_policy", "deny", id="has been renamed"),
         pytest.param(
             'acl_token = "old" acl { tokens { default = "new" } }',
             "acl.tokens.default",
@@ -667,8 +667,8 @@ def test_expecting_one_server_means_bootstrap() -> None:
         ),
         pytest.param(
             ["-dev", "-hcl", 'acl_token = "x" acl { enabled = true }'],
-            "the key acl_token is a former name",
-            id="former name",
+            "the key acl_token has been renamed",
+            id="has been renamed",
         ),
         pytest.param(
             ["-dev", "-hcl", 'telemetry { prefix_filter = ["x"] }'],
@@ -1021,7 +1021,7 @@ AGENT = {"data_dir": "/nowhere", "bind_addr": "127.0.0.1"}
         ),
         pytest.param(
             {**AGENT, "data_dir": "/dev/null/below"},
-            "cannot make the data directory /dev/null/below: Not a directory",
+            "cannot create the data directory /dev/null/below: Not a directory",
             id="data directory",
         ),
     ],

@@ -121,7 +121,7 @@ def test_asking_for_the_ui_without_the_console_is_reported() -> None:
         ("dsn", "'dsn'; did you mean dns?"),
         ("DNS", "'DNS'; did you mean dns?"),
         ("builtin", "cannot be disabled"),
-        ("uninstalled", "known are acl, "),
+        ("uninstalled", "available: acl, "),
     ],
 )
 def test_a_name_that_disables_nothing_is_a_warning(tmp_path: Path, name: str, text: str) -> None:

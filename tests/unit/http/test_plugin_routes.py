@@ -408,9 +408,12 @@ async def gives_a_wrong_body() -> Any:
         (raises, "LookupError: nobody"),
         (hangs, "TimeoutError: took longer than 1 s"),
         (gives_text, "TypeError: 'str' object is not callable"),
-        (gives_a_wrong_status, "TypeError: gave the status 700, expected a number from 200 to 599"),
-        (gives_a_wrong_header, "TypeError: gave the invalid header b'a\\r\\nb'"),
-        (gives_a_wrong_body, "TypeError: gave str, expected bytes"),
+        (
+            gives_a_wrong_status,
+            "TypeError: returned the status 700, expected a number from 200 to 599",
+        ),
+        (gives_a_wrong_header, "TypeError: returned the invalid header b'a\\r\\nb'"),
+        (gives_a_wrong_body, "TypeError: returned str, expected bytes"),
     ],
 )
 async def test_the_error_of_a_failing_route_names_its_plugin(
@@ -424,7 +427,9 @@ async def test_the_error_of_a_failing_route_names_its_plugin(
     client = await serve(HttpRoute(route, limit_s=1))
     response = await client.get("/v1/mine/a")
     assert response.status_code == 500
-    assert response.text == "plugin mine failed in registry_http_routes; the agent's log has more"
+    assert (
+        response.text == "plugin mine failed in registry_http_routes; the agent's log has details"
+    )
     assert errors(plugins) == [reason]
 
 
@@ -438,7 +443,7 @@ async def test_a_stream_must_contain_bytes(serve: Serve, plugins: Plugins) -> No
     client = await serve(HttpRoute(Route("/v1/mine", Wrong())))
     with pytest.raises(httpx.RemoteProtocolError):
         await client.get("/v1/mine")
-    assert errors(plugins) == ["TypeError: gave str, expected bytes"]
+    assert errors(plugins) == ["TypeError: returned str, expected bytes"]
 
 
 async def test_an_http_exception_is_no_failure(serve: Serve, plugins: Plugins) -> None:

@@ -287,7 +287,7 @@ def _table(error: Exception) -> Routes:
         (Overloaded("too many proposals wait"), 429, "too many proposals wait"),
         (DefinitionRefused("Check is not valid: no"), 400, "Check is not valid: no"),
         (DefinitionRefused("Scripts are disabled", status=500), 500, "Scripts are disabled"),
-        (KeyError("x"), 500, "internal error: KeyError; the agent's log has more"),
+        (KeyError("x"), 500, "internal error: KeyError; the agent's log has details"),
     ],
 )
 async def test_exceptions_of_handlers_become_responses(

@@ -93,7 +93,7 @@ def test_built_in_sources_read(plugins: Plugins) -> None:
 
 
 def test_unknown_engines_and_types(plugins: Plugins) -> None:
-    with pytest.raises(ConfigError, match="no storage engine 'etcd'; known are memory, rocksdict"):
+    with pytest.raises(ConfigError, match="no storage engine 'etcd'; available: memory, rocksdict"):
         plugins.storage_engine("etcd")
     assert plugins.check_type("nothing") is None
     assert plugins.watch_handler("nothing") is None
@@ -262,8 +262,8 @@ class Nothing:
         (Raising(), "RuntimeError: no network at all"),
         (RaisingLate(), "RuntimeError: no network at all"),
         (Leaving(), "SystemExit: 3"),
-        (Nonsense(), "gave str, expected CheckType"),
-        (Nothing(), "TypeError: gave int, expected a list of CheckType"),
+        (Nonsense(), "returned str, expected CheckType"),
+        (Nothing(), "TypeError: returned int, expected a list of CheckType"),
     ],
     ids=lambda value: type(value).__name__ if not isinstance(value, str) else "",
 )
@@ -302,7 +302,7 @@ class StatusRun:
     ("runner", "reason"),
     [
         (FailingRun, "OSError: unreachable"),
-        (NonsenseRun, "gave str, expected CheckResult"),
+        (NonsenseRun, "returned str, expected CheckResult"),
         (NumberRun, "CheckResult.output: Expected `str`, got `int`"),
         (
             StatusRun,
@@ -389,7 +389,7 @@ def test_the_errors_of_a_failing_engine(
     ("load", "reason"),
     [
         (lambda path, text: dict[str, str]()["key"], "KeyError: 'key'"),
-        (lambda path, text: [text], "gave list, expected a mapping"),
+        (lambda path, text: [text], "returned list, expected a mapping"),
     ],
 )
 def test_the_error_of_a_failing_definition_source_names_the_file(

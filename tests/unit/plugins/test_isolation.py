@@ -92,11 +92,11 @@ async def test_a_run_that_timed_out_is_a_failure_of_the_plugin(plugins: Plugins)
 
 
 def test_a_definition_is_refused_if_its_object_is_invalid(plugins: Plugins) -> None:
-    with pytest.raises(ValueError, match=r"plugin mine failed .*gave NoneType, which has no"):
+    with pytest.raises(ValueError, match=r"plugin mine failed .*returned NoneType, which has no"):
         make(plugins, lambda definition: None)
     handler = plugins.watch_handler("mine")
     assert handler is not None
-    with pytest.raises(ValueError, match=r"plugin mine failed .*gave NoneType, which has no"):
+    with pytest.raises(ValueError, match=r"plugin mine failed .*returned NoneType, which has no"):
         handler.create(None)
 
 
@@ -150,7 +150,7 @@ async def test_a_check_can_report_its_status_by_itself(plugins: Plugins) -> None
     def report(result: CheckResult) -> None:
         reported.append((result, threading.current_thread().name))
 
-    with pytest.raises(PluginError, match="gave str, expected CheckResult"):
+    with pytest.raises(PluginError, match="returned str, expected CheckResult"):
         await runner.follow(report)
     await asyncio.sleep(0)
     assert reported == [(CheckResult("passing", "node1"), "MainThread")]

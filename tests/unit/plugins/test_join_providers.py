@@ -107,7 +107,7 @@ def test_reports_of_the_configuration_hide_credentials() -> None:
     [
         ("fail", "address: the key hidden is wrong"),
         ("crash", "OSError: the key hidden is wrong"),
-        ("text", "gave str, expected a list"),
+        ("text", "returned str, expected a list"),
     ],
 )
 async def test_failures_hide_credentials(

@@ -160,7 +160,7 @@ class Broken:
 @pytest.mark.parametrize(
     ("role", "engine", "text"),
     [
-        ("-server", "other", "there is no log engine 'other'; known are raft"),
+        ("-server", "other", "there is no log engine 'other'; available: raft"),
         ("-server", "db", "the plugin 'db' lacks settings: plugins.settings.db"),
         ("-server", "broken", "the plugin 'broken' failed: .* no driver"),
         ('-hcl=server=true log_engine_name="A"', "db", "'log_engine_name' takes up to 64"),

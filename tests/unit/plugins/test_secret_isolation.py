@@ -24,5 +24,5 @@ async def test_registry_key_services(caplog: pytest.LogCaptureFixture) -> None:
         with pytest.raises(PluginError, match="ValueError") as raised:
             await service.wrap(b"the data key", "")
         assert "the data key" not in f"{raised.value} {caplog.text}"
-        with pytest.raises(PluginError, match="gave str, expected bytes"):
+        with pytest.raises(PluginError, match="returned str, expected bytes"):
             await service.unwrap(b"wrapped", "")

@@ -32,7 +32,7 @@ class Settings(msgspec.Struct, frozen=True):
         ({}, "plugins.settings.mine: Object missing required field `url`"),
         ({"url": 5}, "plugins.settings.mine.url: Expected `str`, got `int`"),
         ({"url": "x", "limits": {"count": "3"}}, "plugins.settings.mine.limits.count: Expected"),
-        ({"uri": "x"}, "plugins.settings.mine: unknown key 'uri'; known are url, limits"),
+        ({"uri": "x"}, "plugins.settings.mine: unknown key 'uri'; available: url, limits"),
         ("x", "plugins.settings.mine: must be an object"),
     ],
     ids=["missing", "type", "nested", "unknown", "no object"],
@@ -150,7 +150,7 @@ def test_some_hooks_need_a_restart(
 @pytest.mark.parametrize(
     ("given", "text"),
     [
-        ({"your": {}}, "plugins.settings: there is no plugin 'your'; known are bare, mine"),
+        ({"your": {}}, "plugins.settings: there is no plugin 'your'; available: bare, mine"),
         ({"bare": {}}, "plugins.settings.bare: this plugin has no settings"),
     ],
 )
@@ -174,7 +174,7 @@ def test_an_invalid_settings_type_is_reported() -> None:
     assert plugins.validated_settings({}) == {}
     (report,) = plugins.report()
     assert report["Errors"] == [
-        "registry_settings: gave <class 'dict'>, expected a subclass of msgspec.Struct"
+        "registry_settings: returned <class 'dict'>, expected a subclass of msgspec.Struct"
     ]
 
 
@@ -215,7 +215,9 @@ def test_selection(directory: Path, selection: PluginSelection, expected: list[s
 
 
 def test_selecting_an_unknown_plugin_is_refused(directory: Path) -> None:
-    with pytest.raises(ConfigError, match=r"plugins.enable: there is no plugin 'd'; known are a, "):
+    with pytest.raises(
+        ConfigError, match=r"plugins.enable: there is no plugin 'd'; available: a, "
+    ):
         Plugins.load([directory], PluginSelection(enable=("d",)), builtins=builtins.load())
 
 

@@ -483,7 +483,7 @@ def test_a_server_that_is_added_again_starts_from_nothing() -> None:
 @pytest.mark.parametrize("target", ["a", "d", "x"], ids=["self", "learner", "unknown"])
 def test_a_transfer_to_a_server_that_cannot_lead_is_refused(target: str) -> None:
     _, leader = led("a", "b", "c", learners=("d",))
-    with pytest.raises(ChangeRejected, match="can not lead"):
+    with pytest.raises(ChangeRejected, match="cannot lead"):
         leader.transfer(target)
 
 

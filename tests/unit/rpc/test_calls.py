@@ -161,7 +161,7 @@ async def test_each_call_gets_its_own_answer(connection: Connection) -> None:
             "bug",
             b"",
             RegistryError,
-            "internal error: ZeroDivisionError; the log of server has more",
+            "internal error: ZeroDivisionError; the log of server has details",
         ),
         ("big", b"2000000", TooLarge, "a message of 2000008 bytes is over the limit of 1048576"),
     ],

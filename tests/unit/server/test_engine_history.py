@@ -216,7 +216,7 @@ async def test_a_diverged_server_is_found_after_the_log_was_trimmed() -> None:
         scene.start(standby, odd)
         await reports(odd, "is not this server's history")
         assert odd.driver.last_index == last_index
-        with pytest.raises(Rejected, match="another history"):
+        with pytest.raises(Rejected, match="a different history"):
             await odd.driver.take_over(force=True)
 
 

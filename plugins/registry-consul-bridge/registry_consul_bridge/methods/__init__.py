@@ -63,5 +63,5 @@ def counted(context: PluginContext, caller: Caller, label: str) -> Iterator[None
         if isinstance(error, CallError):
             raise
         context.logger.exception("call failed: peer=%s method=%s", caller.address, label)
-        text = f"internal error: {type(error).__name__}; the log of {context.node_name} has more"
+        text = f"internal error: {type(error).__name__}; the log of {context.node_name} has details"
         raise CallError(text) from error

@@ -67,7 +67,7 @@ _PREFIX = Parameter("prefix", "Search only keys with this prefix.")
 _IN = Parameter("in", "Search names, values or both.", one_of(*SCOPES), errors=(_BAD_SCOPE,))
 _LIMIT = Parsed(
     "limit",
-    f"Most keys to return, by default {_HITS}.",
+    f"Maximum number of keys to return, by default {_HITS}.",
     {"type": "integer", "minimum": 1, "maximum": HITS_MAX},
     parse=_parse_limit,
     invalid=ErrorResponse(400, f"Invalid limit: it has to be between 1 and {HITS_MAX}"),
@@ -103,7 +103,7 @@ def _shown(found: SearchHits) -> FoundObject:
     return {"Found": hits, "More": found.more}
 
 
-_TOO_LONG = ErrorResponse(400, f"Invalid text: it may have {PASTED_LENGTH_MAX} characters at most")
+_TOO_LONG = ErrorResponse(400, f"Invalid text: it can have {PASTED_LENGTH_MAX} characters at most")
 
 
 @routes.get("/v1/internal/ui/search-catalog", DATACENTER, *CONSISTENCY, _TEXT, _TOO_LONG)

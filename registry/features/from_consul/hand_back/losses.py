@@ -52,14 +52,18 @@ _WARNINGS = {
         "Consul cannot run these checks, so they stay critical",
         "Replace or deregister them.",
     ),
-    "definition-fields": ("Consul does not have these fields", "See that nothing depends on them."),
+    "definition-fields": (
+        "Consul does not have these fields",
+        "Make sure that nothing depends on them.",
+    ),
     "plugin-services": ("these services of plugins end", "Register them over HTTP or in a file."),
     "check-states": (
         "as at each of its starts, Consul makes these checks critical until their next result",
-        "Their services leave discovery for up to an interval, and sessions that name them end.",
+        "Their services leave discovery for up to an interval, and sessions that depend on them "
+        "end.",
     ),
     "streaming": (
-        "until Consul's first election, a blocking query of health whose wait ends gets an empty "
+        "until Consul's first election, a blocking health query that times out gets an empty "
         "list, unless this is false",
         "Set it in the files that both programs read, and on clients where new watchers may begin.",
     ),

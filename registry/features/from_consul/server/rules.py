@@ -106,7 +106,7 @@ def next_step(
     if founder.server_id not in founder.voters or 2 * votes <= len(founder.voters):
         return Wait(
             f"only {votes} of {len(founder.voters)} voters have their data, so writes may be "
-            "missing; recover Consul with its peers.json first, and move then"
+            "missing; recover Consul with its peers.json first, and then move"
         )
     if not own.is_fenced and (founder is own or founder.is_fenced):
         return Fence(is_founder=founder is own)

@@ -44,10 +44,10 @@ _ODD_KEY: Final = re.compile(r"^[/ ]| $|//|(^|/)\.\.?(/|$)|\ufffd")
 
 #: Without the filter, the import would overwrite newer values of the other keys.
 _SECRETS_REASON: Final = (
-    "Consul would show them to each reader, so their keys are missing there. To take them along, "
-    "stop the programs that use them, run "
-    "`(umask 077; registry kv export -secrets | jq 'map(select(.secret))' > secrets.json)` "
-    "before the switch, and `consul kv import @secrets.json` after it"
+    "Consul would show them to every reader, so their keys are missing there. To take them along, "
+    "stop the programs that use them, run `(umask 077; registry kv export -secrets | jq "
+    "'map(select(.secret))' > secrets.json)` before the switch, and `consul kv import "
+    "@secrets.json` after it"
 )
 
 _CATALOG_INDEXES: Final = (
@@ -160,7 +160,7 @@ def _check(exporter: Exporter, check: Check) -> dict[str, Any]:
         return fields
     full = with_credentials(exporter.reader, check).definition
     if full != check.definition:
-        exporter.warn("Consul shows the credentials in their definitions to each reader")
+        exporter.warn("Consul shows the credentials in their definitions to every reader")
     full = replace(full, output_max_size=max(0, full.output_max_size))
     return fields | {"Definition": exporter.fields(full)}
 

@@ -190,14 +190,16 @@ def _number(name: str, about: str, highest: int = (1 << 63) - 1) -> Parsed[int]:
 _NO_KEY: Final = ErrorResponse(400, "Missing key name")
 _KEY: Final = argument("key", "The key, or the prefix of `recurse`.")
 _RECURSE: Final = QueryFlag("recurse", "All keys with this prefix.", is_strict=True)
-_SINCE: Final = _point("from", "Only versions from then on")
-_UNTIL: Final = _point("to", "Only versions until then")
+_SINCE: Final = _point("from", "Only versions since this point")
+_UNTIL: Final = _point("to", "Only versions up to this point")
 _AT: Final = _point("at", "Only the version of the key that was current then")
 _BEFORE: Final = _point("from", "The point to compare", is_required=True)
 _AFTER: Final = _point("to", "The point to compare it with, by default the present")
 _TARGET: Final = _point("to", "The point to restore", is_required=True)
 _START: Final = Parameter("start", "The key at which the page begins.")
-_LIMIT: Final = _number("limit", f"The most items of a page, {LIMIT} by default.", LIMIT_MAX)
+_LIMIT: Final = _number(
+    "limit", f"Maximum number of items per page, {LIMIT} by default.", LIMIT_MAX
+)
 _RAW: Final = QueryFlag("raw", "Only the bytes of one value. A secret needs `read-secret`.")
 _DRY_RUN: Final = QueryFlag("dry-run", "Only show what would change.", is_strict=True)
 _CHUNKED: Final = QueryFlag(
@@ -387,8 +389,8 @@ def _point_text(point: Point) -> str:
 _SETTINGS: Final = "/v1/operator/versioning"
 _ADD: Final = Parameter("add", "A prefix whose keys get versions; empty for all.", repeated=True)
 _REMOVE: Final = Parameter("remove", "A prefix whose versions are dropped.", repeated=True)
-_VERSIONS_MAX: Final = _number("versions-max", "The most versions of one key.")
-_BYTES_MAX: Final = _number("bytes-max", "The largest size of all replaced versions.")
+_VERSIONS_MAX: Final = _number("versions-max", "Maximum number of versions per key.")
+_BYTES_MAX: Final = _number("bytes-max", "Maximum total size of replaced versions.")
 _AGE_MAX: Final = Parsed(
     "age-max",
     "How long a version is kept after it was replaced.",

@@ -17,7 +17,7 @@ from registry.storage.store import Reader
 
 logger = logging.getLogger("registry.kv")
 
-_ACTION: Final = "tidy the versions of keys"
+_ACTION: Final = "clean up key versions"
 _RETRY_S: Final = 5.0
 #: Versions that expire within this time are dropped by one command.
 _GATHER_S: Final = 1.0

@@ -40,8 +40,8 @@ LOST: Final = ErrorResponse(
 )
 TOO_MANY: Final = ErrorResponse(
     400,
-    "… keys differ, too much for one transaction: narrow the prefix, or allow "
-    "several with `chunked`, which is not atomic",
+    "… keys differ, too many for one transaction: narrow the prefix, or allow several with "
+    "`chunked`, which is not atomic",
 )
 OVERTAKEN: Final = ErrorResponse(409, "a key was changed meanwhile, retry: …")
 
@@ -125,15 +125,15 @@ class Rollback:
 
     def _obstacle(self, difference: Difference) -> str | None:
         if difference.is_unknown:
-            return "its version of then is trimmed"
+            return "its version at that point was trimmed"
         if (old := difference.before) is None:
             return None
         if old.is_erased:
-            return "its value of then is erased"
+            return "its value at that point was erased"
         name = difference.key.decode("utf-8", "surrogateescape")
         may_read = self.permissions.explain(Permission("key", name, "read-secret")).allowed
         if old.version.is_secret and not (may_read and self.request.agent.config.acl.enabled):
-            return "its value of then is a secret, which needs read-secret"
+            return "its value at that point is a secret, which needs read-secret"
         return None
 
     async def _write(self, differences: list[Difference]) -> None:

@@ -121,7 +121,7 @@ async def test_a_client_without_certificate_needs_node_write_and_can_do_nothing_
             with pytest.raises(PermissionDenied):
                 await application(node).send(target)
         for name in ("server.dc1.consul", "SERVER.dc2.consul", "*.dc1.consul", "*.DC2.Consul"):
-            with pytest.raises(Rejected, match="a name of servers"):
+            with pytest.raises(Rejected, match="reserved for servers"):
                 await application("web", name).send(as_web)
         for target in (connection, with_token(connection, "root")):
             with pytest.raises(Rejected, match="can only ask for one"):

@@ -79,7 +79,7 @@ async def test_the_warning_begins_30_days_before_the_end_and_is_repeated(
         ]
         await clock.advance(28.1 * DAY_S + 1)
         assert caplog.records[-1].levelname == "ERROR"
-        assert "The certificate of a has expired on " in caplog.messages[-1]
+        assert "The certificate of a expired on " in caplog.messages[-1]
         assert caplog.messages[-1].endswith(f"`registry reload`: file={keys['cert_file']}")
         assert len(caplog.messages) < 50
         assert [list(tags) for tags in announced] == [["cert_expires"]]
@@ -172,8 +172,8 @@ async def test_an_expired_certificate_is_named_at_the_start_and_in_errors(
             await listed(agent, 1)
             answer = (await agent.http.get("/v1/operator/ok-to-stop?node=b", timeout=60)).json()
             assert not answer["OK"]
-            assert answer["Reasons"][0].startswith(f"The certificate of {expired} has expired on ")
-        assert f"The certificate of {expired} has expired on " in caplog.text
+            assert answer["Reasons"][0].startswith(f"The certificate of {expired} expired on ")
+        assert f"The certificate of {expired} expired on " in caplog.text
 
 
 def test_the_listener_whose_certificate_ends_first_counts(tmp_path: Path) -> None:

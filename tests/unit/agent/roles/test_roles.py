@@ -20,7 +20,7 @@ async def test_a_transfer_that_times_out_logs_a_reason(caplog: pytest.LogCapture
     role.server = AsyncMock()
     role.server.driver.transfer.side_effect = TimeoutError
     await role.stop(leave=True)
-    assert "leadership was not taken over: error=no answer" in caplog.text
+    assert "leadership transfer failed: error=no answer" in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -237,11 +237,11 @@ async def gone(request: PanelRequest) -> str:
         (raises, "LookupError: no &lt;b&gt;table&lt;/b&gt;"),
         (gone, "RuntimeError: SystemExit: 3"),
         (lambda request: time.sleep(1), "took longer than 0.1 s"),
-        (lambda request: None, "gave NoneType, expected text"),
-        (lambda request: b"<p>", "gave bytes, expected text"),
-        (lambda request: Text("<p>"), "gave Text, expected text"),
-        (lambda request: "x" * 2000, "gave 2000 bytes, at most 1000"),
-        (lambda request: "é" * 600, "gave 1200 bytes, at most 1000"),
+        (lambda request: None, "returned NoneType, expected text"),
+        (lambda request: b"<p>", "returned bytes, expected text"),
+        (lambda request: Text("<p>"), "returned Text, expected text"),
+        (lambda request: "x" * 2000, "returned 2000 bytes, at most 1000"),
+        (lambda request: "é" * 600, "returned 1200 bytes, at most 1000"),
     ],
     ids=["raises", "exits", "hangs", "none", "bytes", "subclass", "long", "long in bytes"],
 )
@@ -281,7 +281,7 @@ async def test_a_panel_is_suspended_after_repeated_failures() -> None:
             assert answer.status_code == 500
         assert len(calls) == record.FAILURES_MAX
         assert "paused for a while" in answer.text
-        assert "left alone" in (await client.get("/ui/panels/")).text
+        assert "paused" in (await client.get("/ui/panels/")).text
 
 
 @pytest.mark.parametrize(

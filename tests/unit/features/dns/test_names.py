@@ -82,7 +82,7 @@ def test_the_longest_matching_domain_wins() -> None:
 
 
 def test_an_invalid_domain() -> None:
-    with pytest.raises(ValueError, match=r'"a\.\.b" is no domain name'):
+    with pytest.raises(ValueError, match=r'"a\.\.b" is not a domain name'):
         domain_name("a..b")
 
 

@@ -383,7 +383,7 @@ async def test_a_reload_changes_the_answers() -> None:
 
 
 async def test_an_invalid_domain() -> None:
-    with pytest.raises(ConfigError, match=r'domain: "a\.\.b" is no domain name'):
+    with pytest.raises(ConfigError, match=r'domain: "a\.\.b" is not a domain name'):
         await DnsServer(make_facade(config=AgentConfig(domain="a..b"))).start()
 
 

@@ -169,7 +169,7 @@ def test_a_check_without_a_result_has_a_reason() -> None:
     assert fleet.problem().startswith("each prober refuses it")
     fleet.define("192.168.0.1:5432")
     assert not fleet.run(2)
-    assert fleet.problem().endswith("of no prober")
+    assert fleet.problem().endswith("not in any prober's external_check_cidrs")
     assert not fleet.jobs["a"]
 
 

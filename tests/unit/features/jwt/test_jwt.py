@@ -101,7 +101,7 @@ def claims_of(claims: Any, config: dict[str, Any]) -> LoginClaims:
         ({}, {"exp": NOW}, {"exp": 10**400}, "error parsing"),
         ({}, {}, {"iat": None}, "no issue time"),
         ({}, {}, {"aud": "others"}, "aud claim"),
-        ({}, {}, {"sub": {"a": 1}}, "not a text"),
+        ({}, {}, {"sub": {"a": 1}}, "not a string"),
         ({"ClockSkewLeeway": -1}, {"exp": NOW + 1}, {"exp": NOW}, "expired"),
         ({"ExpirationLeeway": "1h"}, {"iat": NOW - 3600}, {"iat": NOW - 3660}, "expired"),
         (

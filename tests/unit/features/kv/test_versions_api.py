@@ -113,7 +113,7 @@ async def test_old_secrets_stay_secret_and_can_be_purged(agent: Guarded) -> None
 
     assert await agent.ok("DELETE /v1/history/config/s/password") == {"Versions": 2}
     assert await agent.status(old.format(before)) == 404
-    assert "is erased" in (await agent.send(back)).text
+    assert "was erased" in (await agent.send(back)).text
 
 
 async def test_the_leader_finishes_large_work_and_a_large_rollback_needs_chunks(

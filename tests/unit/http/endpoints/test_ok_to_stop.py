@@ -78,7 +78,7 @@ async def test_without_a_leader_the_answer_is_no(tmp_path: Path) -> None:
     async with member(tmp_path / "a", keys, None) as alone:
         status, text = await ask(alone, "a")
         assert (status, "No cluster leader" in text) == (409, True)
-        assert await readiness(alone) == (503, "This agent reaches no leader.")
+        assert await readiness(alone) == (503, "This agent cannot reach a leader.")
 
 
 async def test_min_quorum_follows_bootstrap_expect_until_it_is_set(tmp_path: Path) -> None:

@@ -208,7 +208,7 @@ async def test_logs_and_errors_name_servers(
         cluster.start("d")
         await until(lambda: "promoted a server to voter: server=d" in caplog.text)
         former = await cluster.leader()
-        with pytest.raises(Rejected, match=f"^{former.name} can not lead"):
+        with pytest.raises(Rejected, match=f"^{former.name} cannot lead"):
             await former.driver.transfer(former.id)
         await cluster.kill(former.name)
         await until(lambda: f"raft peer is unreachable: peer={former.name} " in caplog.text)
@@ -262,7 +262,7 @@ async def test_a_configured_id_is_reused_only_after_its_old_entry_is_removed(
     back = cluster.start_again(lost, store=None, reuses_id=True)
     assert back.driver.is_quarantined
     await until(lambda: not back.driver.is_quarantined)
-    assert "has its former entry removed and joins as a new server" in caplog.text
+    assert "removing its old entry and joining as a new server" in caplog.text
     await until(lambda: "promoted a server to voter" in caplog.text)
     assert leader.roles()[back.id] is VotingRole.VOTER
     await until(lambda: back.driver.applied_index == leader.driver.applied_index)

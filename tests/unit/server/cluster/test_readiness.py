@@ -53,7 +53,9 @@ APART = {"b": Readiness(unreached=("c",)), "c": Readiness(unreached=("b",))}
 @pytest.mark.parametrize(
     ("report", "node", "ok", "text"),
     [
-        pytest.param(report_of("abc"), "b", True, "2 of 3 voters can work", id="follower"),
+        pytest.param(
+            report_of("abc"), "b", True, "2 of 3 voters would be available", id="follower"
+        ),
         pytest.param(report_of("abc"), "a", True, "a is the leader", id="leader"),
         pytest.param(report_of("a"), "a", False, "the only voter", id="alone"),
         pytest.param(report_of("ab"), "b", False, "writes need 2", id="two"),

@@ -21,9 +21,9 @@ from registry.raft.shell.engine.connection import LogConnection
 _KEY = "generation"
 
 _FORMER = (
-    "{host} is a former primary, or has a backup from before a failover: its generation is {found},"
-    " but the servers have used {highest}. Stop it, and let the settings name the present primary."
-    " If that is lost, name an empty database: the servers fill it"
+    "{host} is a former primary, or has a backup from before a failover: its generation is "
+    "{found}, but the servers have used {highest}. Stop it, and point the settings at the current "
+    "primary. If that is lost, name an empty database: the servers fill it"
 )
 
 

@@ -141,8 +141,8 @@ class History:
             self._validate_none_ahead()
             if absent and self._is_in_grace:
                 raise self._engine.error(
-                    f"{self._engine.host} has just been promoted, so this server waits some seconds"
-                    f" for {self._named(absent)}, which may have later entries"
+                    f"{self._engine.host} has just been promoted, so this server waits a few "
+                    f"seconds for {self._named(absent)}, which may have later entries"
                 )
 
     @property

@@ -134,7 +134,7 @@ async def take_over_with_data(
 ) -> None:
     """Take over for a copy, a replaced server or a learner. Also raises `Rejected`."""
     if core.is_diverged:
-        raise Rejected("this server has another history than the engine; see its log")
+        raise Rejected("this server has a different history than the engine; see its log")
     lease_s = parts.seconds(core.engine_lease_ticks)
     takeover = Takeover(engine, parts, core.config.cluster_id, lease_s)
     await engine.validate_exists()
