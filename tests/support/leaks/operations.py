@@ -317,6 +317,7 @@ _RELEASES = [
         )
     ),
     *_gets(_FOLDER, "release/applications release/applications?app=<app>", shows="<setting>"),
+    *_gets(_FOLDER, "release/patch/<app>"),
     AccessRow("PUT /v1/release/purge/<trial>", _OWNER, refused=(403, 404)),
     AccessRow("PUT /v1/release/plan", _FOLDER, canaries.RELEASE),
     *(

@@ -22,7 +22,7 @@ import pytest
 
 from registry.features.acl.state import explaining, legacy, login, policies, tokens
 from registry.features.appconfig.releases.applications import ListApplications, ListOverrides
-from registry.features.appconfig.releases.queries import GetRelease, ListReleases
+from registry.features.appconfig.releases.queries import GetRelease, GetServed, ListReleases
 from registry.features.appconfig.rollouts.confirmations import AskedChecks
 from registry.features.appconfig.rollouts.queries import GetRollout
 from registry.features.appconfig.serving.instances import WatchInstances
@@ -257,7 +257,7 @@ NEVER_BLOCKING = {
     NodeZones,
     ServiceStates,
     LockWaits,
-    *(ReadSourcesAsOf, CheckReports, GetRelease, ReadSecrets),
+    *(ReadSourcesAsOf, CheckReports, GetRelease, GetServed, ReadSecrets),
     *(versions.GetVersioning, versions.ListVersions, versions.FindVersion),
     *(versions.CompareVersions, versions.OldEntry),
 }

@@ -28,12 +28,16 @@ _DECODER: Final = json.JSONDecoder(
 
 def read_json(text: str) -> Any:
     """Also accepts comments and trailing commas, as .NET does. An empty file is null."""
-    text = _LAST_COMMA.sub(_blanked, _COMMENT.sub(_blanked, text))
+    text = _LAST_COMMA.sub(_blanked, without_comments(text))
     try:
         return _DECODER.decode(text) if text.strip() else None
     except json.JSONDecodeError as error:
         place = f"at line {error.lineno}, column {error.colno}"
         raise InvalidInput(f"JSON is malformed ({place})") from None
+
+
+def without_comments(text: str) -> str:
+    return _COMMENT.sub(_blanked, text)
 
 
 def _blanked(match: re.Match[str]) -> str:

@@ -108,6 +108,17 @@ def read_directory(
     return Directory(contents, documents, meanings, warnings)
 
 
+def read_owner(
+    owner: str, files: dict[str, bytes]
+) -> tuple[Content, dict[str, bytes], list[Place]]:
+    """The content, documents and places of one application's files. Raises `InvalidInput`."""
+    manifest = read_manifest(files.get(MANIFEST))
+    parser, found = Parser(files, manifest.encoding), survey(files, manifest)
+    places = spring.places(found.of_spring, manifest, parser) + found.places
+    own = {it: _file(it, files[it.path]) for it in places if owner in (it.owners or [owner])}
+    return _content(owner, list(own), own, manifest, parser), parser.documents, places
+
+
 def _file(place: Place, data: bytes) -> File:
     try:
         for name in (*place.owners, *place.needs, place.profile or DEFAULT):

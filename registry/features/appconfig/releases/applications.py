@@ -46,7 +46,7 @@ from registry.values.times import time_text
 
 routes = Routes(is_namespaced=True)
 
-_APPLICATION: Final = argument("app", "The application.", "Missing application name")
+APPLICATION: Final = argument("app", "The application.", "Missing application name")
 _ONLY: Final = Parameter("app", "Only this application.")
 
 
@@ -190,12 +190,12 @@ async def applications(request: ApiRequest) -> ReadResponse[list[ApplicationObje
     return response
 
 
-@routes.get("/v1/release/overrides/", _APPLICATION, *READ)
+@routes.get("/v1/release/overrides/", APPLICATION, *READ)
 async def overrides(request: ApiRequest) -> ReadResponse[list[OverrideObject]]:
     """List the values of an application that are not in its files: overrides and secrets.
 
     It needs read on all of `config/APP/`.
     """
-    query = ListOverrides(app=_APPLICATION.of(request))
+    query = ListOverrides(app=APPLICATION.of(request))
     request.declare(subjects_of([query.app]))
     return await respond(request, query, JsonList(partial(override_object, query.app)))

@@ -275,7 +275,9 @@ def without_contained(case: Case) -> Revision:
     def digest(revision: Revision, scope: Scope) -> str:
         return merger.attempt(case.new | {case.app: revision}, scope)[0].digest
 
-    for override in [each for each in kept.overrides if not each.secret]:
+    # While a wider override stays, a narrower one of the same name is needed to undo it.
+    plain = (each for each in kept.overrides if not each.secret)
+    for override in sorted(plain, key=lambda each: (bool(each.instance), bool(each.profile))):
         fewer = replace(kept, overrides=tuple(it for it in kept.overrides if it is not override))
         names = [override.profile] if override.profile else profiles
         scopes = (Scope(case.app, name, override.instance) for name in names)

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from registry.features.appconfig.releases.applications import APPLICATION
 from registry.features.appconfig.releases.applying import ApplyRelease, Outcome
 from registry.features.appconfig.releases.comparing import (
     CHANGES_BYTES_MAX,
@@ -17,9 +18,15 @@ from registry.features.appconfig.releases.comparing import (
     needed_objects,
 )
 from registry.features.appconfig.releases.drafts import file_changes
+from registry.features.appconfig.releases.patches import PatchObject, make_patch
 from registry.features.appconfig.releases.proposals import Plan
 from registry.features.appconfig.releases.purging import PurgeRelease
-from registry.features.appconfig.releases.queries import GetRelease, ListReleases, StoredRelease
+from registry.features.appconfig.releases.queries import (
+    GetRelease,
+    GetServed,
+    ListReleases,
+    StoredRelease,
+)
 from registry.features.appconfig.releases.schemas import (
     DirectoryBody,
     ManifestObject,
@@ -213,6 +220,18 @@ async def _compared(team: str, stored: StoredRelease) -> Plan:
             room_bytes = compared.room_bytes
     found.has_more = stored.is_partial or room_bytes < 0
     return found
+
+
+@routes.get("/v1/release/patch/", APPLICATION, *READ, _INVALID)
+async def patch(request: ApiRequest) -> ReadResponse[PatchObject]:
+    """Return the drift of an application as a patch for its files in git.
+
+    It needs the permissions of a plan, and does not block.
+    """
+    query = GetServed(app=APPLICATION.of(request))
+    request.declare(subjects_of([query.app]))
+    meta = await ask(request, query, at_once=True)
+    return read_response(query, meta, await in_sandbox(request.team, make_patch, meta.value))
 
 
 @routes.put("/v1/release/purge/", *CHANGING)

@@ -5,17 +5,24 @@ from __future__ import annotations
 from collections.abc import Generator
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.features.appconfig.files.content import SHARED
+from registry.features.appconfig.releases.comparing import Case
+from registry.features.appconfig.rollouts.records import Variant
 from registry.features.appconfig.store.objects import SECRET, get_revision, packed_object
 from registry.features.appconfig.store.releases import (
     RELEASES,
     TOPIC,
     Release,
+    current_release,
+    current_revision,
     get_release,
     shown_release,
     unknown_release,
 )
+from registry.features.appconfig.store.reports import REPORTS
 from registry.features.appconfig.store.revisions import Revision
 from registry.features.appconfig.store.rights import (
     may_list,
@@ -100,10 +107,7 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
             {it: shown_revision(permissions, get_revision(reader, ids.get(it, ""))) for it in apps}
             for ids in (release.revisions, self._earlier(reader))
         )
-        parts = {part for each in (*new.values(), *old.values()) for part in each.parts}
-        objects = {
-            it: packed_object(reader, it) for it in sorted(parts) if not it.startswith(SECRET)
-        }
+        objects = _objects(reader, *new.values(), *old.values())
         shown = shown_release(permissions, release)
         return 0, StoredRelease(shown, new, old, objects, len(apps) < len(wanted))
 
@@ -116,6 +120,38 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
             if each.is_published or each.number == self.first
             for app, revision in each.revisions.items()
         }
+
+
+class GetServed(Query, tag="config-served-get", frozen=True, kw_only=True):
+    """The current revisions of an application and `_shared`, with files. It does not block."""
+
+    app: str
+
+    level = RELEASE_LEVEL
+    is_slow = True
+    visible = unfiltered
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        validate_folder(permissions, self.app)
+        if current_release(reader, SHARED).revision:
+            validate_folder(permissions, SHARED)
+
+    def run(self, reader: Reader) -> tuple[int, Case]:
+        stored = {each: current_revision(reader, each) for each in (SHARED, self.app)}
+        revisions = {owner: _without_authors(each) for owner, each in stored.items()}
+        reports = REPORTS.scan(reader, self.app) if stored[self.app].overrides else ()
+        variants = sorted({Variant(each.profiles) for each in reports})
+        objects = _objects(reader, *revisions.values())
+        return 0, Case(self.app, revisions, revisions, objects, variants=variants)
+
+
+def _without_authors(revision: Revision) -> Revision:
+    return replace(revision, overrides=tuple(replace(it, author=()) for it in revision.overrides))
+
+
+def _objects(reader: Reader, *revisions: Revision) -> dict[str, bytes]:
+    parts = {part for each in revisions for part in each.parts}
+    return {it: packed_object(reader, it) for it in sorted(parts) if not it.startswith(SECRET)}
 
 
 def _readable(permissions: Permissions, reader: Reader, number: int) -> Release | Refused:

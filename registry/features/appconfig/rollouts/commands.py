@@ -104,10 +104,14 @@ def may_see(permissions: Permissions, rollout: Rollout) -> bool:
     return any(may_list(permissions, app) for app in applications_of(rollout))
 
 
+def may_promote(permissions: Permissions, rollout: Rollout) -> bool:
+    return all(has_permission(permissions, "key", each, "write-tree") for each in rollout.prefixes)
+
+
 def validate_stopper(permissions: Permissions, rollout: Rollout) -> None:
     """A token may stop what it could have released, and what changes an application that it may
     roll back."""
-    if not all(has_permission(permissions, "key", each, "write-tree") for each in rollout.prefixes):
+    if not may_promote(permissions, rollout):
         own = [app for app in applications_of(rollout) if may_roll_back(permissions, app)]
         validate_rollback(permissions, own[:1] or rollout.owners)
 

@@ -93,7 +93,8 @@ class RolloutObject(ApiObject, frozen=True):
     """`Ready` of the `Taken` instances run the release with passing checks.
 
     `Phase` is empty after the end. `Until` is the end of a bake. `Held` says why a judge holds it.
-    `Instances` has up to 200, those with problems first.
+    `Instances` has up to 200, those with problems first. `MayPromote`: the token's rules allow all
+    that the release has changed.
     """
 
     release: int
@@ -107,6 +108,7 @@ class RolloutObject(ApiObject, frozen=True):
     paused: bool
     held: str
     unapproved: list[str]
+    may_promote: bool
     taken: int
     ready: int
     instances: list[RolloutInstanceObject]

@@ -6,7 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.features.appconfig.rollouts.commands import applications_of, may_see
+from registry.features.appconfig.rollouts.commands import applications_of, may_promote, may_see
 from registry.features.appconfig.rollouts.records import BAKING, Gap, Instance, Rollout, Trial
 from registry.features.appconfig.rollouts.storage import (
     RESULTS,
@@ -46,6 +46,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     paused: bool
     held: str
     unapproved: list[str]
+    may_promote: bool
     taken: int
     ready: int
     trials: list[Trial]
@@ -73,6 +74,7 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> P
         paused=rollout.is_paused and bool(phase),
         held=rollout.held if phase and apps else "",
         unapproved=[app for app in rollout.unapproved if app in apps],
+        may_promote=may_promote(permissions, rollout),
         taken=evidence.taken,
         ready=evidence.ready,
         trials=[

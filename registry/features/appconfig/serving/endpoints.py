@@ -310,7 +310,7 @@ class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
     """`State` is fetched, applied or rejected. Like `Time`, it is missing without a report.
 
     `Canary`: the instance gets the release of the running rollout. `Follows`: it takes a new
-    release while it runs, so a rollout can try it.
+    release while it runs, so a rollout can try it. `Rejected` is the release of its `Error`.
     """
 
     node: str
@@ -324,6 +324,7 @@ class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
     digest: str = ""
     state: str = ""
     error: str = ""
+    rejected: int = 0
     time: str = ""
 
 

@@ -115,6 +115,7 @@ NEVER_WAIT = {
     "/v1/query/{name}/execute",
     "/v1/query/{name}/explain",
     "/v1/release/diff/{number}",
+    "/v1/release/patch/{app}",
     "/v1/release/info/{number}",
     "/v1/status/leader",
     "/v1/status/peers",
