@@ -114,7 +114,56 @@ def test_a_configuration_shows_origins_drift_and_no_secrets(
     main.get_by_role("link", name="Drift: 1 override").click()
     expect(row(main, "db.pool 12")).to_contain_text("deploy pipeline")
     expect(row(main, "db.password")).to_contain_text("secret")
+    with page.expect_download() as download:
+        press(main, "Download as a patch")
+    assert "+db: {host: db.fra.example.net, pool: 12}" in download.value.path().read_text()
+    expect(main).to_contain_text("db.password (default): secrets do not belong in git")
     inspect_page(page, "overrides", take_picture)
+
+
+def test_an_application_opens_on_what_its_instances_run(
+    page: Page, admin: Client, take_picture: Callable[[Page, str], None]
+) -> None:
+    old, new = release(admin, "stock", "First", 11), release(admin, "stock", "Second", 22)
+    start_instances(admin, "stock", 4, new)
+    admin.put("/v1/agent/service/register", json_body={"Name": "stock", "ID": "stock-5"})
+    body = {"Instance": "stock-2", "Profiles": ["prod"], "Release": old, "Rejected": new}
+    admin.put("/v1/appconfig/stock/running", json_body=body | {"Error": "pool too large"})
+    admin.put("/v1/agent/check/warn/service:stock-4")
+    main = open_as(page, "applications")
+    expect(row(main, "stock")).to_contain_text("5 of 5 healthy")
+    admin.put("/v1/agent/check/fail/service:stock-3")
+    expect(row(main, "stock")).to_contain_text("4 of 5 healthy")
+    row(main, "stock").get_by_role("link").click()
+    expect(row(main, "db.pool")).to_contain_text("22")
+    expect(main).to_contain_text("which 1 instance is not running")
+
+    main.get_by_role("link", name="4 of 5 healthy").click()
+    expect(row(main, "stock-2")).to_contain_text(f"Rejected release {new}: pool too large")
+    expect(row(main, "stock-5")).to_contain_text("unknown")
+    green = main.get_by_role("listitem").filter(has=page.locator(".pill.good"))
+    expect(green).to_contain_text("stock-1")  # it fails if there are several
+    row(main, "stock-2").get_by_role("link", name="Values").click()
+    expect(row(main, "db.pool")).to_contain_text("11")
+
+    main.get_by_role("link", name="Compare").click()
+    cells = main.get_by_role("row").filter(has_text="db.pool").get_by_role("cell")
+    expect(cells).to_have_text(["db.pool", "22 stock/prod.yaml", "5 stock/default.json"])
+    expect(main).not_to_contain_text("timeout_ms")
+    inspect_page(page, "comparison", take_picture)
+
+
+@pytest.mark.parametrize("profile", ["dev", "prod"])
+def test_steering_needs_write_on_what_has_changed(page: Page, admin: Client, profile: str) -> None:
+    app = f"mail-{profile}"
+    start_instances(admin, app, 1, release(admin, app, "First release", 10))
+    number = release(admin, app, "Second release", 20)
+    rules = f"""key_prefix "" {{ policy = "read" }}
+        key_prefix "config/{app}/profile/{profile}/" {{ policy = "write" }}"""
+    main = open_as(page, f"applications/{app}", create_token(admin, app, rules)["SecretID"])
+    for verb in "Pause", "Promote", "Abort":
+        expect(main.get_by_role("button", name=verb)).to_be_enabled(enabled=profile == "prod")
+    admin.put(f"/v1/release/abort/{number}")
 
 
 def test_a_rollback_applies_only_what_it_has_shown(
@@ -133,7 +182,7 @@ def test_a_rollback_applies_only_what_it_has_shown(
     expect(row(dialog, "orders/prod.yaml")).to_contain_text("changed")
     page.keyboard.press("Escape")
 
-    main.get_by_role("button", name=f"Roll back to release {good}").first.click()
+    main.get_by_role("button", name=f"Roll back to release {good}").last.click()
     expect(row(dialog, "db.pool")).to_contain_text("1 → 10")
     override(admin, "orders", "db.pool", "3", Profile="prod")
     dialog.get_by_label("Reason").fill("Requests queue up")
@@ -159,9 +208,8 @@ def test_rollouts_are_followed_paused_aborted_and_promoted(
     start_instances(admin, "payments", 5, first)
     main, dialog = open_as(page, "services/payments"), page.get_by_role("dialog")
     main.get_by_role("link", name="Configuration").click()
-    main.get_by_label("Profile").select_option("prod")
     settings = {"Bake": "10m", "Grace": "10m", "Timeout": "10m"}
-    card = main.get_by_role("region", name="Rollout")
+    card = main.get_by_role("region", name="Rollout", exact=True)
 
     number = release(admin, "payments", "Raise the pool size", 200, Rollout=settings)
     canary = row(card, "has not reported it yet").get_by_role("link").inner_text()
@@ -187,16 +235,17 @@ def test_rollouts_are_followed_paused_aborted_and_promoted(
     expect(row(instances, f"#{first} up to date")).to_have_count(4)
     for verb, phase in ("Pause", "Paused"), ("Resume", "Baking"):
         press(card, verb)
-        press(dialog, verb)
         expect(card).to_contain_text(phase)
     admin.put(f"/v1/agent/check/fail/service:{canary}", {"note": "too many connections"})
-    expect(row(card, canary)).to_contain_text("checks have yet to pass")
+    expect(row(card, canary)).to_contain_text("failed a health check")
     inspect_page(page, "instances", take_picture)
     press(card, "Abort")
-    dialog.get_by_label("Reason").fill("The database is full")
-    press(dialog, "Abort")
     expect(card).to_be_hidden()
-    expect(main).to_contain_text("The database is full")
+    verdict = main.get_by_role("region", name="Last rollout")
+    expect(verdict).to_contain_text(f"Release {number} was taken back")
+    expect(verdict.get_by_role("group", name="Step 1")).to_contain_text("too many connections")
+    page.set_viewport_size(WIDE)
+    inspect_page(page, "verdict", take_picture)
     assert pool_of(admin, "payments") == 10
 
     admin.put(f"/v1/agent/check/pass/service:{canary}")
@@ -208,6 +257,8 @@ def test_rollouts_are_followed_paused_aborted_and_promoted(
     # The aborted release is nothing to return to.
     expect(main.get_by_role("button", name=f"Roll back to release {first}")).to_be_visible()
     assert pool_of(admin, "payments") == 20
+    press(main, f"Roll back to release {first}")
+    expect(row(main, "db.pool")).to_contain_text("10")
 
 
 @pytest.mark.parametrize(
@@ -222,11 +273,12 @@ def test_approving_and_aborting_are_separate_rights(
     release(admin, app, "Second release", 20, policy)
     rules = f'key_prefix "" {{ policy = "read" }} key "config/{app}/{right}" {{ policy = "write" }}'
     main = open_as(page, f"applications/{app}", create_token(admin, app, rules)["SecretID"])
-    card = main.get_by_role("region", name="Rollout")
+    card = main.get_by_role("region", name="Rollout", exact=True)
     expect(card).to_contain_text("Needs approval")
     expect(card.get_by_role("button", name=denied)).to_be_disabled()
     press(card, verb)
-    press(page.get_by_role("dialog"), verb)
+    if verb == "Approve":
+        press(page.get_by_role("dialog"), verb)
     expect(card).to_be_hidden()
     assert pool_of(admin, app) == pool
 

@@ -5,20 +5,24 @@
   import { Latest } from "../../lib/connection.svelte";
   import { Reloaded } from "../../lib/reloaded.svelte";
   import { router } from "../../lib/router.svelte";
+  import { attempt, say } from "../../lib/toasts.svelte";
   import Denied from "../../parts/access/Denied.svelte";
   import Ago from "../../parts/Ago.svelte";
   import Favourite from "../../parts/Favourite.svelte";
   import Icon from "../../parts/Icon.svelte";
   import Notice from "../../parts/Notice.svelte";
   import { nameOf } from "../timeline/entries";
+  import Comparison from "./Comparison.svelte";
   import Configuration from "./Configuration.svelte";
+  import Healthy from "./Healthy.svelte";
   import Instances from "./Instances.svelte";
   import Overrides from "./Overrides.svelte";
-  import { applications, rollbackDenial, overridesOf, ownerOf, releaseAddress, releasesOf, SHARED, isRestorable, type Status, type Target } from "./releases";
+  import { applications, rollbackDenial, overridesOf, ownerOf, planRollback, rollBack, releaseAddress, releasesOf, SHARED, isRestorable, type Status, type Target } from "./releases";
   import Releases from "./Releases.svelte";
   import Rollback from "./Rollback.svelte";
   import Rollout from "./Rollout.svelte";
   import Tabs from "./Tabs.svelte";
+  import Verdict from "./Verdict.svelte";
   import { t } from "./words";
 
   /** One application. The component is created again for each. */
@@ -26,7 +30,7 @@
   const name = untrack(() => props.name);
 
   const PAUSE_MS = 500;
-  const tabs = name === SHARED ? (["configuration", "overrides", "releases"] as const) : (["configuration", "overrides", "releases", "instances"] as const);
+  const tabs = name === SHARED ? (["configuration", "comparison", "overrides", "releases"] as const) : (["configuration", "comparison", "overrides", "releases", "instances"] as const);
   const tab = $derived(tabs.find((each) => each === router.place.query.get("tab")) ?? tabs[0]);
 
   const found = new Reloaded(() => applications({ app: name }));
@@ -37,6 +41,7 @@
   const app = $derived(found.value?.[0]);
   const served = $derived(status.value?.value.Release ?? app?.Release ?? 0);
   const reports = $derived(status.value?.value.Instances ?? []);
+  const countOf = (health: string) => reports.filter((each) => each.Health === health).length;
   const rollout = $derived(status.value?.value.Rollout);
   const version = $derived(`${served} ${rollout?.Release}`);
 
@@ -65,15 +70,28 @@
     return release && { release, app: owner };
   });
   let target = $state.raw<Target>();
+
+  /** One click, unless the plan has something that the user should read first. */
+  async function undo(wanted: Target): Promise<void> {
+    const number = String(wanted.release.Number);
+    const plan = await planRollback(wanted);
+    if (wanted.app === SHARED || !plan.Changed.length || [plan.Errors, plan.Warnings, plan.Aborts].some((each) => each.length)) {
+      target = wanted;
+      return;
+    }
+    await rollBack(wanted, plan, t("rollBackTo", { number }));
+    say(t("rolledBack", { number }));
+  }
 </script>
 
 <div class="head">
   <h1>{name}</h1>
   <Favourite address={router.to("applications", name)} title={name} />
+  {#if reports.length}<a href={router.to("applications", name, { tab: "instances" })}><Healthy healthy={countOf("passing") + countOf("warning")} warning={countOf("warning")} total={reports.length} /></a>{/if}
   <span class="row push">
     {#if reports.some((each) => each.Service === name)}<a class="button bare" href={router.to("services", name)}><Icon name="services" size={16} />{t("service")}</a>{/if}
     {#if previous}
-      <button class="button" {@attach guard(rollbackDenial([previous.app]))} onclick={() => (target = previous)}>
+      <button class="button" {@attach guard(rollbackDenial([previous.app]))} onclick={(event) => event.detail < 2 && attempt(() => undo(previous))}>
         <Icon name="history" size={16} />{t("rollBackTo", { number: String(previous.release.Number) })}
       </button>
     {/if}
@@ -90,8 +108,8 @@
   {/if}
   {#if rollout}
     {#key rollout.Release}<Rollout app={name} {rollout} message={releases.value?.find((each) => each.Number === rollout.Release)?.Message ?? ""} />{/key}
-  {:else if newest?.State === "aborted"}
-    <Notice kind="warn" title={t("abortDone", { number: String(newest.Number) })}>{newest.Reason}</Notice>
+  {:else if newest?.State === "aborted" || newest?.State === "promoted"}
+    <Verdict app={name} release={newest} />
   {/if}
   <Tabs tabs={[...tabs]} current={tab} />
   {#if tab === "releases"}
@@ -99,9 +117,12 @@
   {:else if tab === "instances"}
     {#if status.value}<Instances app={name} status={status.value.value} />{:else if found.value && !app?.HasDefault}<Notice icon="services" title={t("noInstances")}>{t("noInstancesAbout", { app: name })}</Notice>{/if}
   {:else if app && tab === "overrides"}
-    {#if !isReadable}<Denied reason={t("overridesDenied", { name })} />{:else if overrides.problem}<Notice kind="bad" title={t("failed")}>{overrides.problem}</Notice>{:else if overrides.value}<Overrides overrides={overrides.value} />{/if}
+    {#if !isReadable}<Denied reason={t("overridesDenied", { name })} />{:else if overrides.problem}<Notice kind="bad" title={t("failed")}>{overrides.problem}</Notice>{:else if overrides.value}<Overrides app={name} overrides={overrides.value} />{/if}
+  {:else if app && tab === "comparison"}
+    <Comparison {app} {reports} {version} />
   {:else if app}
-    <Configuration {app} {version} />
+    <!-- The status tells which profile to show. It needs the right to read the defaults. -->
+    {#if status.value || !app.HasDefault}<Configuration {app} status={status.value?.value} {version} />{/if}
   {:else if found.value}
     <Notice icon="applications" title={t("unknown", { name })}>{t("unknownAbout")}</Notice>
   {:else if found.problem}

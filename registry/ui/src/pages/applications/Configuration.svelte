@@ -10,17 +10,12 @@
   import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
-  import { exactly, textOf, type Application } from "./releases";
+  import { NO_PROFILE, profileName, profileOf, profileQuery, profilesOf } from "./fleet";
+  import { exactly, settingsOf, textOf, type Application, type Setting, type Status } from "./releases";
   import { t } from "./words";
 
   /** The merged configuration. It loads again when `version` changes. Secrets stay on the servers. */
-  const { app, version }: { app: Application; version: string } = $props();
-
-  interface Setting {
-    Value: unknown;
-    Key: string;
-    Masked?: true;
-  }
+  const { app, status, version }: { app: Application; status?: Status; version: string } = $props();
 
   /** The answer for `asked`: its rows, its text in a format, or why there is no configuration. */
   interface Merged {
@@ -37,10 +32,15 @@
   const SHOWN_MAX = 300;
 
   const parameter = (name: string) => router.place.query.get(name) ?? "";
-  const profile = $derived(parameter("profile") || (app.HasDefault ? "" : (app.Profiles[0] ?? "")));
   const instance = $derived(parameter("instance"));
+  const report = $derived(status?.Instances.find((each) => each.Release && each.Instance === instance && ["", each.Node].includes(parameter("node"))));
+  const profiles = $derived(profilesOf(app, status?.Instances ?? []));
+  const profile = $derived(report ? profileOf(report) : parameter("profile") || ([...profiles.keys()][0] ?? NO_PROFILE));
+  /** Set if the instance may run something else than it is served. */
+  const release = $derived(report?.Canary || report?.Release !== status?.Release ? report?.Release : undefined);
+  const elsewhere = $derived(profiles.get(profile)?.filter((each) => each.Release !== status?.Release).length);
   const format = $derived(FORMATS.has(parameter("format")) ? parameter("format") : "");
-  const choice = $derived([profile, instance, format].join("/"));
+  const choice = $derived([profile, instance, release, format].join("/"));
 
   function rowOf([name, setting]: [string, Setting]) {
     const text = setting.Masked ? "" : textOf(setting.Value);
@@ -49,11 +49,11 @@
 
   async function load(): Promise<{ value: Merged }> {
     const asked = choice;
-    const query = { masked: true, profile: profile || undefined, instance: instance || undefined, format: format || undefined, origins: !format };
+    const query = { ...profileQuery(profile), instance: instance || undefined, node: report?.Node, release, format: format || undefined };
     try {
-      const response = await request("GET", path("/v1/appconfig", app.Name), query);
-      if (!query.origins) return { value: { asked, text: query.format === "json" ? textOf(await exactly(response), 2) : await response.text() } };
-      return { value: { asked, rows: Object.entries(await exactly<Record<string, Setting>>(response)).map(rowOf) } };
+      if (!format) return { value: { asked, rows: (await settingsOf(app.Name, query)).map(rowOf) } };
+      const response = await request("GET", path("/v1/appconfig", app.Name), { ...query, masked: true });
+      return { value: { asked, text: query.format === "json" ? textOf(await exactly(response), 2) : await response.text() } };
     } catch (problem) {
       if (problem instanceof ApiError && [400, 403, 404, 422].includes(problem.status)) return { value: { asked, refusal: problem } };
       throw problem;
@@ -77,9 +77,11 @@
 
 <div class="row controls">
   <label>{t("profile")}
-    <select value={profile} onchange={(event) => router.filter("profile", event.currentTarget.value)}>
-      {#if app.HasDefault}<option value="">{t("noProfile")}</option>{/if}
-      {#each new Set([...app.Profiles, profile].filter(Boolean)) as each (each)}<option value={each}>{each}</option>{/each}
+    <select value={profile} disabled={Boolean(report)} onchange={(event) => router.filter("profile", event.currentTarget.value)}>
+      {#each new Set([...profiles.keys(), profile]) as each (each)}
+        {@const n = profiles.get(each)?.length}
+        <option value={each}>{n ? t("usedBy", { profile: profileName(each), n }) : profileName(each)}</option>
+      {/each}
     </select>
   </label>
   <label>{t("format")}
@@ -94,6 +96,13 @@
   {#if rows}<span class="faint">{t("names", { n: rows.length })}</span>{/if}
   {#if !format}<TextFilter label={t("searchNames")} />{/if}
 </div>
+{#if report}
+  <p>{t(report.Health === "critical" ? "ranValues" : report.State === "fetched" ? "fetchedValues" : "runsValues", { instance, number: String(report.Release) })}</p>
+{:else if instance}
+  <Notice kind="warn" title={t("unknownValues", { instance })} />
+{:else if elsewhere}
+  <p class="row">{t("elsewhere", { n: elsewhere, number: String(status?.Release) })} <a href={router.to("applications", app.Name, { tab: "instances" })}>{t("seeWhich")}</a></p>
+{/if}
 {#if merged.problem}<Notice kind="bad" title={t("failed")}>{merged.problem}</Notice>{/if}
 {#if refusal?.status === 403}
   <Denied reason="{refusal.message}. {t('deniedAbout')}" />

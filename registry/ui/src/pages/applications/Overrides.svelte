@@ -3,17 +3,19 @@
   import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
   import { nameOf } from "../timeline/entries";
+  import Patch from "./Patch.svelte";
   import { textOf, type Override } from "./releases";
   import { t } from "./words";
 
   /** The values of an application that are not in its files. */
-  const { overrides }: { overrides: Override[] } = $props();
+  const { app, overrides }: { app: string; overrides: Override[] } = $props();
 
   const scopeOf = ({ Instance, Profile }: Override) => (Instance ? `${t("instance")} ${Instance}` : Profile || "default");
 </script>
 
 {#if overrides.length}
   <p class="faint">{t("overridesAbout")} <code>registry release unset</code></p>
+  {#if overrides.some((each) => !each.Secret)}<Patch {app} />{/if}
   <div class="card">
     <LongList items={overrides} id={(each) => textOf([each.Profile, each.Instance, each.Name])} label={t("overrides")} rowPx={60}>
       {#snippet row(each)}

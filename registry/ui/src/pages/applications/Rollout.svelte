@@ -1,17 +1,16 @@
 <script lang="ts">
   import { createSubscriber } from "svelte/reactivity";
   import { guard } from "../../lib/access/guard";
-  import { router } from "../../lib/router.svelte";
   import { duration } from "../../lib/shown";
+  import { attempt } from "../../lib/toasts.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import Evidence from "./Evidence.svelte";
   import { approvable, releaseAddress, steer, steeringDenial, type Rollout, type Verb } from "./releases";
   import { t } from "./words";
 
-  /** A running rollout, with its evidence. The servers list instances with problems first. */
+  /** A running rollout, with its evidence. */
   const { app, rollout, message }: { app: string; rollout: Rollout; message: string } = $props();
-
-  const LISTED_MAX = 5;
 
   const ticks = createSubscriber((update) => {
     const timer = setInterval(update, 1000);
@@ -23,23 +22,16 @@
   const hasBegun = $derived(rollout.Phase !== "approval");
   const number = $derived(String(rollout.Release));
   const leftS = $derived((ticks(), Math.max(0, (Date.parse(rollout.Until) - Date.now()) / 1000 || 0)));
-  const listed = $derived(rollout.Instances.slice(0, LISTED_MAX));
   const verbs = $derived<Verb[]>([rollout.Paused ? "resume" : "pause", hasBegun ? "promote" : "approve", "abort"]);
 
-  function evidenceOf({ Health, Follows, Running, Ready, HasChecks }: Rollout["Instances"][number]) {
-    if (Health === "gone" || Health === "maintenance") return "hasLeft";
-    if (!Follows) return "watched";
-    if (!Running) return "notYet";
-    if (!Ready) return "unconfirmed";
-    return HasChecks ? "confirmed" : "unchecked";
-  }
-
-  let verb = $state<Verb>("abort");
+  let verb = $state<"promote" | "approve">("promote");
   let isAsking = $state(false);
   let reason = $state("");
 
-  function ask(wanted: Verb): void {
-    [verb, reason, isAsking] = [wanted, "", true];
+  /** Only what gives the release to more instances without evidence needs a confirmation. */
+  function press(wanted: Verb): void {
+    if (wanted === "promote" || wanted === "approve") [verb, reason, isAsking] = [wanted, "", true];
+    else void attempt(() => steer(wanted, rollout, ""), t(`${wanted}Done`, { number }));
   }
 </script>
 
@@ -50,52 +42,23 @@
     <span class="cut">{message}</span>
     <span class="row push">
       <a class="button bare" href={releaseAddress(app, rollout.Release)}>{t("showChanges")}</a>
+      <!-- The second half of a double click on Pause must not resume. -->
       {#each verbs as each}
-        <button class={["button", { danger: each === "abort" }]} {@attach guard(steeringDenial(each, rollout))} onclick={() => ask(each)}>{t(each)}</button>
+        <button class={["button", { danger: each === "abort" }]} {@attach guard(steeringDenial(each, rollout))} onclick={(event) => event.detail < 2 && press(each)}>{t(each)}</button>
       {/each}
     </span>
   </header>
   <div class="inside stack">
     {#if rollout.Held}<Notice kind="warn" title={t("held")}>{rollout.Held}</Notice>{/if}
-    <div>
-      <p>
-        {#if hasBegun}<strong>{t("step", { step: rollout.Step, steps: rollout.Steps })}</strong>{/if}
-        {t(`${phase}About`, { time: duration(leftS), apps: rollout.Unapproved.join(", ") })}
-      </p>
-      {#if hasBegun}
-        <div class="steps" aria-hidden="true">{#each { length: rollout.Steps }, at}<span class={{ reached: at < rollout.Step }}></span>{/each}</div>
-      {/if}
-    </div>
-    {#if rollout.Taken}
-      <div>
-        <h3>{t("ready", { ready: rollout.Ready, n: rollout.Taken })}</h3>
-        <ul>
-          {#each listed as each}
-            {@const id = `${each.Node}/${each.Instance}`}
-            <li class="row">
-              <a href={router.to("services", each.Service, { instance: id, open: id })}>{each.Instance}</a>
-              <span class="faint">{[each.Node, each.Profiles.join(", "), t(evidenceOf(each)), each.Failures && t("failures", { n: each.Failures })].filter(Boolean).join(" · ")}</span>
-              {#if each.Error || each.Problem}<code class={each.Ready ? "faint" : "problem"}>{each.Error || each.Problem}</code>{/if}
-            </li>
-          {/each}
-          {#if rollout.Taken > listed.length}<li class="faint">{t("andMore", { n: rollout.Taken - listed.length })}</li>{/if}
-        </ul>
-      </div>
-    {/if}
-    {#if rollout.Untried.length}
-      <div>
-        <h3>{t("untried")}</h3>
-        <ul>
-          {#each rollout.Untried.toSorted((a, b) => Number(b.Application === app) - Number(a.Application === app)).slice(0, LISTED_MAX) as { Application, Count, Reason }}
-            <li>{Count ? t("instancesOf", { n: Count, app: Application }) : `${Application}:`} <span class="faint">{Reason}</span></li>
-          {/each}
-          {#if rollout.Untried.length > LISTED_MAX}<li class="faint">{t("andMore", { n: rollout.Untried.length - LISTED_MAX })}</li>{/if}
-        </ul>
-      </div>
-    {/if}
+    <p>
+      {#if hasBegun}<strong>{t("step", { step: rollout.Step, steps: rollout.Steps })}</strong>{/if}
+      {#if rollout.Taken}{t("ready", { ready: rollout.Ready, n: rollout.Taken })}{/if}
+      {t(`${phase}About`, { time: duration(leftS), apps: rollout.Unapproved.join(", ") })}
+    </p>
+    <Evidence {app} {rollout} />
   </div>
 </section>
-<Confirm bind:open={isAsking} title="{t(verb)}: {t('numbered', { number })}" action={t(verb)} danger={verb === "abort"} done={t(`${verb}Done`, { number })} run={() => steer(verb, rollout, reason)}>
+<Confirm bind:open={isAsking} title="{t(verb)}: {t('numbered', { number })}" action={t(verb)} danger={false} done={t(`${verb}Done`, { number })} run={() => steer(verb, rollout, reason)}>
   <div class="stack">
     <p>{t(`${verb}About`, { apps: (verb === "approve" ? approvable(rollout) : rollout.Applications).join(", ") })}</p>
     <label class="field">{t("reason")}<input bind:value={reason} maxlength="500" /></label>
@@ -104,10 +67,5 @@
 
 <style>
   section { border-color: var(--accent); }
-  h3 { margin-bottom: 0.3rem; font-size: 1em; }
-  p, li { overflow-wrap: anywhere; }
-  .problem { color: var(--bad); }
-  .steps { display: flex; gap: 0.3rem; margin-top: 0.5rem; }
-  .steps span { flex: 1; height: 0.45rem; border-radius: 99px; background: var(--line); }
-  .steps .reached { background: var(--accent); }
+  p { overflow-wrap: anywhere; }
 </style>

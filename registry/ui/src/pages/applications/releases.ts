@@ -1,9 +1,11 @@
 /** The client of `/v1/release/`, and the addresses of its pages. */
 
 import { writeDenial } from "../../lib/access/guard";
+import { ownRights } from "../../lib/access/rights";
 import { get, path, request, send, type Query } from "../../lib/api";
 import { router } from "../../lib/router.svelte";
 import type { Api } from "../../lib/schema";
+import { t } from "./words";
 
 /** The layers that all applications have. It is released like one of them. */
 export const SHARED = "_shared";
@@ -37,12 +39,12 @@ export const rollbackDenial = (apps: string[]): string => apps.map((app) => righ
 
 export const approvable = ({ Unapproved }: Rollout): string[] => Unapproved.filter((app) => !rightDenial(app, "approve"));
 
-/** Only the servers know which layers the release has changed, so the right to write any counts here. */
-export function steeringDenial(verb: Verb, { Applications, Unapproved }: Rollout): string {
+/** Follows `rollouts/commands.py`. Only the servers know which layers the release has changed. */
+export function steeringDenial(verb: Verb, { Applications, Unapproved, MayPromote }: Rollout): string {
   const unlessAny = (denials: string[]) => (denials.includes("") ? "" : (denials[0] ?? ""));
   if (verb === "approve") return unlessAny(Unapproved.map((app) => rightDenial(app, "approve")));
-  const writing = Applications.flatMap((app) => ["default", "profile", "instance"].map((layer) => writeDenial("key", `config/${app}/${layer}/`, "some")));
-  return unlessAny(verb === "promote" ? writing : [...Applications.map((app) => rightDenial(app, "rollback")), ...writing]);
+  if (MayPromote || ownRights()?.Mode !== "enforce") return "";
+  return verb === "promote" || !Applications.length ? t("promoteDenied") : unlessAny(Applications.map((app) => rightDenial(app, "rollback")));
 }
 
 export const releaseAddress = (app: string, number: number): string => router.to("applications", app, { tab: "releases", release: String(number) });
@@ -74,6 +76,16 @@ export const exactly = async <T>(response: Response): Promise<T> =>
 
 /** Text has quotes, so that `"80"` and `80` differ. */
 export const textOf = (value: unknown, indent = 0): string => JSON.stringify(value, null, indent);
+
+export interface Setting {
+  Value: unknown;
+  Key: string;
+  Masked?: true;
+}
+
+/** The merged values with their origins. Secrets stay on the servers. */
+export const settingsOf = async (app: string, query: Query): Promise<[string, Setting][]> =>
+  Object.entries(await request("GET", path("/v1/appconfig", app), { ...query, masked: true, origins: true }).then(exactly<Record<string, Setting>>));
 
 export const difference = (number: number, from: number, app: string): Promise<Difference> =>
   request("GET", path("/v1/release/diff", String(number)), { from: from || undefined, app: app || undefined }).then(exactly<Difference>);
