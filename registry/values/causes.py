@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from statistics import median_low
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -26,6 +26,7 @@ from registry.values.capacity import (
     seconds_of,
 )
 from registry.values.catalog import CRITICAL, WARNING, Locality, fold
+from registry.values.levels import Since
 
 #: A change is a hint for this long. The nodes of a zone fail together within it.
 WINDOW_MS: Final = 5 * 60_000
@@ -51,7 +52,7 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Hint(Fact, frozen=True):
     """A change that concerns what has failed, and came shortly before. It is no proof.
 
-    `kind`, `action` and `key` are those of the timeline. Only a release has `app` and `release`.
+    `kind` is such as "key", and `action` such as "written". Only a release has `app` and `release`.
     """
 
     kind: str
@@ -73,7 +74,7 @@ class Symptom(msgspec.Struct, frozen=True, array_like=True):
 class ExaminedService(ServiceState, frozen=True):
     """Servers of version 1.0 send no symptoms."""
 
-    symptoms: list[Symptom] = msgspec.field(default_factory=list)
+    symptoms: Annotated[list[Symptom], Since(4)] = msgspec.field(default_factory=list)
 
     def summary(self) -> ServiceState:
         return ServiceState(*msgspec.structs.astuple(self)[:-1])

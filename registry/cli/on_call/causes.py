@@ -10,6 +10,7 @@ from registry.cli.on_call import screen
 from registry.cli.on_call.capacity import STYLES, check_text
 from registry.cli.on_call.reading import Reader
 from registry.values.causes import Cause, Diagnosis, Hint
+from registry.values.quote import first_few
 
 #: The services that are named below a cause, unless all are asked for.
 _SERVICES_MAX = 3
@@ -50,10 +51,8 @@ def _row(cause: Cause, rows_max: int | None) -> tuple[str, list[str]]:
         harm = f"{cause.services[0].healthy} of {cause.services[0].instances} healthy"
     else:
         harm = f"affects {screen.counted(len(cause.services), 'service')}"
-        shown = cause.services[: rows_max and _SERVICES_MAX]
-        names = [f"{each.name} ({each.healthy} of {each.instances} healthy)" for each in shown]
-        more = len(cause.services) - len(shown)
-        facts.append(", ".join(names) + (f" and {more} more" if more else ""))
+        names = [f"{it.name} ({it.healthy} of {it.instances} healthy)" for it in cause.services]
+        facts.append(first_few(names, _SERVICES_MAX if rows_max else len(names)))
     facts.append(hint_text(cause.hint) if cause.hint else "")
     cells = [title, harm, screen.since(cause.since), "; ".join(filter(None, facts))]
     return STYLES[cause.severity], cells

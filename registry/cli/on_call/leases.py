@@ -26,7 +26,7 @@ class Doubt(Fact, frozen=True):
     seconds_left: int
 
     def cells(self) -> list[str]:
-        text = f"many ran out together, so they stay up to {self.seconds_left} s more"
+        text = f"many ran out together, so they are kept for up to {self.seconds_left} s"
         hint = "check that they run and reach an agent"
         return [self.service, screen.counted(self.overdue, "instance"), f"{text}: {hint}"]
 

@@ -46,8 +46,8 @@ class Absence(Fact, frozen=True):
 _ABSENCES = {
     "restarting": "its agent has stopped, and has {} s left to return",
     "no-gossip": "answers the servers, but not by gossip: open the gossip port for UDP and TCP",
-    "doubted": "seems to have failed, but the servers doubt their own view for at least {} s more",
-    "unknown": "has not found the leader yet, and is removed in {} s",
+    "doubted": "seems to be down; the servers wait at least {} s in case the fault is theirs",
+    "unknown": "has not found the leader yet, and will be removed in {} s",
 }
 
 
@@ -189,7 +189,7 @@ def _server_problems(reader: Reader, servers: Sequence[ServerState]) -> list[str
         problems.append('If that is impossible, see "Lost quorum" in `registry docs operations`.')
     if unhealthy := ", ".join(each.title for each in servers if each.status == UNHEALTHY):
         problems.append(
-            f"Autopilot finds {unhealthy} unhealthy: `registry operator autopilot state`."
+            f"Autopilot reports {unhealthy} as unhealthy: see `registry operator autopilot state`."
         )
     return problems
 

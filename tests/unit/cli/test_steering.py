@@ -96,7 +96,7 @@ def test_the_last_instance_needs_force_and_is_an_outage(
 def test_a_weight_warns_of_older_agents(run: RunCommand, monkeypatch: pytest.MonkeyPatch) -> None:
     assert run("override set web -zone=a -weight=0").err == ""
     monkeypatch.setattr("registry.cli.on_call.steering._WEIGHTS_LEVEL", 1000)
-    assert "even 0, at 1 agent of" in run("override set web -zone=a -weight=0").err
+    assert "On 1 agent of" in run("override set web -zone=a -weight=0").err
 
 
 @pytest.mark.usefixtures("run")

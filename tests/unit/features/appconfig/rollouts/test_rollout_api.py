@@ -334,3 +334,24 @@ async def test_an_instance_that_has_never_passed_does_not_count(agent: Guarded) 
         await agent.until("health/state/critical", lambda it: it[0]["Output"])
         ended = await fleet.result(await fleet.apply(NEW, GOOD))
         assert (ended["State"], ended["Taken"], len(ended["Untried"])) == ("promoted", 1, 1)
+
+
+@pytest.mark.parametrize("is_rollout", [False, True])
+@pytest.mark.parametrize("file", ["web/eu", "_shared/default", "web/us", "job/default"])
+async def test_a_release_is_the_cause_only_where_it_has_changed_something(
+    agent: Guarded, file: str, is_rollout: bool
+) -> None:
+    path, is_up = "internal/ui/health/triage", True
+    async with fleet_of(agent, FILES) as fleet:
+        programs = await fleet.start(1, profile="eu", check=lambda it: is_up)
+        files = adding("new: true", file)
+        await (fleet.apply(files, BAD | LASTING) if is_rollout else fleet.apply(files, Now=True))
+        if is_guilty := file in ("web/eu", "_shared/default"):
+            await until(lambda: have(programs, "new"))
+        is_up = False
+        await agent.until(path, lambda it: it["Causes"])
+        (cause,) = (await agent.ok(f"GET {path}"))["Causes"]
+        assert cause["Name"] == ("release 2" if is_guilty else "web")
+        rules = 'node_prefix "" { policy = "read" } service "web" { policy = "read" }'
+        (cause,) = (await agent.ok(f"GET {path}", (await agent.issue(rules)).secret))["Causes"]
+        assert "release" not in str(cause)
