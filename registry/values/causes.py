@@ -25,7 +25,7 @@ from registry.values.capacity import (
     Triage,
     seconds_of,
 )
-from registry.values.catalog import CRITICAL, WARNING, Locality, fold
+from registry.values.catalog import CRITICAL, Locality, fold
 from registry.values.levels import Since
 
 #: A change is a hint for this long. The nodes of a zone fail together within it.
@@ -159,7 +159,7 @@ class _Evidence:
         return Cause(
             kind=kind,
             name=name,
-            severity=CRITICAL if is_critical else WARNING,
+            severity="critical" if is_critical else "warning",
             since=first.since,
             nodes=nodes[:_NAMED_NODES_MAX],
             node_count=len(nodes),

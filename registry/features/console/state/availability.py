@@ -37,7 +37,7 @@ def availability(reader: Reader, instances: Sequence[InstanceState], now_ms: int
             is_down = check.status in (CRITICAL, MAINTENANCE)
             shares = [*past.critical_shares(now_ms), (past.since_ms, float(is_down))]
             steps += ((at_ms, number, check.check_id, share) for at_ms, share in shares)
-            if shares[0] == (born_ms, 1) and past.changes_ms:  # it failed while it was starting
+            if shares[0] == (born_ms, 1.0) and past.changes_ms:  # it failed while it was starting
                 complete_ms = max(complete_ms, min(past.changes_ms[0], born_ms + START_MS_MAX))
     steps.append((complete_ms, 0, "", 0))
     steps.sort(key=lambda step: step[0])
