@@ -84,7 +84,7 @@ class Directory:
             raise CommandError(error)
         with file_fails_as("Error reading a file", str(file)):
             if file.stat().st_size > _BYTES_MAX or not file.is_file():
-                raise CommandError(f"{file} is no regular file of up to {_BYTES_MAX >> 20} MiB")
+                raise CommandError(f"{file} is not a regular file of up to {_BYTES_MAX >> 20} MiB")
             return file.read_bytes()
 
     def _digest(self, path: str) -> str:

@@ -20,7 +20,7 @@ _DRIFT: Final = {
     "set": "is set",
     "kept": "stays, and differs from the files",
     "dropped": "is dropped",
-    "contained": "ends, since the files now have it",
+    "contained": "is removed, because the files now have its value",
 }
 
 
@@ -54,7 +54,8 @@ def _print_rollout(plan: Any) -> None:
     for step in plan["Steps"]:
         rest = step["Count"] - len(step["Instances"])
         names = (
-            ", ".join([*step["Instances"], *[f"{rest} more"] * bool(rest)]) or "any other reader"
+            ", ".join([*step["Instances"], *[f"{rest} more"] * bool(rest)])
+            or "all remaining clients"
         )
         screen.say(f"  step {step['Step']} ({step['Name']}), {step['Application']}: {names}")
     print_untried(plan)
@@ -63,7 +64,7 @@ def _print_rollout(plan: Any) -> None:
 def print_untried(found: Any) -> None:
     """Print what a plan or a rollout cannot show."""
     if found["Untried"]:
-        screen.say("Not fully tried", screen.BOLD)
+        screen.say("Not fully tested", screen.BOLD)
     for each in found["Untried"]:
         count = f", {screen.counted(each['Count'], 'instance')}" if each["Count"] else ""
         screen.say(f"  {each['Application']}{count}: {each['Reason']}", screen.YELLOW)

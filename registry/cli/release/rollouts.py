@@ -60,7 +60,7 @@ _REASON = Flag("m", "The reason, for the list of releases and the timeline.", de
 
 def release_number(text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) < 19 and int(text)):
-        raise CommandError(f"{text!r} is not the number of a release: see registry release list")
+        raise CommandError(f"{text!r} is not a release number: see registry release list")
     return int(text)
 
 
@@ -83,7 +83,7 @@ def progress_text(rollout: Any) -> str:
     """One line about a running rollout."""
     number, phase = rollout["Release"], rollout["Phase"]
     if phase == "approval":
-        return f"It waits until somebody else runs `registry release approve {number}`"
+        return f"It needs approval: somebody else must run `registry release approve {number}`"
     step = f"Step {rollout['Step']} of {rollout['Steps']}"
     if rollout["Paused"]:
         return f"{step} is paused until `registry release resume {number}`"
@@ -144,7 +144,7 @@ def _print_result(rollout: Any) -> None:
         ways = (
             progress_text(rollout)
             if _needs_person(rollout)
-            else f"`registry release wait {number}` follows it"
+            else f"Follow it with `registry release wait {number}`"
         )
         screen.say(f"Release {number} is not complete yet. {ways}.")
         return
@@ -166,9 +166,9 @@ def _evidence(instance: Any) -> str:
     if instance["Failures"] or instance["Health"] != "passing":
         return str(instance["Problem"])
     if instance["Follows"] and not instance["Running"]:
-        return "did not report it"
-    checks = "its checks passed" if instance["Ready"] else "its checks have not passed since"
-    what = "ran it" if instance["Running"] else "was only watched"
+        return "did not report the release"
+    checks = "its checks passed" if instance["Ready"] else "its checks had not passed yet"
+    what = "ran it" if instance["Running"] else "was monitored for health only"
     return f"{what}; {checks if instance['HasChecks'] else 'it has no check'}"
 
 
@@ -212,7 +212,7 @@ def promote(call: Invocation) -> None:
 
 @command("release abort [options] NUMBER", _REASON, FORMAT, flags_anywhere=True)
 def abort(call: Invocation) -> None:
-    """Ends a rollout. Its instances get the former release again.
+    """Ends a rollout. Its instances return to the previous release.
 
     $ registry release abort 42 -m "Too slow"
     """
@@ -221,7 +221,7 @@ def abort(call: Invocation) -> None:
 
 @command("release pause [options] NUMBER", _REASON, FORMAT, flags_anywhere=True)
 def pause(call: Invocation) -> None:
-    """Gives a release to no further instance. A failure still takes it back."""
+    """Pauses a rollout. A failure still takes it back."""
     _steer(call, "pause", "paused")
 
 

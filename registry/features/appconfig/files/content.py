@@ -121,6 +121,6 @@ def validate_name(name: str) -> None:
     """Raise `InvalidInput` unless an application or a profile may have this name."""
     if not is_name(name):
         raise InvalidInput(
-            f"{name[:128]!r} is no name for an application or a profile: "
+            f"{name[:128]!r} is not a valid name for an application or a profile: "
             "use up to 128 letters, digits and _ . @ -"
         )

@@ -87,7 +87,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 def _validate_choice(key: str, value: str, choices: list[str]) -> None:
     if value and value not in choices:
-        raise ValueError(f"{value!r} is no {key}: use one of {', '.join(choices)}")
+        raise ValueError(f"{value!r} is not a valid {key}: use one of {', '.join(choices)}")
 
 
 class _Loader(yaml.BaseLoader):

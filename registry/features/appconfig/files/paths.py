@@ -54,7 +54,7 @@ def validate_path(path: str) -> None:
     """Raise `InvalidInput` unless it is safe to write this path below a directory."""
     if not path.isprintable() or len(path.encode()) > PATH_BYTES_MAX or _UNSAFE.search(path):
         raise InvalidInput(
-            f"{path[:PATH_BYTES_MAX]!r} is no path for a release: use a relative one of up to "
+            f"{path[:PATH_BYTES_MAX]!r} is not a valid path: use a relative one of up to "
             f"{PATH_BYTES_MAX} bytes, without .., .git, \\, : and control characters"
         )
 

@@ -48,15 +48,17 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         for step in self.steps[:-1]:
             if not _STEP.fullmatch(step):
                 raise InvalidInput(
-                    f"{step[:64]!r} is no step: use a number of instances, a share such as 25%, "
+                    f"{step[:64]!r} is not a valid step: use a number of instances, a share such as 25%, "
                     "tag:NAME, zone:NAME, profile:NAME or id:NAME, and all only at the end"
                 )
         if self.steps[-1:] not in ((), ("all",)):
             raise InvalidInput("the last step of a rollout must be all")
         if any(len(each) > _NAME_CHARACTERS_MAX for each in self.services):
-            raise InvalidInput(f"the name of a service has up to {_NAME_CHARACTERS_MAX} characters")
+            raise InvalidInput(f"a service name can have at most {_NAME_CHARACTERS_MAX} characters")
         if len(self.steps) > STEPS_MAX or len(self.services) > SERVICES_MAX:
-            raise InvalidInput(f"a rollout has up to {STEPS_MAX} steps and {SERVICES_MAX} services")
+            raise InvalidInput(
+                f"a rollout can have at most {STEPS_MAX} steps and {SERVICES_MAX} services"
+            )
         if not all(
             0 <= it <= _DURATION_MS_MAX for it in (self.bake_ms, self.grace_ms, self.timeout_ms)
         ):
@@ -84,4 +86,6 @@ def _milliseconds(name: str, text: str) -> int:
     try:
         return (parse_duration(text) // MILLISECOND or 1) if text else 0
     except ValueError:
-        raise InvalidInput(f"{name} is a duration such as 30s or 5m, not {text[:64]!r}") from None
+        raise InvalidInput(
+            f"{name} must be a duration such as 30s or 5m, not {text[:64]!r}"
+        ) from None

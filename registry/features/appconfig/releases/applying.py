@@ -42,7 +42,7 @@ from registry.storage.store import Reader
 from registry.values.bounds import Bound, Unsigned
 
 MOVED: Final = Refused(
-    "the configuration has changed since the plan; nothing was released: look at a new plan",
+    "the configuration has changed since the plan; nothing was released: plan it again",
     "conflict",
 )
 

@@ -110,7 +110,7 @@ async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
 async def _commit(judged: Write, proceed: Proceed, write: Write) -> Any:
     """The token may have lost a right while its jobs waited for the sandbox."""
     if write.permissions.rules != judged.permissions.rules:
-        return Refused("the rules of the token have changed meanwhile: try again", "conflict")
+        return Refused("the token's rules have just changed: try again", "conflict")
     return await proceed(write)
 
 
@@ -329,7 +329,7 @@ class _Planner:
         draft.load(apps, reader)
         formers = {app: get_revision(reader, release.revisions[app]) for app in apps}
         if kept := draft.return_to(formers, restores_secrets=self._proposal.restores_secrets):
-            text = f"the secrets of {kept[0]} were others in release {number}"
+            text = f"the secrets of {kept[0]} were different in release {number}"
             text += ": `registry release rollback -secrets` restores those too"
             is_useful = draft.changed or any(current_release(reader, app).rollout for app in apps)
             (self._plan.warnings if is_useful else self._plan.errors).append(text)
@@ -418,7 +418,7 @@ class _Planner:
             elif proposal.is_forced:
                 plan.warnings += errors[:1]
             else:
-                invalid += (f"{each} (-force changes {SHARED} all the same)" for each in errors)
+                invalid += (f"{each} (-force changes {SHARED} anyway)" for each in errors)
             if len(invalid) >= comparing.ERRORS_MAX:
                 plan.has_more = True
                 break

@@ -89,7 +89,7 @@ class RolloutCommand(Command, frozen=True, kw_only=True):
         if (release := get_release(tx, self.number)) is None:
             return unknown_release(self.number)
         advice = ": `registry release rollback` returns to an earlier one" * release.is_published
-        return Refused(f"release {self.number} was {release.state} already{advice}", "conflict")
+        return Refused(f"release {self.number} was already {release.state}{advice}", "conflict")
 
     def change(self, tx: Transaction, rollout: Rollout) -> Refused | None:
         raise NotImplementedError
@@ -177,7 +177,7 @@ class ApproveRollout(RolloutCommand, tag="config-rollout-approve", frozen=True, 
             it for it in rollout.unapproved if self.applications and it not in self.applications
         )
         if left == rollout.unapproved:
-            return Refused(f"release {self.number} does not wait for this approval", "conflict")
+            return Refused(f"release {self.number} is not waiting for this approval", "conflict")
         note_rollout(tx, self.number, "approved", self.reason)
         rollout = replace(rollout, unapproved=left, began_ms=tx.now_ms)
         put_rollout(tx, rollout := in_phase(tx, rollout, APPROVAL if left else STARTING))

@@ -174,7 +174,9 @@ def _departures(group: Group, terms: Terms, watch: Stopwatch, is_open: bool) -> 
         return None
     if not watch.has_passed(terms.grace_ms, max(each.changed_index for each in absent)):
         return _Finding(is_waiting=True)  # they may be restarting
-    return _Finding(f"{_some(len(absent), trials)} left after getting it")
+    return _Finding(
+        f"{_some(len(absent), trials)} deregistered or went into maintenance after getting it"
+    )
 
 
 def _lasting_failures(trials: Sequence[Trial], terms: Terms, watch: Stopwatch) -> _Finding | None:
@@ -193,7 +195,7 @@ def _failure(trial: Trial, terms: Terms, watch: Stopwatch, is_noisy: bool) -> st
         return ""
     has_fallen = is_failure(trial.health) and not trial.is_recovering
     if has_fallen and watch.has_passed(terms.grace_ms, trial.changed_index):
-        return f"failed a check for longer than the grace time, {duration_text(terms.grace_ms)}"
+        return f"failed a check for longer than the grace period ({duration_text(terms.grace_ms)})"
     return _lateness(trial, terms, watch)
 
 
@@ -201,14 +203,12 @@ def _lateness(trial: Trial, terms: Terms, watch: Stopwatch) -> str:
     limit_ms = terms.timeout_ms + terms.grace_ms * trial.has_restarted
     if not watch.has_passed(limit_ms, trial.unready_index):
         return ""
-    within = f"within the timeout, {duration_text(terms.timeout_ms)}"
+    within = f"within the timeout ({duration_text(terms.timeout_ms)})"
     if not trial.is_recovering:
-        return (
-            f"did not {'report it' if trial.awaits_report else 'run and pass each check'} {within}"
-        )
+        return f"did not {'apply it' if trial.awaits_report else 'pass all health checks'} {within}"
     if trial.has_joined:
         return f"started with it, and did not become healthy {within}"
-    return f"had failed before, and did not recover {within} (-now needs no healthy instance)"
+    return f"did not recover from an earlier failure {within}; -now skips the checks"
 
 
 def _is_pending(trial: Trial, terms: Terms, watch: Stopwatch, restarts: bool) -> bool:
@@ -231,9 +231,7 @@ def _harm_to_others(rollout: Rollout, groups: Sequence[Group]) -> Verdict | None
         fallen = sum(each.failed_ms > rollout.began_ms for each in others)
         standing = sum(group.tried for group in own) + sum(it.health == PASSING for it in others)
         if fallen and fallen >= standing:
-            text = (
-                f"{fallen} of {fallen + standing} instances began to fail beside those that had it"
-            )
+            text = f"{fallen} of {fallen + standing} instances started failing without having the release"
             return Verdict(False, f"in step {rollout.step + 1}, {text}", app)
     return None
 
@@ -320,16 +318,16 @@ def _success(rollout: Rollout, trials: Sequence[Trial]) -> str:
     good = [each.instance for each in present if each.is_ready and not each.failures]
     checked = [each for each in good if each.has_checks]
     counts = {
-        "ran it and passed each check": sum(it.follows and it.is_attested for it in checked),
+        "ran it and passed all checks": sum(it.follows and it.is_attested for it in checked),
         "ran it and stayed healthy in the catalog": sum(
             it.follows and not it.is_attested for it in checked
         ),
-        "stayed healthy, but did not say what they run": sum(not it.follows for it in checked),
-        "had no check, so a failure would not have shown": len(good) - len(checked),
-        "failed within the tolerance": len(present) - len(good),
+        "stayed healthy, but reported no release": sum(not it.follows for it in checked),
+        "had no check that could detect a failure": len(good) - len(checked),
+        "failed, which is within the tolerance": len(present) - len(good),
     }
     found = "; ".join(f"{_some(count, present)} {text}" for text, count in counts.items() if count)
-    return f"for {duration_text(rollout.bake_ms)}, {found}"
+    return f"{found} (watched for {duration_text(rollout.bake_ms)})"
 
 
 def _some(count: int, trials: Sequence[Trial]) -> str:

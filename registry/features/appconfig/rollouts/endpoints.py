@@ -174,7 +174,7 @@ async def rollout(request: ApiRequest) -> ReadResponse[RolloutObject]:
 async def _steer(request: ApiRequest, command: RolloutCommand) -> None:
     found = accepted((await ask(request, GetRollout(number=command.number), at_once=True)).value)
     request.declare(subjects_of(found.applications))
-    reason = REASON.of(request) or "by hand"
+    reason = REASON.of(request) or "requested by an operator"
     await write(request, replace(command, reason=reason, origin=origin_of(request, reason)))
 
 

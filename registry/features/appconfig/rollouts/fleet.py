@@ -159,17 +159,17 @@ def gaps_of(app: str, fleet: Collection[Candidate]) -> list[Gap]:
     """What a rollout cannot show about these instances."""
     counts = Counter(filter(None, map(_weakness, fleet)))
     gaps = [Gap(app, count, reason) for reason, count in sorted(counts.items())]
-    return gaps if fleet else [Gap(app, 0, "no instance uses what changes")]
+    return gaps if fleet else [Gap(app, 0, "no instance is affected by this change")]
 
 
 def _weakness(candidate: Candidate) -> str:
     instance = candidate.instance
     if candidate.health != PASSING:
-        return "not healthy before the release, so counted only if no healthy one is like it"
+        return "already unhealthy, so used only if its profile has no healthy instance"
     if not instance.has_checks:
-        return "no health check that a bad release could fail"
+        return "no health check, so a bad release would go unnoticed"
     if instance.variant is None:
-        return "no report of a release, so only watched in the last step"
+        return "not reporting a release, so only monitored in the last step"
     if not instance.follows:
-        return "the configuration is read only at the start, so a new one cannot be tried"
+        return "the configuration is read only at startup, so the release cannot be tested"
     return "" if instance.is_attested else "no agent confirms that the checks have run again"

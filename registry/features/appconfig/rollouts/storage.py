@@ -170,7 +170,7 @@ def begin_rollout(tx: Transaction, release: Release, rollout: Rollout) -> Refuse
     accessor, numbers = tx.origin.accessor if tx.origin else "", running_numbers(tx)
     own = sum(each.accessor == accessor for each in running_rollouts(tx))
     if own >= RUNNING_MAX or len(numbers) >= ALL_RUNNING_MAX:
-        return Refused("too many rollouts are running: wait for the end of one", "conflict")
+        return Refused("too many rollouts are running: wait until one has finished", "conflict")
     rollout = replace(
         rollout, number=release.number, create_index=tx.index, accessor=accessor, began_ms=tx.now_ms
     )

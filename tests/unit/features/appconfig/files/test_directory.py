@@ -43,7 +43,7 @@ def test_exports_of_version_1(paths, expected):
         ("default.yaml prod.yaml", "release init"),
         ("application.yml web/default.yaml", "`layout: spring` or `layout: folders`"),
         ("web/prod.yaml web/prod.json", "have the same name"),
-        ("web/a,b.yaml", "web/a,b.yaml: 'a,b' is no name"),
+        ("web/a,b.yaml", "web/a,b.yaml: 'a,b' is not a valid name"),
         ("web/default.yaml web/a web/a/b", "both a file and a folder"),
     ],
 )
@@ -69,7 +69,7 @@ def test_refused_directories(paths, error):
     ],
 )
 def test_hostile_paths(path):
-    with pytest.raises(InvalidInput, match="is no path") as raised:
+    with pytest.raises(InvalidInput, match="is not a valid path") as raised:
         read({path: ""}, "files: [{path: '**', app: web}]")
     assert str(raised.value).isprintable()
 
@@ -104,13 +104,13 @@ def test_limits(files, error):
         ("files: [{path: a, apps: b}]", "unknown field `apps`.*A rule has"),
         ("files:\n- path: {app}/a", "line 2: .*Quote"),
         ("files: [{path: '{env}'}]", "is unknown"),
-        ("files: [{path: a, dialect: x}]", "'x' is no dialect"),
+        ("files: [{path: a, dialect: x}]", "'x' is not a valid dialect"),
         ("files: [{path: '{app}', app: a}]", "use either"),
         ("files: [{path: a.yml, app: a}, {path: a.yml, app: b}]", "matches two rules"),
         ("files: [{path: '*', app: a, format: schema}]", "are the schema"),
         ("ignore: [a]\nignore: [b]", "repeated"),
-        ("applications: [a/b]", "is no name"),
-        ("files: [{path: a, name: ../b}]", "is no path"),
+        ("applications: [a/b]", "is not a valid name"),
+        ("files: [{path: a, name: ../b}]", "is not a valid path"),
         ("- a", "Expected `object`"),
     ],
 )

@@ -69,12 +69,12 @@ def next_decision(
         ([trial(FLAPPING, failures=1)], 0, "failed a check"),
         ([trial(failures=1)] * 2 + [READY] * 17, 0, "2 of 19 instances failed"),
         ([trial(error="no")] + [READY] * 50, 0, "rejected it"),
-        ([trial(health=CRITICAL)], 30, "longer than the grace time"),
-        ([trial(has_release=False)], 120, "did not report it"),
-        ([trial(asked_index=1)], 120, "did not run and pass each check"),
+        ([trial(health=CRITICAL)], 30, "longer than the grace period"),
+        ([trial(has_release=False)], 120, "did not apply it"),
+        ([trial(asked_index=1)], 120, "did not pass all health checks"),
         ([trial(health=GONE)] * 2 + [READY], 30, "2 of 3 instances left"),
         pytest.param([trial(SILENT, health=GONE)] * 3, 30, "left", id="may-be-restarting"),
-        ([DOWN], 120, "had failed before, and did not recover"),
+        ([DOWN], 120, "did not recover from an earlier failure"),
         ([replace(DOWN, has_joined=True), READY], 120, "started with it"),
         ([trial(SILENT, health=CRITICAL)] + [trial(SILENT)] * 10, 120, "1 of 11"),
     ],
@@ -159,7 +159,9 @@ def test_the_first_step_waits_a_grace_time_for_instances_that_still_restart() ->
 
 
 def test_the_last_instance_does_not_replace_one_that_has_vanished() -> None:
-    verdict = Verdict(False, "in step 1, 1 instance left after getting it", "web")
+    verdict = Verdict(
+        False, "in step 1, 1 instance deregistered or went into maintenance after getting it", "web"
+    )
     gone = trial(health=GONE)
     assert next_decision([replace(gone, was_ready=False)], [STEADY]) == (30, verdict)
     assert next_decision([replace(gone, was_ready=True)], [STEADY])[1].taken

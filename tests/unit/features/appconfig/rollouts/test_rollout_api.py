@@ -175,7 +175,7 @@ async def test_a_removed_instance_is_replaced_but_not_each_one(agent: Guarded) -
             await fleet.baking(number)
             programs.remove(chosen := next(each for each in programs if "new" in each.values))
             await fleet.remove(chosen)
-        assert "left after getting it" in (await fleet.result(number))["Reason"]
+        assert "maintenance after getting it" in (await fleet.result(number))["Reason"]
         assert not have_seen(programs, "new")
 
 
