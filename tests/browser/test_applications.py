@@ -246,6 +246,8 @@ def test_rollouts_are_followed_paused_aborted_and_promoted(
     expect(verdict.get_by_role("group", name="Step 1")).to_contain_text("too many connections")
     page.set_viewport_size(WIDE)
     inspect_page(page, "verdict", take_picture)
+    press(main, f"Roll back to release {first - 1}")
+    press(dialog, "Cancel")
     assert pool_of(admin, "payments") == 10
 
     admin.put(f"/v1/agent/check/pass/service:{canary}")

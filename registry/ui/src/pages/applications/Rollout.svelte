@@ -40,8 +40,8 @@
     <h2>{t("rolloutOf", { number })}</h2>
     <span class={["pill", hasBegun && !rollout.Paused ? "accent" : "warn"]}>{t(phase)}</span>
     <span class="cut">{message}</span>
+    <a href={releaseAddress(app, rollout.Release)}>{t("showChanges")}</a>
     <span class="row push">
-      <a class="button bare" href={releaseAddress(app, rollout.Release)}>{t("showChanges")}</a>
       <!-- The second half of a double click on Pause must not resume. -->
       {#each verbs as each}
         <button class={["button", { danger: each === "abort" }]} {@attach guard(steeringDenial(each, rollout))} onclick={(event) => event.detail < 2 && press(each)}>{t(each)}</button>

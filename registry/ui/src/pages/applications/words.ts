@@ -83,7 +83,7 @@ export const t = words(
     purged: "purged",
     baking: "Baking",
     bakingAbout: "Watching health for another {time}.",
-    ready: "{ready} of {n} {n|instance|instances} ready.",
+    ready: "Instances ready: {ready} of {n}.",
     failures: "{n} {n|failure|failures}",
     notYet: "has not reported it yet",
     andMore: "and {n} more",
