@@ -62,6 +62,7 @@ TO_BLOCKED_PARTS = [
     "GET /v1/appconfig/pay?file=notes.txt",
     "GET /v1/kv/_appconfig/pay/default/-/keys/?recurse",
     "GET /v1/release/overrides/pay",
+    "GET /v1/release/patch/pay",
     "GET /v1/release/status/pay",
     "GET /v1/release/list?app=pay",
     "GET /v1/health/service/PAY",

@@ -51,6 +51,7 @@ class Directory(msgspec.Struct, frozen=True):
     documents: dict[str, bytes]  # encoded, by digest
     meanings: dict[str, str]  # how each file was understood, by path
     warnings: list[str]
+    places: list[Place]
 
 
 class Known(msgspec.Struct, frozen=True):
@@ -105,18 +106,7 @@ def read_directory(
     if rest := warnings[WARNINGS_MAX:]:
         warnings[WARNINGS_MAX:] = [f"{len(rest)} more warnings are not shown"]
     documents = {digest: data for digest, data in parser.documents.items() if digest in used}
-    return Directory(contents, documents, meanings, warnings)
-
-
-def read_owner(
-    owner: str, files: dict[str, bytes]
-) -> tuple[Content, dict[str, bytes], list[Place]]:
-    """The content, documents and places of one application's files. Raises `InvalidInput`."""
-    manifest = read_manifest(files.get(MANIFEST))
-    parser, found = Parser(files, manifest.encoding), survey(files, manifest)
-    places = spring.places(found.of_spring, manifest, parser) + found.places
-    own = {it: _file(it, files[it.path]) for it in places if owner in (it.owners or [owner])}
-    return _content(owner, list(own), own, manifest, parser), parser.documents, places
+    return Directory(contents, documents, meanings, warnings, places)
 
 
 def _file(place: Place, data: bytes) -> File:

@@ -13,7 +13,7 @@ from registry.errors import InvalidInput
 from registry.features.appconfig.documents.editing import edited
 from registry.features.appconfig.documents.merging import merge
 from registry.features.appconfig.files.content import DEFAULT
-from registry.features.appconfig.files.directory import read_owner
+from registry.features.appconfig.files.directory import Known, read_directory
 from registry.features.appconfig.files.paths import Place, stem_of
 from registry.features.appconfig.releases.comparing import Case
 from registry.features.appconfig.store.revisions import Override, Revision, sources_of
@@ -38,6 +38,7 @@ def folded(case: Case, files: Files) -> tuple[Files, tuple[Override, ...]]:
 class _Folder:
     def __init__(self, case: Case) -> None:
         self._case = case
+        self._known = Known((case.app,), case.old[case.app].content)
         self._stored = {digest: zlib.decompress(it) for digest, it in case.objects.items()}
         single = ((name,) for each in case.old.values() for name in each.profiles)
         self._profiles = {(), *single, *(each.profiles for each in case.variants)}
@@ -58,7 +59,8 @@ class _Folder:
 
     def _guesses(self, files: Files, override: Override) -> Iterator[Files]:
         app, profile = self._case.app, override.profile
-        content, _, places = read_owner(app, files)
+        directory = read_directory(files, known=self._known)
+        content, places = directory.contents[app], directory.places
         foreign = {each.path for each in places if each.owners != (app,)}
         own = [each for each in places if each.role == "values" and each.path not in foreign]
         paths = {each.path for each in content.layers if profile in ("", each.profile)} - foreign
@@ -73,8 +75,9 @@ class _Folder:
                         yield files | {place.path: text.encode()}
 
     def _wrong(self, files: Files, overrides: tuple[Override, ...]) -> _Values:
-        content, documents, _ = read_owner(self._case.app, files)
-        return self._values(Revision(content, overrides), documents) ^ self._wanted
+        directory = read_directory(files, known=self._known)
+        revision = Revision(directory.contents[self._case.app], overrides)
+        return self._values(revision, directory.documents) ^ self._wanted
 
     def _values(self, revision: Revision, documents: Files) -> _Values:
         revisions, known = self._case.old | {self._case.app: revision}, self._stored | documents
