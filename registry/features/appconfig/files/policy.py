@@ -48,7 +48,7 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         for step in self.steps[:-1]:
             if not _STEP.fullmatch(step):
                 raise InvalidInput(
-                    f"{step[:64]!r} is not a valid step: use a number of instances, a share such as 25%, "
+                    f"{step[:64]!r} is not a valid step: use a number, a share such as 25%, "
                     "tag:NAME, zone:NAME, profile:NAME or id:NAME, and all only at the end"
                 )
         if self.steps[-1:] not in ((), ("all",)):

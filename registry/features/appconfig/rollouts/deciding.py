@@ -231,7 +231,7 @@ def _harm_to_others(rollout: Rollout, groups: Sequence[Group]) -> Verdict | None
         fallen = sum(each.failed_ms > rollout.began_ms for each in others)
         standing = sum(group.tried for group in own) + sum(it.health == PASSING for it in others)
         if fallen and fallen >= standing:
-            text = f"{fallen} of {fallen + standing} instances started failing without having the release"
+            text = f"{fallen} of {fallen + standing} instances failed before it reached them"
             return Verdict(False, f"in step {rollout.step + 1}, {text}", app)
     return None
 

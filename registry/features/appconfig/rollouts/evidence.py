@@ -104,8 +104,13 @@ def _health_now(reader: Reader, instance: Instance) -> tuple[str, str]:
         return GONE, "it was deregistered"
     checks = [*node_level_checks(reader, service.node), *checks_of_instance(reader, service)]
     failing = (each for each in checks if each.status != PASSING)
-    texts = (f"check {it.name or it.check_id} was {it.status}: {it.output}" for it in failing)
+    texts = (f"{_title(it)} was {it.status}: {it.output}" for it in failing)
     return health_of(service, checks), next(texts, "").rstrip(": \n")[:_PROBLEM_MAX]
+
+
+def _title(check: Check) -> str:
+    name = check.name or check.check_id
+    return name if name.endswith(" check") else f"check {name}"
 
 
 def _with_health(tx: Transaction, old: Trial) -> Trial:

@@ -104,7 +104,7 @@ async def test_a_refused_release_writes_nothing(agent: Guarded) -> None:
         (ROOT, {"Unset": [{"Application": "web", "Name": "a"}]}, 404, "no override"),
         (ROOT, body(web={"a": 2}) | {"Base": "old"}, 409, "since the plan"),
         (ROOT, body(web={}), 409, "-allow-deletes"),
-        (ROOT, body(**{"a b": {}}), 400, "no name for an application"),
+        (ROOT, body(**{"a b": {}}), 400, "not a valid name for an application"),
         (ROOT, {"Applications": {"web": {"Defaults": {}}}}, 400, "unknown field"),
         (ROOT, {}, 400, "send either"),
         ("", {"Never": "decoded"}, 403, "Permission denied"),
