@@ -144,7 +144,7 @@ def test_half_of_the_nodes_are_lost(tmp_path: Path, make: type[AgentCluster], at
         for agent in cluster.clients[:half]:
             agent.kill()
         if make is AgentCluster:
-            wait_until(lambda: "the servers doubt" in degraded(server), "doubt", seconds=90)
+            wait_until(lambda: "fault is theirs" in degraded(server), "doubt", seconds=90)
         wait_until(lambda: over_dns(server) == half, "only the living", seconds=120)
         took_s = time.monotonic() - began
         print(f"{make.__name__}: {half} of {2 * half} nodes have left DNS after {took_s:.1f} s")

@@ -36,8 +36,8 @@ BY_HAND_TIMEOUT_S = 900.0
 GRACE_S = 0.5
 
 HOW_TO_STOP = (
-    "Send SIGKILL, or SIGTERM unless leave_on_terminate is set, and make sure nothing starts "
-    "it\nagain. Do not use `consul leave`, or a service unit that calls it."
+    "Send SIGKILL, or SIGTERM unless leave_on_terminate is set, and make sure nothing starts it\n"
+    "again. Do not use `consul leave`, or a service unit that calls it."
 )
 
 

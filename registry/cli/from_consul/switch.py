@@ -66,8 +66,8 @@ SEEDS_MAX = 8
 T = TypeVar("T")
 
 WAY_BACK = (
-    "The new servers have not joined, and nothing is lost.\nTo go back, start Consul on each old "
-    "server that was stopped. To continue, run this again."
+    "The new servers have not joined, and nothing is lost.\n"
+    "To go back, start Consul on each old server that was stopped. To continue, run this again."
 )
 
 

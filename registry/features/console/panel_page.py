@@ -143,10 +143,11 @@ def failed(panel: PanelObject, reason: str, theme: str = "") -> str:
     """Return the document to show if a panel fails."""
     return framed(
         panel.title,
-        f'<div class="failed" role="alert"><strong>{escape(panel.title)}</strong> of the plugin '
-        f"<strong>{escape(panel.plugin)}</strong> cannot be shown.<p>{escape(reason)}</p><span "
-        f'class="faint">The log and <code>registry plugins info {escape(panel.plugin)}</code> '
-        "have details.</span></div>",
+        '<div class="failed" role="alert">'
+        f"<strong>{escape(panel.title)}</strong> of the plugin "
+        f"<strong>{escape(panel.plugin)}</strong> cannot be shown.<p>{escape(reason)}</p>"
+        f'<span class="faint">The log and <code>registry plugins info {escape(panel.plugin)}</code>'
+        " have details.</span></div>",
         theme,
     )
 

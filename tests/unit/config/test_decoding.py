@@ -72,7 +72,7 @@ def test_development_mode_uses_known_keys() -> None:
             {"limits": {"rpc_rate": 2}}, {"limits": {"rpc_rate": 2.0}}, id="whole number as float"
         ),
         pytest.param({"max_query_time": "1m"}, {"max_query_time": "1m"}, id="durations stay text"),
-        pytest.param({"acl_ttl": "1s"}, {"acl_ttl": "1s"}, id="has been renamed"),
+        pytest.param({"acl_ttl": "1s"}, {"acl_ttl": "1s"}, id="former name"),
         pytest.param(
             {"storage_engine": "memory"},
             {"storage_engine": "memory"},

@@ -595,7 +595,7 @@ def test_the_data_of_a_consul_server_is_never_ignored(tmp_path: Path, log: str) 
             600000,
             id="transactions hold a value",
         ),
-        pytest.param('acl_down_policy = "deny"', "acl.down_policy", "deny", id="has been renamed"),
+        pytest.param('acl_down_policy = "deny"', "acl.down_policy", "deny", id="former name"),
         pytest.param(
             'acl_token = "old" acl { tokens { default = "new" } }',
             "acl.tokens.default",
@@ -668,7 +668,7 @@ def test_expecting_one_server_means_bootstrap() -> None:
         pytest.param(
             ["-dev", "-hcl", 'acl_token = "x" acl { enabled = true }'],
             "the key acl_token has been renamed",
-            id="has been renamed",
+            id="former name",
         ),
         pytest.param(
             ["-dev", "-hcl", 'telemetry { prefix_filter = ["x"] }'],

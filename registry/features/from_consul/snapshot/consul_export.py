@@ -45,9 +45,9 @@ _ODD_KEY: Final = re.compile(r"^[/ ]| $|//|(^|/)\.\.?(/|$)|\ufffd")
 #: Without the filter, the import would overwrite newer values of the other keys.
 _SECRETS_REASON: Final = (
     "Consul would show them to every reader, so their keys are missing there. To take them along, "
-    "stop the programs that use them, run `(umask 077; registry kv export -secrets | jq "
-    "'map(select(.secret))' > secrets.json)` before the switch, and `consul kv import "
-    "@secrets.json` after it"
+    "stop the programs that use them, run "
+    "`(umask 077; registry kv export -secrets | jq 'map(select(.secret))' > secrets.json)` "
+    "before the switch, and `consul kv import @secrets.json` after it"
 )
 
 _CATALOG_INDEXES: Final = (

@@ -40,8 +40,8 @@ LOST: Final = ErrorResponse(
 )
 TOO_MANY: Final = ErrorResponse(
     400,
-    "… keys differ, too many for one transaction: narrow the prefix, or allow several with "
-    "`chunked`, which is not atomic",
+    "… keys differ, more than fits in one transaction: narrow the prefix, or allow several "
+    "with `chunked`, which is not atomic",
 )
 OVERTAKEN: Final = ErrorResponse(409, "a key was changed meanwhile, retry: …")
 

@@ -49,7 +49,7 @@ export const t = words(
     beginNode:
       "All {services} {services|service|services} on {node} count as critical until you end the maintenance: DNS, and clients that ask for healthy instances, no longer get them. The processes themselves keep running.",
     reason: "Reason",
-    reasonHint: "Shown in the health check",
+    reasonHint: "Visible to other users",
     endTitle: "End the maintenance of {what}?",
     endAbout: "DNS and clients get it again as soon as its other checks allow.",
     removed: "{what} was removed",
