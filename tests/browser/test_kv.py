@@ -140,7 +140,7 @@ def test_a_copy_asks_before_it_overwrites(page: Page, client: Client) -> None:
     dialog = page.get_by_role("dialog")
     dialog.get_by_label("New name").fill("into")
     dialog.get_by_role("button", name="Copy").click()
-    expect(dialog).to_contain_text("Overwrite the 1 key")
+    expect(dialog).to_contain_text("Overwrite the 1 existing key")
     dialog.get_by_role("button", name="Copy").click()
     expect(page.get_by_role("heading", name="into/")).to_be_visible()
     assert client.kv_get("into/a") == b"old"
