@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 import msgspec
 
 from registry.acl.filtering import Filtered
-from registry.acl.permissions import Permissions
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.acl.declarations import validate_declared
 from registry.state.overlay import Overlay
 from registry.state.tables import PlainRows, index_row
@@ -348,7 +348,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     filtered_by: ClassVar[tuple[str, ...]] = ()
 
     def __init_subclass__(cls) -> None:
-        if cls.__module__ != __name__ and vars(cls).keys() & {"run", "rows"}:
+        if cls.__module__ != __name__ and vars(cls).keys() & {"run", "run_as", "rows", "rows_as"}:
             validate_declared(cls, Query, "authorize", "visible")
         cls.kept = vars(cls).get("kept")
         if cls.kept and not cls._can_block():
@@ -413,7 +413,8 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         return index, self.visible(permissions, value)
 
     def run(self, reader: Reader) -> tuple[int, Any]:
-        raise NotImplementedError
+        """A query overrides this, or `run_as`, or both."""
+        return self.run_as(ALL_PERMISSIONS, reader)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return self.waits_for
@@ -444,7 +445,7 @@ class Listing(Query, frozen=True, kw_only=True):
 
     def rows(self, reader: Reader) -> Generator[Any, None, int]:
         """Yield the items and return the index, which may depend on all of them."""
-        raise NotImplementedError
+        return self.rows_as(ALL_PERMISSIONS, reader)
 
     def run(self, reader: Reader) -> tuple[int, Any]:
         rows = Rows(self.rows(reader))
@@ -452,7 +453,7 @@ class Listing(Query, frozen=True, kw_only=True):
         return rows.index, value
 
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Any, None, int]:
-        """`rows` for a token."""
+        """`rows` for a token. A listing overrides at least one of the two."""
         rows = Rows(self.rows(reader))
         for row in rows:
             yield from self.visible(permissions, [row])

@@ -7,7 +7,7 @@ from typing import Annotated, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Query
 from registry.state.catalog.history import history_of
@@ -51,9 +51,6 @@ class FindHints(Query, tag="find-hints", frozen=True, kw_only=True):
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return any(map(permissions.hides_some, ("key", "node", "service")))
-
-    def run(self, reader: Reader) -> tuple[int, list[Hint | None]]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Hint | None]]:
         unexplained = tuple(

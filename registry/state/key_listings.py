@@ -6,7 +6,7 @@ from collections.abc import Generator, Iterable, Iterator
 
 import msgspec
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.state.acl.declarations import (
     any_token,
     unfiltered,
@@ -68,9 +68,6 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and permissions.hides_all("key", self.prefix)
-
-    def rows(self, reader: Reader) -> Generator[KvPair, None, int]:
-        return self.rows_as(ALL_PERMISSIONS, reader)
 
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[KvPair, None, int]:
         # The time of a scan would tell hidden keys letter by letter.
@@ -139,9 +136,6 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and permissions.hides_all("key", self.prefix)
-
-    def rows(self, reader: Reader) -> Generator[bytes, None, int]:
-        return self.rows_as(ALL_PERMISSIONS, reader)
 
     def rows_as(
         self, permissions: Permissions, reader: Reader, highest: int | None = None

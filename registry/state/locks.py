@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.state import kv
 from registry.state.acl.declarations import (
     any_token,
@@ -134,9 +134,6 @@ class HeldLocks(Query, tag="kv-held-locks", frozen=True, kw_only=True):
 
     authorize = any_token
     visible = unfiltered
-
-    def run(self, reader: Reader) -> tuple[int, list[Held]]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Held]]:
         locks: Iterator[tuple[str, bytes]]

@@ -86,9 +86,11 @@ def result_type(kind: type[Command] | type[Query]) -> Any:
     if issubclass(kind, Command):
         found = _returned(kind.apply)
     elif issubclass(kind, Listing):
-        found = types.GenericAlias(list, typing.get_args(_returned(kind.rows))[0])
+        rows = kind.rows_as if kind.rows is Listing.rows else kind.rows
+        found = types.GenericAlias(list, typing.get_args(_returned(rows))[0])
     else:  # (index, value)
-        _, found = typing.get_args(_returned(getattr(kind, "find", kind.run)))
+        run = kind.run_as if kind.run is Query.run else kind.run
+        _, found = typing.get_args(_returned(getattr(kind, "find", run)))
     if typing.get_origin(found) in (typing.Union, types.UnionType):
         left = tuple(each for each in typing.get_args(found) if each is not Refused)
         return typing.Union[left]  # noqa: UP007 - built from a tuple

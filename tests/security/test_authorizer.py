@@ -75,6 +75,8 @@ async def test_a_type_without_a_declaration_does_not_import() -> None:
     for base, members in (
         (Command, {"apply": print}),
         (Query, {"run": print, "authorize": any_token}),
+        (Query, {"run_as": print, "visible": print}),
+        (Query, {"rows_as": print, "visible": print}),
         (Call, {"method": "new"}),
     ):
         with pytest.raises(TypeError, match="New must declare"):

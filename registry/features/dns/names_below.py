@@ -6,7 +6,7 @@ import ipaddress
 from bisect import bisect_left
 from collections.abc import Iterator
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Kept, Query, max_index
 from registry.state.catalog.permissions import may_read_node, may_read_service
@@ -38,9 +38,6 @@ class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
     rest_factor = 20
     authorize = any_token
     visible = unfiltered
-
-    def run(self, reader: Reader) -> tuple[int, bool]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, bool]:
         ending = f".{fold(self.name)}"
@@ -81,9 +78,6 @@ class DottedServices(Query, tag="dotted-services", frozen=True, kw_only=True):
     rest_factor = 20
     authorize = any_token
     visible = unfiltered
-
-    def run(self, reader: Reader) -> tuple[int, list[str]]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[str]]:
         dotted = (each for each in _first_instances(reader) if "." in each.name)

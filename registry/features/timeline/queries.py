@@ -109,9 +109,6 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
             return False
         return not (permissions.observes or has_permission(permissions, "key", "", "list"))
 
-    def run(self, reader: Reader) -> tuple[int, TimelinePage]:
-        return self.run_as(ALL_PERMISSIONS, reader)
-
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, TimelinePage]:
         if self._hides_all(permissions):
             return _empty_index(reader), TimelinePage([], False)
@@ -247,9 +244,6 @@ class CheckRecords(Listing, tag="timeline-checks", frozen=True, kw_only=True):
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return bool(self.service or self.node) and self.may_hide(permissions)
-
-    def rows(self, reader: Reader) -> Generator[CheckRecord, None, int]:
-        return self.rows_as(ALL_PERMISSIONS, reader)
 
     def rows_as(
         self, permissions: Permissions, reader: Reader

@@ -379,9 +379,6 @@ class CountUsage(Query, tag="catalog-usage", frozen=True, kw_only=True):
     def may_hide(self, permissions: Permissions) -> bool:
         return not self.is_whole and super().may_hide(permissions)
 
-    def run(self, reader: Reader) -> tuple[int, Usage]:
-        return self.run_as(ALL_PERMISSIONS, reader)
-
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Usage]:
         permissions = ALL_PERMISSIONS if self.is_whole else permissions
         names = set()
@@ -432,9 +429,6 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
     kept = Kept(is_stored=True)
     authorize = any_token
     visible = unfiltered
-
-    def run(self, reader: Reader) -> tuple[int, AddressOwners]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, AddressOwners]:
         nodes = self._owners(reader, NODES)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.state.acl.declarations import (
     any_token,
     unfiltered,
@@ -50,9 +50,6 @@ class SumUpServices(Listing, tag="health-summaries", frozen=True, kw_only=True):
     filtered_by = ("node", "service")
     authorize = any_token
     visible = unfiltered
-
-    def rows(self, reader: Reader) -> Generator[ServiceSummary, None, int]:
-        return self.rows_as(ALL_PERMISSIONS, reader)
 
     def rows_as(
         self, permissions: Permissions, reader: Reader

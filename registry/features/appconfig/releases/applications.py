@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.releases.schemas import OverrideObject, override_object
 from registry.features.appconfig.rollouts.endpoints import subjects_of
@@ -77,9 +77,6 @@ class ListApplications(Listing, tag="config-release-applications", frozen=True, 
     authorize = any_token
     visible = unfiltered
 
-    def rows(self, reader: Reader) -> Generator[Application, None, int]:
-        return self.rows_as(ALL_PERMISSIONS, reader)
-
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[Application, None, int]:
@@ -116,9 +113,6 @@ class ListOverrides(Listing, tag="config-overrides", frozen=True, kw_only=True):
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_folder(permissions, self.app)
-
-    def rows(self, reader: Reader) -> Generator[Override, None, int]:
-        return self.rows_as(ALL_PERMISSIONS, reader)
 
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Override, None, int]:
         yield from shown_revision(permissions, current_revision(reader, self.app)).overrides

@@ -7,7 +7,7 @@ from collections.abc import Generator
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.releases.comparing import Case
 from registry.features.appconfig.rollouts.records import Variant
@@ -51,9 +51,6 @@ class ListReleases(Listing, tag="config-release-list", frozen=True, kw_only=True
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return bool(self.app) and not may_list(permissions, self.app)
 
-    def rows(self, reader: Reader) -> Generator[Release, None, int]:
-        return self.rows_as(ALL_PERMISSIONS, reader)
-
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Release, None, int]:
         found = (shown_release(permissions, each) for each in RELEASES.scan(reader))
         yield from reversed([each for each in found if self._has_app(each)])
@@ -88,9 +85,6 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if self.app:
             validate_folder(permissions, self.app)
-
-    def run(self, reader: Reader) -> tuple[int, StoredRelease | Refused]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(
         self, permissions: Permissions, reader: Reader

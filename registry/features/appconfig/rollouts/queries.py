@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.features.appconfig.rollouts.commands import applications_of, may_promote, may_see
 from registry.features.appconfig.rollouts.records import BAKING, Gap, Instance, Rollout, Trial
 from registry.features.appconfig.rollouts.storage import (
@@ -105,9 +105,6 @@ class GetRollout(Query, tag="config-rollout-get", frozen=True, kw_only=True):
     filtered_by = ("key", "node", "service")
     authorize = any_token
     visible = unfiltered
-
-    def run(self, reader: Reader) -> tuple[int, Progress | Refused]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Progress | Refused]:
         rollout, release = get_rollout(reader, self.number), get_release(reader, self.number)

@@ -8,7 +8,7 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.sources import Source
 from registry.features.appconfig.files.content import DEFAULT, SHARED, digest_of
@@ -133,9 +133,6 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
 
     def listed_prefixes(self) -> list[bytes]:
         return Selection(self.app, self.profiles, self.instance).prefixes
-
-    def run(self, reader: Reader) -> tuple[int, Served]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Served]:
         # The answer must not tell whether these layers exist. Others count only if they do.

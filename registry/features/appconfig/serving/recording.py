@@ -9,7 +9,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.features.appconfig.rollouts.evidence import note_report
 from registry.features.appconfig.serving.instances import (
     bucket_indexes,
@@ -185,9 +185,6 @@ class CheckReports(Query, tag="config-check-reports", frozen=True, kw_only=True)
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("key", prefix_of(Scope(self.app)), "read")
-
-    def run(self, reader: Reader) -> tuple[int, list[tuple[Outcome, str]]]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(
         self, permissions: Permissions, reader: Reader

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.rollouts.fleet import health_by_place
 from registry.features.appconfig.rollouts.queries import Progress, progress_of
@@ -48,9 +48,6 @@ class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("key", prefix_of(Scope(self.app)), "read")
-
-    def run(self, reader: Reader) -> tuple[int, Status]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Status]:
         silent = (Report(each.node, each.id, each.name) for each in instances_of(reader, self.app))

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.features.console.state.pasted import Pasted, read_pasted
 from registry.membership.addresses import format_address
 from registry.state.acl.declarations import any_token, unfiltered
@@ -89,9 +89,6 @@ class CatalogSearch(Query, tag="catalog-search", frozen=True, kw_only=True):
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return self.may_hide(permissions)
-
-    def run(self, reader: Reader) -> tuple[int, Places]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Places]:
         search = _Search(read_pasted(self.text), min(self.limit, PLACES_MAX), reader, permissions)

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import astuple, replace
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.features.console.state.availability import availability
 from registry.state.acl.declarations import any_token, rows_where, unfiltered
 from registry.state.base import Listing
@@ -48,9 +48,6 @@ class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return _hides_all_instances(permissions) or (bool(self.name) and self.may_hide(permissions))
-
-    def rows(self, reader: Reader) -> Generator[ExaminedService, None, int]:
-        return self.rows_as(ALL_PERMISSIONS, reader)
 
     def rows_as(
         self, permissions: Permissions, reader: Reader
@@ -93,9 +90,6 @@ class NodeStates(Listing, tag="node-states", frozen=True, kw_only=True):
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return bool(self.name) and self.may_hide(permissions)
-
-    def rows(self, reader: Reader) -> Generator[CheckState, None, int]:
-        return self.rows_as(ALL_PERMISSIONS, reader)
 
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[CheckState, None, int]:
         of_all = (each.checks for each in NODE_CHECKS.scan(reader))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.state import kv
 from registry.state.acl.declarations import any_token, rows_where, unfiltered
 from registry.state.base import Query
@@ -26,9 +26,6 @@ class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
 
     authorize = any_token
     visible = unfiltered
-
-    def run(self, reader: Reader) -> tuple[int, int]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, int]:
         rows = rows_under(reader, kv.ENTRIES)

@@ -83,9 +83,6 @@ class KvSearch(Query, tag="kv-search", frozen=True, kw_only=True):
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return self.may_hide(permissions)
 
-    def run(self, reader: Reader) -> tuple[int, SearchHits]:
-        return self.run_as(ALL_PERMISSIONS, reader)
-
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, SearchHits]:
         return table_index(reader), search(self, UNREAD, reader, permissions)
 

@@ -12,7 +12,7 @@ from typing import Final, Generic, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.features.kv.versions.recording import NOT_YET
 from registry.features.kv.versions.storage import (
     PRESENT,
@@ -147,9 +147,6 @@ class ListVersions(_KeysQuery, tag="versions-list", frozen=True, kw_only=True):
     start: bytes = b""
     limit: int = 50
 
-    def run(self, reader: Reader) -> tuple[int, VersionPage | Refused]:
-        return self.run_as(ALL_PERMISSIONS, reader)
-
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, VersionPage | Refused]:
         histories, limit = Histories(reader), min(max(self.limit, 1), LIMIT_MAX)
         if (status := histories.status) is None:
@@ -180,9 +177,6 @@ class FindVersion(_KeysQuery, tag="versions-find", frozen=True, kw_only=True):
 
     at: Point
 
-    def run(self, reader: Reader) -> tuple[int, Revision | Refused | None]:
-        return self.run_as(ALL_PERMISSIONS, reader)
-
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, Revision | Refused | None]:
@@ -208,9 +202,6 @@ class CompareVersions(_KeysQuery, tag="versions-compare", frozen=True, kw_only=T
     after: Point = PRESENT
     start: bytes = b""
     limit: int = 50
-
-    def run(self, reader: Reader) -> tuple[int, DifferencePage | Refused]:
-        return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(
         self, permissions: Permissions, reader: Reader
