@@ -30,6 +30,8 @@ WORDS = {
 }
 
 _CURSOR, _KINDS = "cursor", ("release",)
+#: With these statuses, a retry would fail too, and hold up the events of all other applications.
+_BAD_CONTENT = (400, 413, 422)
 
 
 class Settings(Receiver, frozen=True, kw_only=True):
@@ -96,18 +98,22 @@ async def _follow(context: PluginContext, term: int) -> None:
         found = await timeline.read(kinds=_KINDS, after=cursor).fetch(index=index)
         for entry in found.value.entries:
             if entry.action in context.settings.actions:
-                await _send(context.settings, event_of(entry, context.datacenter))
+                await _send(context, event_of(entry, context.datacenter))
             await context.store.put(_CURSOR, entry.id.encode())
         index = found.index if found.value.cursor == cursor else 0
         cursor = found.value.cursor
 
 
-async def _send(settings: Settings, event: dict[str, object]) -> None:
-    from .sending import Poster  # late: only a leader with settings loads httpx
+async def _send(context: PluginContext, event: dict[str, object]) -> None:
+    from .sending import DeliveryFailed, Poster  # late: only a leader with settings loads httpx
 
-    poster = Poster(settings)
+    poster = Poster(context.settings)
     try:
-        await poster.post(settings.body(event))
+        await poster.post(context.settings.body(event))
+    except DeliveryFailed as error:
+        if error.status not in _BAD_CONTENT:
+            raise
+        context.logger.error("skipping a refused event: id=%s error=%s", event["ID"], error)
     finally:
         await poster.close()
 

@@ -43,9 +43,10 @@ TOO_MANY_REQUESTS, GONE = 429, 410
 class DeliveryFailed(Exception):
     """The receiver did not accept the changes; they must be delivered again."""
 
-    def __init__(self, reason: str, *, is_temporary: bool = False) -> None:
+    def __init__(self, reason: str, status: int = 0) -> None:
+        self.status = status  # 0 without a response
         #: Whether a retry a moment later may succeed.
-        self.is_temporary = is_temporary
+        self.is_temporary = status in (0, TOO_MANY_REQUESTS) or status >= 500
         super().__init__(reason)
 
 
@@ -131,6 +132,10 @@ class Sender:
                     await self._poster.post(body)
                     self._accepted_cursor = (batch[-1].index, batch[-1].sequence)
                     sent += len(batch)
+        except DeliveryFailed as error:
+            if error.status != GONE:
+                raise
+            raise CursorLost(f"{self._settings.safe_url} requests the complete state") from None
         except TimeoutError:
             reason = f"{sent} of {len(wanted)} changes were accepted within {DELIVERY_LIMIT_S:g} s"
             raise DeliveryFailed(f"{self._settings.safe_url}: {reason}") from None
@@ -209,18 +214,13 @@ class Poster:
                 text = await _start_of(response)
         except TimeoutError:
             reason = f"no answer within {settings.timeout_s:g} s"
-            raise DeliveryFailed(f"{settings.safe_url}: {reason}", is_temporary=True) from None
+            raise DeliveryFailed(f"{settings.safe_url}: {reason}") from None
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             reason = str(error) or type(error).__name__
-            raise DeliveryFailed(f"{settings.safe_url}: {reason}", is_temporary=True) from error
-        if response.is_success:
-            return
-        if response.status_code == GONE:
-            raise CursorLost(f"{settings.safe_url} requests the complete state")
-        raise DeliveryFailed(
-            f"{settings.safe_url} answered {response.status_code} ({text})",
-            is_temporary=response.is_server_error or response.status_code == TOO_MANY_REQUESTS,
-        )
+            raise DeliveryFailed(f"{settings.safe_url}: {reason}") from error
+        if not response.is_success:
+            status = response.status_code
+            raise DeliveryFailed(f"{settings.safe_url} answered {status} ({text})", status)
 
 
 async def _start_of(response: httpx.Response) -> str:

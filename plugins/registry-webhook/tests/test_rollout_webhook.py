@@ -7,6 +7,7 @@ import sys
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -15,6 +16,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from registry_webhook import rollouts
+from registry_webhook.sending import DeliveryFailed
 
 from registry.plugin_api import TimelineEntry
 from registry.testing.command_line import Stub, StubRequest
@@ -46,6 +48,18 @@ def test_templates() -> None:
     assert body("")["Reason"] == entry.reason
     with pytest.raises(msgspec.ValidationError, match=r"can use \$ID"):
         body('{"a": "$Txet"}')
+
+
+async def test_only_an_event_whose_content_is_refused_is_skipped() -> None:
+    with Stub() as chat:
+        context = Mock(settings=rollouts.Settings(url=f"http://{chat.address}/"))
+        for status in (403, 404, 410):
+            chat.answer("POST /", b"no channel", status)
+            with pytest.raises(DeliveryFailed, match=f"answered {status}"):
+                await rollouts._send(context, {"ID": "9-0"})
+        chat.answer("POST /", b"too long", 400)
+        await rollouts._send(context, {"ID": "9-0"})
+    context.logger.error.assert_called_once()
 
 
 @pytest.mark.slow
