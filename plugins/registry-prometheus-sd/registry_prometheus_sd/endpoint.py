@@ -20,6 +20,7 @@ from registry.http.api import ApiRequest
 from registry.http.operations import ErrorResponse, Operation, Parameter, SuccessResponse
 from registry.http.queries import INSTANCE_CHOICE, InstanceChoice
 from registry.plugin_api import Api
+from registry.runtime.tasks import task_group
 from registry.values.bounded_dict import BoundedDict
 from registry.values.catalog import InstanceHealth
 
@@ -90,11 +91,8 @@ async def _named_services(
 ) -> AsyncIterator[Sequence[InstanceHealth]]:
     """Yield the instances of each of a few services, without reading the whole catalog."""
     reads = (_instances(api, choice, name) for name in sorted(named - {""}))
-    try:
-        async with asyncio.TaskGroup() as group:
-            found = list(map(group.create_task, reads))
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
+    async with task_group() as group:
+        found = list(map(group.create_task, reads))
     for task in found:
         yield task.result()
 

@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 
 from registry.cli.appconfig import options
@@ -22,6 +22,7 @@ from registry.cli.appconfig.supervisor import NOT_EXECUTABLE, NOT_FOUND, Changed
 from registry.cli.appconfig.target import Target
 from registry.cli.appconfig.variables import VariableRules, without_credentials
 from registry.cli.command import Invocation, command, fails_as
+from registry.cli.processes import handled_by
 from registry.errors import RegistryError
 
 _FAILED = "Error reading the configuration"
@@ -183,14 +184,9 @@ def _drain(instance: Instance, drain_s: float) -> None:
     time.sleep(max(0, drain_s))
 
 
-@contextmanager
-def _exit_on_sigterm(status: int) -> Iterator[None]:
+def _exit_on_sigterm(status: int) -> AbstractContextManager[None]:
     """By default, SIGTERM would skip the cleanup, and a container's first process ignores it."""
-    before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(status))
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, before)
+    return handled_by(lambda *_: sys.exit(status), signal.SIGTERM)
 
 
 def _say(text: str) -> None:

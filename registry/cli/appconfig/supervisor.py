@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from types import FrameType
 
+from registry.cli.processes import handled_by
 from registry.programs.program import Program
 
 #: Signals that are forwarded to the program.
@@ -113,15 +114,10 @@ class Supervisor:
 
         Raises `OSError` if it cannot be started.
         """
-        before = [(number, signal.getsignal(number)) for number in FORWARDED]
-        try:
-            for number, handler in before:
-                if handler is not signal.SIG_IGN:  # ignored under nohup and in background jobs
-                    signal.signal(number, self._signalled)
+        # Some are ignored under nohup and in background jobs.
+        heeded = [each for each in FORWARDED if signal.getsignal(each) is not signal.SIG_IGN]
+        with handled_by(self._signalled, *heeded):
             return self._supervise(first)
-        finally:
-            for number, handler in before:
-                signal.signal(number, handler)
 
     def _signalled(self, number: int, frame: FrameType | None) -> None:
         self._events.put(Signalled(number))

@@ -20,6 +20,7 @@ from registry.cli.appconfig.supervisor import Changed
 from registry.cli.appconfig.variables import VariableRules, without_credentials
 from registry.programs.guardian import now
 from registry.programs.program import GRACE_S, Program
+from registry.values.quote import first_few
 
 #: In a check command, the directory with the new files.
 NEW_FILES: Final = "{}"
@@ -147,8 +148,7 @@ class Target:
         chosen, left_out = self.rules.choose(offered)
         for reason, names in left_out.items():
             if names != self._left_out.get(reason):
-                shown = ", ".join(ascii(name[:100])[1:-1] for name in names[:_NAMES_SHOWN_MAX])
-                more = f", … ({len(names)} in all)" if len(names) > _NAMES_SHOWN_MAX else ""
-                self.say(f"left out ({reason}): {shown}{more}")
+                shown = first_few([ascii(name[:100])[1:-1] for name in names], _NAMES_SHOWN_MAX)
+                self.say(f"left out ({reason}): {shown}")
         self._left_out = left_out
         return chosen

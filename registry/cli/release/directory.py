@@ -103,10 +103,8 @@ class Directory:
         }
 
 
-def write_directory(root: Path, content: Any) -> None:
+def write_directory(root: Path, files: dict[str, bytes]) -> None:
     """Write the files of a release into a new or empty directory. Raises `CommandError`."""
-    files = {path: text.encode() for path, text in content["Files"].items()}
-    files |= {path: base64.b64decode(data) for path, data in content["Binary"].items()}
     for path in map(Path, files):
         if path.is_absolute() or {"..", ".git"} & set(map(str.lower, path.parts)):
             raise CommandError(f"The agent has sent an invalid name: {str(path)!r}")

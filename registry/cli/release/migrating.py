@@ -47,12 +47,11 @@ def migrate(call: Invocation) -> int:
             "Message": "Take over the keys of version 1.0",
         }
         return plan_and_apply(call, body | directory.body(directory.paths))
-    encoded = {path: base64.b64encode(data) for path, data in found.files.items()}
-    write_directory(root, {"Files": {}, "Binary": encoded})
+    write_directory(root, found.files)
     for note in dict.fromkeys(found.notes):
         warn(note)
     if not call.wants_json:
-        print(f"Success! Wrote {screen.counted(len(encoded), 'file')} to {root}")
+        print(f"Success! Wrote {screen.counted(len(found.files), 'file')} to {root}")
     return 0
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64decode
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -112,7 +113,10 @@ def export(call: Invocation) -> None:
     if len(call.arguments) < 2:
         raise CommandError("Missing NUMBER or DIRECTORY argument")
     number, root = release_number(call.arguments[0]), call.arguments[1]
-    write_directory(Path(root), found := _read(call, f"/v1/release/info/{number}"))
+    found = _read(call, f"/v1/release/info/{number}")
+    files = {path: text.encode() for path, text in found["Files"].items()}
+    files |= {path: b64decode(data) for path, data in found["Binary"].items()}
+    write_directory(Path(root), files)
     if found["Overrides"]:
         warn(f"its overrides and secrets are in no file: see `registry release show {number}`")
     if found["More"]:
