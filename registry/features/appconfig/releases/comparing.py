@@ -154,10 +154,8 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
     """Return the changes of each configuration, and with `validates` its new problems."""
     merger, found = _Merger(case), Comparison(room_bytes)
     old_scopes, new_scopes = _scopes(case.app, case.old), _scopes(case.app, case.new)
-    listed, fingerprints = (
-        dict.fromkeys((*new_scopes, *old_scopes, *_combinations(case))),
-        set[int](),
-    )
+    listed = dict.fromkeys((*new_scopes, *old_scopes, *_combinations(case)))
+    fingerprints = set[int]()
     reported = (Scope(case.app, ",".join(each.profiles), each.instance) for each in case.variants)
     for scope in listed | dict.fromkeys(reported):
         old, (new, errors) = merger.attempt(case.old, scope)[0], merger.attempt(case.new, scope)

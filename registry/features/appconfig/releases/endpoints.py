@@ -212,7 +212,7 @@ async def _compared(team: str, stored: StoredRelease) -> Plan:
     pairs = {app: (stored.earlier[app], new) for app, new in stored.revisions.items()}
     found, room_bytes = Plan(files=file_changes(pairs.values(), {})), CHANGES_BYTES_MAX
     for app, (old, new) in pairs.items():
-        if old != new and room_bytes > 0:
+        if old != new and room_bytes >= 0:
             objects = {each: stored.objects[each] for each in needed_objects(old, new)}
             case = Case(app, {app: old}, {app: new}, objects)
             compared = await in_sandbox(team, compare, case, room_bytes, False)

@@ -25,7 +25,7 @@ from registry.runtime.backoff import Backoff, retry_pause_s
 from registry.runtime.tasks import is_set_within, task_group
 from registry.state.base import ReadOptions
 
-logger = logging.getLogger("registry.features.appconfig")
+logger = logging.getLogger("registry.appconfig")
 
 #: How long a confirmation waits for others.
 LINGER_S: Final = 0.05

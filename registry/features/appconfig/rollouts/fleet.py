@@ -115,10 +115,8 @@ def _candidate(
     has_agent: bool,
     now_ms: int,
 ) -> Candidate:
-    service, checks = (
-        found.service,
-        [it for it in found.checks if not is_maintenance_id(it.check_id)],
-    )
+    service = found.service
+    checks = [it for it in found.checks if not is_maintenance_id(it.check_id)]
     histories = [(each, past) for each in checks if (past := history_of(reader, each))]
     has_checks = any(each.service_id for each in checks)
     instance = Instance(

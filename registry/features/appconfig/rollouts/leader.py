@@ -98,10 +98,8 @@ class _Attendant:
         while self._number in running_numbers(machine.reader):
             with machine.topics.waiting((rollout_topic(self._number), *topics)) as changed:
                 began_ms = _monotonic_ms()
-                members, answers = (
-                    self._server.members.pool.members(),
-                    judges.answers(changed.event),
-                )
+                members = self._server.members.pool.members()
+                answers = judges.answers(changed.event)
                 look = partial(self._look, members, answers, began_ms)
                 found = await read_on_snapshot(machine.snapshot(), look)
                 judges.ask(found.question)

@@ -183,8 +183,8 @@ def begin_rollout(tx: Transaction, release: Release, rollout: Rollout) -> Refuse
 
 def end_rollout(
     tx: Transaction, rollout: Rollout, state: str, reason: str, culprit: str = ""
-) -> Release:
-    """Serve the release to all, or after an abort to none. Returns it in its new state.
+) -> None:
+    """Serve the release to all, or after an abort to none.
 
     An abort withdraws the changes of the `culprit`, or of all applications if that is not known.
     """
@@ -213,7 +213,6 @@ def end_rollout(
         publish(tx, release)
     put_release(tx, release)
     note_release(tx, release, reason)
-    return release
 
 
 def _put_running(tx: Transaction, numbers: tuple[int, ...]) -> None:

@@ -191,7 +191,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
             return _missing(
                 f"there is no configuration for {self.app}: release its files with `registry "
                 f"release apply DIRECTORY`. Keys below config/{self.app}/ are no longer served; "
-                "for the way from 1.0, see `registry docs config-server`"
+                "to migrate them, see `registry docs from-1.0`"
             )
         content = revisions[self.app].content
         files = (each for each in content.files if each.role in ("values", "whole"))

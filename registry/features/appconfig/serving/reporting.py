@@ -41,7 +41,7 @@ from registry.runtime.tasks import is_set_within, task_group
 from registry.state.base import ReadOptions
 from registry.values.catalog import PASSING
 
-logger = logging.getLogger("registry.features.appconfig")
+logger = logging.getLogger("registry.appconfig")
 
 #: How long a report waits for others.
 LINGER_S: Final = 0.05

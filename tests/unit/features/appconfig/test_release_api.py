@@ -43,6 +43,14 @@ def rows(found: dict[str, Any]) -> list[tuple[Any, ...]]:
     return [tuple(each.values()) for each in found["Changes"]]
 
 
+async def test_a_difference_says_that_it_has_no_room_left(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await agent.ok("PUT release/apply", body=body(web={"port": 1}))
+    monkeypatch.setattr("registry.features.appconfig.releases.endpoints.CHANGES_BYTES_MAX", 0)
+    assert (await agent.ok("GET release/diff/1"))["More"]
+
+
 async def test_from_the_plan_to_the_instances_and_back(agent: Guarded) -> None:
     first = body(_shared={"host": "a", "port": 1}, web={"url": "${host}:${port}"})
     first = with_files(first, REFERENCES | {"web/prod.yaml": "host: p  # as it is\r\n"})
