@@ -31,7 +31,7 @@ from registry.agent.reloading import Reloader
 from registry.agent.roles.base import AgentRole
 from registry.agent.telemetry.reporting import add_collectors
 from registry.errors import RegistryError
-from registry.membership.agent_tags import PROOF_TAG, has_level, proof_tag
+from registry.membership.agent_tags import PROOF_TAG, feature_level_of, proof_tag
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.reading.reads import OWN_CHECKS_WAIT_S
 from registry.state.level import RELEASE_LEVEL
@@ -233,7 +233,7 @@ class AgentNode:
         parts.local.expect_restart(grace_s)
         if not (told := await role.pools.announce_restart(grace_s)):
             await role.remember_servers(grace_s)
-        return all(has_level(server.tags, RELEASE_LEVEL) for server in told)
+        return all(feature_level_of(server.tags) >= RELEASE_LEVEL for server in told)
 
     async def _join_at_start(self, membership: Membership) -> Sequence[JoinPlan]:
         """Join the agents of `start_join`, and return the plans from now on.

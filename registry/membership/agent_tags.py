@@ -157,11 +157,6 @@ def read_any_server(tags: Mapping[str, str]) -> ServerTags | None:
     )
 
 
-def has_level(tags: Mapping[str, str], level: int) -> bool:
-    text = tags.get(_LEVEL_TAG, "")
-    return text.isdecimal() and int(text) >= level
-
-
 def restart_grace_s(tags: Mapping[str, str]) -> int:
     """The grace that a stopping agent has asked for, or 0."""
     text = tags.get(RESTART_TAG, "")

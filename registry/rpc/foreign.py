@@ -14,7 +14,7 @@ import socket
 import ssl
 import threading
 import time
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
@@ -33,6 +33,7 @@ from registry.runtime.shares import (
     expire,
 )
 from registry.runtime.tasks import run_on, task_group
+from registry.values.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from registry.rpc.encryption.tls_layer import TlsLayer
@@ -90,7 +91,7 @@ class ForeignCallers:
         #: The established connections of each address. They do not count against the agents' own.
         self.established = Counter[str]()
         self._budgets: dict[str, _Budgets] = {}
-        self._past_calls = OrderedDict[str, float]()
+        self._past_calls = BoundedDict[str, float](PAST_CALLERS_MAX)
 
     def last_calls(self) -> dict[str, float]:
         """Return the seconds since the last call of each address."""
@@ -104,9 +105,7 @@ class ForeignCallers:
     def remove(self, session: ForeignSession) -> None:
         del self.sessions[session]
         if (at := session.called_at) is not None:
-            self._past_calls[session.host] = max(at, self._past_calls.pop(session.host, at))
-            if len(self._past_calls) > PAST_CALLERS_MAX:
-                self._past_calls.popitem(last=False)
+            self._past_calls[session.host] = max(at, self._past_calls.get(session.host, at))
 
     def budgets_of(self, owner: str) -> _Budgets:
         if owner not in self._budgets:

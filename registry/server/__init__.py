@@ -2,7 +2,7 @@
 
 `Server` is the backend that the agent facade calls when this process is a server. It turns typed
 commands into proposals and typed queries into reads with the requested consistency. If another
-server leads, it forwards both to that server (`routing`, over `rpc.forwarding`).
+server leads, it forwards both to that server (`routing`, over `peers.forwarding`).
 
 While this server leads, one task group runs the leader's work (`leader`): the set of servers
 follows the gossip members (`cluster`), sessions expire (`expiry`), and old tombstones are deleted.

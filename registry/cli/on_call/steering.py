@@ -30,7 +30,7 @@ from registry.cli.on_call.overrides import PATH, TARGET_FIELDS, effect_text, exp
 from registry.cli.on_call.reading import DEGRADED, TIMEOUT_S, Reader, refusal_text
 from registry.cli.output import warn
 from registry.client import ApiError
-from registry.membership.agent_tags import has_level
+from registry.membership.agent_tags import feature_level_of
 from registry.values.catalog import fold
 from registry.values.goflags import Flag, pair, switch, unsigned
 from registry.values.overrides import FORCE_HINT, Target, without_tags
@@ -164,7 +164,7 @@ def _old_agents(call: Invocation) -> int:
     with _failing("The override is set. Error listing the members"):
         members = call.client.get("/v1/agent/members", timeout=TIMEOUT_S).json() or []
     alive = (each for each in members if each["Status"] == _ALIVE)
-    return sum(not has_level(each["Tags"], _WEIGHTS_LEVEL) for each in alive)
+    return sum(feature_level_of(each["Tags"]) < _WEIGHTS_LEVEL for each in alive)
 
 
 def _unset(call: Invocation, edit: _Edit) -> int:

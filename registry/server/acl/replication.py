@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from registry.errors import PrimaryChanged, RegistryError, Rejected, TooLarge
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.backoff import Backoff
+from registry.runtime.wall_clock import now_ms
 from registry.server.acl.primary_identity import PrimaryIdentity, ReadQuery
 from registry.state.acl.replicas import (
     AclVersion,
@@ -151,7 +152,7 @@ class AclReplication:
             replicated_index=index,
             replicated_role_index=index,
             replicated_token_index=index if self._versions.with_tokens else 0,
-            last_success_ms=int(time.time() * 1000),
+            last_success_ms=now_ms(),
             last_error_message="",
             running=True,
         )
@@ -169,7 +170,7 @@ class AclReplication:
             )
         self.status = replace(
             self.status,
-            last_error_ms=int(time.time() * 1000),
+            last_error_ms=now_ms(),
             last_error_message=reason,
             running=not is_stopped,
         )

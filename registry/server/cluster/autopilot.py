@@ -35,6 +35,7 @@ from registry.raft.messages import Configuration, EngineCondition, Peer, VotingR
 from registry.raft.quorum import majority
 from registry.raft.shell.reports import FollowerView
 from registry.runtime.tasks import is_set_within
+from registry.runtime.wall_clock import now_ms
 from registry.server.cluster.peer_verifier import CONTACT_MAX_MS, is_responding
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import MemberPool, ServerMember, servers_of
@@ -265,7 +266,7 @@ class Autopilot:
     #: Asks whether the learner with an id could serve as the leader, and logs why not.
     may_vote: Callable[[str], Awaitable[bool]]
     monotonic: Callable[[], float] = time.monotonic
-    wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
+    wall_ms: Callable[[], int] = now_ms
     #: The settings of this server's files. A reload replaces them.
     configured: AutopilotSettings = DEFAULT_SETTINGS
 

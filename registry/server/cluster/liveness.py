@@ -33,7 +33,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from registry.calls.cluster import AbsenceReason, AbsentNode
-from registry.membership.agent_tags import has_level, is_client, is_server, restart_grace_s
+from registry.membership.agent_tags import feature_level_of, is_client, is_server, restart_grace_s
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import MemberPool
@@ -195,7 +195,7 @@ class Liveness:
             self._wake.set()
 
     def _can_ping(self, member: Member) -> bool:
-        return has_level(member.tags, RELEASE_LEVEL) and self.level() >= RELEASE_LEVEL
+        return feature_level_of(member.tags) >= RELEASE_LEVEL and self.level() >= RELEASE_LEVEL
 
     def set_orphans(self, orphans: Sequence[Member]) -> None:
         """Replace the nodes that only the catalog has. Their status is REAPED."""
@@ -313,7 +313,7 @@ class Liveness:
             return await self.ping(asked)
         running = [each for each in self.pool.members() if each.status is MemberStatus.ALIVE]
         clients = [m for m in running if is_client(m.tags) and m.name not in self._absent]
-        connected = [each for each in clients if has_level(each.tags, RELEASE_LEVEL)]
+        connected = [each for each in clients if feature_level_of(each.tags) >= RELEASE_LEVEL]
         sample = connected[:: len(connected) // SAMPLE_MAX + 1]
         answers = await self.ping(asked + sample)
         share = sum(not answers.get(each.name) for each in sample) / max(1, len(sample))

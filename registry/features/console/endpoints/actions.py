@@ -225,7 +225,7 @@ async def _remove_node(request: ApiRequest, target: _Target) -> str:
     if target.agent is not None and target.agent != CRITICAL:
         text = f"the agent of {target.name} is running, and would register it again: stop it first"
         raise HttpError(409, text)
-    if target.agent is not None and agent.datacenter == agent.config.datacenter:
+    if target.agent is not None and agent.is_home:
         permissions = await agent.permissions()
         permissions.validate("node", target.name, "write")
         permissions.validate("operator", "", "write")  # as for force-leave

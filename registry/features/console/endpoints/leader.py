@@ -119,7 +119,7 @@ async def _permissions_for_members(request: ApiRequest) -> Permissions:
     agent, blocks = request.agent, request.subjects
     names = subjects.of_paths("/v1/agent/members", "/v1/catalog/nodes")
     is_blocked = blocks is not None and not blocks.allows(names)
-    if is_blocked or agent.datacenter != agent.config.datacenter:
+    if is_blocked or not agent.is_home:
         return NO_PERMISSIONS
     try:
         return await agent.permissions()
