@@ -63,7 +63,10 @@ _KEY_REMEDY = (
     "If it is lost, restore with -allow-missing-keys"
 )
 _WITHOUT_KEYS = QueryFlag(
-    "allow-missing-keys", "Restore even if a voter cannot decrypt the secrets.", errors=(_NO_KEY,)
+    "allow-missing-keys",
+    "Restore even if a voter cannot decrypt the secrets.",
+    errors=(_NO_KEY,),
+    is_strict=True,
 )
 _FILE = Body(BYTES, "The snapshot file.", CONTENT_TYPE, errors=(BODY_TOO_LARGE,))
 _SKIPPED = "X-Registry-Skipped"

@@ -21,7 +21,7 @@ from registry import builtins
 from registry.http import openapi, pipeline
 from registry.http.app import build_routes
 from registry.http.extensions import http_hook
-from registry.http.operations import ErrorResponse, Operation, Parameter, matches
+from registry.http.operations import ErrorResponse, Operation, Parameter, QueryFlag, matches
 from registry.http.query_string import Parameters
 from registry.http.routing import RoutedPattern, Router
 from registry.http.server import HttpServer
@@ -69,6 +69,18 @@ def parameters_of(operation: dict[str, Any]) -> dict[str, dict[str, Any]]:
 @pytest.mark.slow
 def test_the_document_is_valid() -> None:
     validate(DOCUMENT)
+
+
+def test_the_flags_of_writes_refuse_unclear_values() -> None:
+    """Otherwise `?force=no` means yes. For the remaining flags, that does no harm."""
+    lenient = {
+        each.name
+        for endpoint in ENDPOINTS
+        for method, operation in forms(endpoint)
+        for each in operation.parameters
+        if method != "GET" and isinstance(each, QueryFlag) and not each.is_strict
+    }
+    assert lenient == {"stale", "consistent", "leader", "dry-run", "wan"}
 
 
 def test_every_reference_leads_somewhere() -> None:
