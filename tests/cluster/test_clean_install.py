@@ -94,7 +94,7 @@ def agent(
 
 
 def test_the_agent(agent: Environment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert f"registry-{__version__}\n" in agent.run(agent.root / "bin/registry", "version")
+    assert f"registry v{__version__}\n" in agent.run(agent.root / "bin/registry", "version")
     agent.import_modules("registry")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "executable", str(agent.python))

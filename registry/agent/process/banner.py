@@ -18,7 +18,7 @@ def start_banner(config: AgentConfig, node_id: str) -> str:
     incoming = requires_certificates(config) if config.server else config.tls.https.verify_incoming
     outgoing = dials_only_tls(config)
     lines = {
-        "Version": f"'{config.reported_version}'",
+        "Version": f"'{__version__}'",
         "Node ID": f"'{node_id}'",
         "Node name": f"'{config.node_name}'",
         "Datacenter": f"'{config.datacenter}' (Segment: '{'<all>' if config.server else ''}')",
@@ -35,8 +35,7 @@ def start_banner(config: AgentConfig, node_id: str) -> str:
     address = ui_address(config) if serves_ui(config) else ""
     ui = f"==> Web UI: {address}\n" if address else ""
     return (
-        f"==> registry {__version__}, compatible with Consul\n"
-        f"==> Starting Consul agent...\n{facts}\n\n{ui}"
+        f"==> Starting registry agent...\n{facts}\n\n{ui}"
         "==> Log data will now stream in as it occurs:\n"
     )
 

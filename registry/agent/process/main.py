@@ -84,7 +84,7 @@ async def _serve(node: AgentNode, watchdog: ShutdownWatchdog, signals: EarlySign
 
 async def _announce(node: AgentNode) -> None:
     await node.running.wait()
-    logs.write_line(sys.stdout, "==> Consul agent running!")
+    logs.write_line(sys.stdout, "==> Consul agent running!")  # scripts wait for these words
 
 
 def _signals(

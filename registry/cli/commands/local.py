@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import base64
+import os
 import secrets
+import sys
 
-from registry import COMPATIBLE_VERSION, REVISION
-from registry.cli.command import FORMAT, Invocation, command
+from registry import COMPATIBLE_VERSION, REVISION, __version__
+from registry.cli.command import FORMAT, PROGRAM, Invocation, command
 from registry.cli.output import print_json
 
 GOSSIP_KEY_BYTES = 32
@@ -26,7 +28,7 @@ def keygen(call: Invocation) -> None:
 
 @command("version [options]", FORMAT, http="")
 def version(call: Invocation) -> None:
-    """Shows the level of the API and the version of this program."""
+    """Shows the version of this program, and the level of its API."""
     if call.wants_json:
         rpc = {"Default": PROTOCOL_DEFAULT, "Min": PROTOCOL_MIN, "Max": PROTOCOL_MAX}
         facts = {
@@ -37,7 +39,10 @@ def version(call: Invocation) -> None:
         }
         print_json(facts)
         return
-    # Existing scripts read the API level from the first line.
+    if os.path.basename(sys.argv[0]) != "consul":
+        print(f"{PROGRAM} v{__version__}\nCompatible with the API of Consul v{COMPATIBLE_VERSION}")
+        return
+    # Scripts that call us through a link named `consul` read the API level from the first line.
     print(f"Consul v{COMPATIBLE_VERSION}")
     print(f"Revision {REVISION}")
     print(

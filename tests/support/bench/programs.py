@@ -36,7 +36,8 @@ class Program:
 
     def version(self) -> str:
         """Return a text such as "Consul v1.7.3" or "registry 1.0.0". Raises MissingProgram."""
-        words = _output([*self.command, "version"], "VS must be Consul's command").split()
+        text = _output([*self.command, "version"], "VS must be Consul's command")
+        words = text.replace("registry v", "registry-").split()  # as 1.0 names its revision
         ours = [word for word in words if word.startswith("registry-")]
         return ours[0].replace("-", " ", 1) if ours else " ".join(words[:2])
 

@@ -342,7 +342,9 @@ def test_invalid_command_lines(
 
 
 @pytest.mark.parametrize("word", ["version", "-v", "-version", "--version"])
-def test_version(cli: RunCommand, word: str) -> None:
+def test_version(cli: RunCommand, word: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert cli(word).out == f"registry v{__version__}\nCompatible with the API of Consul v1.8.4\n"
+    monkeypatch.setattr(sys, "argv", ["/bin/consul"])
     done = cli(word)
     assert done.status == 0
     first, second, third = done.out.splitlines()

@@ -61,10 +61,9 @@ def test_only_open_ports_are_shown(
 
 def test_the_banner_begins_with_this_product() -> None:
     config = load_config(["-dev", '-hcl=reported_version = "1.20.1"']).config
-    assert start_banner(config, "id").splitlines()[:3] == [
-        f"==> registry {__version__}, compatible with Consul",
-        "==> Starting Consul agent...",
-        "       Version: '1.20.1'",
+    assert start_banner(config, "id").splitlines()[:2] == [
+        "==> Starting registry agent...",
+        f"       Version: '{__version__}'",
     ]
 
 
