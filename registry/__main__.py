@@ -6,7 +6,7 @@ import sys
 def main() -> int:
     """Run the command line. No signal during its imports causes a traceback, or kills an agent."""
     try:
-        if sys.argv[1:2] == ["agent"]:
+        if sys.argv[1:2] == ["agent"] and sys.platform != "win32":
             import signal
 
             # They wait for `registry.agent.process.signals`.

@@ -24,9 +24,14 @@ def handled_by(
             signal.signal(number, previous)
 
 
+def signals_named(*names: str) -> list[signal.Signals]:
+    """Those of the signals that this platform has: Windows has few."""
+    return [number for name in names if (number := getattr(signal, f"SIG{name}", None))]
+
+
 def ending_signals() -> list[signal.Signals]:
     """The signals that end a command. SIGHUP and SIGQUIT do not if ignored, as under `nohup`."""
-    optional = (signal.SIGHUP, signal.SIGQUIT)
+    optional = signals_named("HUP", "QUIT")
     heeded = [number for number in optional if signal.getsignal(number) is not signal.SIG_IGN]
     return [signal.SIGTERM, *heeded]
 
@@ -42,6 +47,9 @@ def ended_by_signals() -> Iterator[None]:
     If a signal arrives while Python finalizes an object, Python drops the exception. The interrupt
     is then raised again a moment later.
     """
+    if sys.platform == "win32":  # only Ctrl-C can be caught there
+        yield
+        return
 
     def dropped(what: Any) -> None:
         if what.exc_type is KeyboardInterrupt:

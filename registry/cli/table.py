@@ -6,10 +6,11 @@ agent, and a help text needs only this table.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Container, Sequence
 from importlib import import_module
 
-from registry.cli.command import DEFINED, CommandSpec
+from registry.cli.command import DEFINED, PROGRAM, CommandError, CommandSpec
 
 #: Command -> (module, summary). In a name with several words, the first words are groups. A module
 #: is in `registry.cli.commands`, unless its name starts with another package of `registry.cli`.
@@ -188,6 +189,22 @@ GROUPS = {
     "tls cert": "Create certificates signed by a CA",
 }
 
+#: Commands and groups that need an agent's own code, prepare its host, or supervise programs.
+NOT_ON_WINDOWS = (
+    "agent",
+    "appconfig exec",
+    "from-consul",
+    "init",
+    "lock",
+    "plugins check",
+    "release migrate",
+    "rotate",
+    "snapshot decode",
+    "snapshot inspect",
+    "to-consul",
+    "validate",
+)
+
 #: The largest number of words in the name of a command or group.
 NAME_WORDS_MAX = 3
 
@@ -202,7 +219,9 @@ def longest_name(words: Sequence[str], names: Container[str]) -> str:
 
 
 def load(name: str) -> CommandSpec:
-    """Import the module of a command and return the command."""
+    """Import the module of a command and return the command. Raises `CommandError`."""
+    if sys.platform == "win32" and longest_name(name.split(), NOT_ON_WINDOWS):
+        raise CommandError(f"{PROGRAM} {name} is not supported on Windows: use WSL or a container.")
     module = COMMANDS[name][0]
     import_module(f"registry.cli.{module}" if "." in module else f"registry.cli.commands.{module}")
     return DEFINED[name]

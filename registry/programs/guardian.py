@@ -18,14 +18,17 @@ import ctypes
 import errno
 import json
 import os
-import resource
 import select
 import signal
 import socket
+import sys
 import time
 from contextlib import suppress
 from math import inf
 from typing import Any, NoReturn
+
+if sys.platform != "win32":  # commands import this module there too
+    import resource
 
 #: SIGKILL is repeated at this interval, because a process may fork just before it is killed.
 KILL_AGAIN_S = 0.05
@@ -33,11 +36,13 @@ KILL_AGAIN_S = 0.05
 GIVE_UP_S = 5.0
 
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
-_prctl: Any = getattr(ctypes.CDLL(None), "prctl", None)  # only on Linux
+_prctl: Any = ctypes.CDLL(None).prctl if sys.platform == "linux" else None
 
 
 def now() -> float:
     """The clock of deadlines: equal in all processes, and running while the machine sleeps."""
+    if sys.platform == "win32":
+        return time.monotonic()
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 

@@ -51,6 +51,8 @@ class Program:
         on_end: Callable[[], object] = lambda: None,
     ) -> None:
         """Raises `OSError` if this process is out of file descriptors or threads."""
+        if sys.platform == "win32":
+            raise OSError(errno.ENOSYS, "running programs is not supported on Windows")
         #: Whether the deadline has stopped the program.
         self.has_expired = False
         self._grace_s, self._on_start, self._on_end = grace_s, on_start, on_end

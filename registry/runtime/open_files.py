@@ -7,9 +7,12 @@ connections.
 
 from __future__ import annotations
 
-import resource
+import sys
 from contextlib import suppress
 from typing import Final
+
+if sys.platform != "win32":  # commands import this module there too
+    import resource
 
 #: More files than this are never used.
 FILES_MAX: Final = 65_536

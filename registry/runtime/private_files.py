@@ -6,6 +6,7 @@ import contextlib
 import os
 import shutil
 import stat
+import sys
 from pathlib import Path
 
 _OTHERS = 0o077
@@ -29,7 +30,7 @@ def make_private_directory(path: Path) -> None:
 def open_private(path: str, flags: int) -> int:
     """An `opener` for `open`: only the owner can read the file, even if it existed before."""
     descriptor = os.open(path, flags, 0o600)
-    if stat.S_ISREG(os.fstat(descriptor).st_mode):  # not a device such as /dev/null
+    if sys.platform != "win32" and stat.S_ISREG(os.fstat(descriptor).st_mode):  # not /dev/null
         with contextlib.suppress(PermissionError):
             os.fchmod(descriptor, 0o600)
     return descriptor

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import sys
 import tempfile
 from functools import partial
 from pathlib import Path
@@ -36,7 +37,9 @@ class LastGood:
         try:
             with self._path().open("rb") as file:
                 facts = os.fstat(file.fileno())
-                if os.name == "posix" and (facts.st_uid != os.geteuid() or facts.st_mode & 0o022):
+                if sys.platform != "win32" and (
+                    facts.st_uid != os.geteuid() or facts.st_mode & 0o022
+                ):
                     raise PermissionError(f"another user may have written {file.name}")
                 return msgspec.json.decode(file.read(), type=Document)
         except FileNotFoundError:

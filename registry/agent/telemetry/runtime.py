@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import resource
+import mmap
 import sys
 import threading
 import time
@@ -38,7 +38,7 @@ gc.callbacks.append(_pauses)
 def measure() -> dict[str, float]:
     """Return the values by their names after `runtime.`."""
     size_pages, resident_pages = _memory_pages()
-    page_bytes = resource.getpagesize()
+    page_bytes = mmap.PAGESIZE
     collections = gc.get_stats()
     blocks = sys.getallocatedblocks()
     freed = sum(item["collected"] for item in collections)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -18,7 +19,8 @@ def changed_files(files: Files, mode: int) -> Files:
 
     def is_current(path: Path) -> bool:
         try:
-            return path.stat().st_mode == stat.S_IFREG | mode and path.read_bytes() == files[path]
+            has_mode = sys.platform == "win32" or path.stat().st_mode == stat.S_IFREG | mode
+            return has_mode and path.read_bytes() == files[path]
         except OSError:
             return False
 
@@ -38,7 +40,8 @@ def replace_files(files: Files, mode: int) -> None:
             with open(descriptor, "wb") as file:
                 file.write(body)
                 file.flush()
-                os.fchmod(descriptor, mode)
+                if sys.platform != "win32":
+                    os.fchmod(descriptor, mode)
                 os.fsync(descriptor)
         for path, beside in written.items():
             beside.replace(path)

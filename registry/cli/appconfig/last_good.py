@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -29,7 +30,9 @@ class LastGood:
             if path.exists():
                 with path.open("rb") as file:
                     facts = os.fstat(file.fileno())
-                    if facts.st_uid != os.geteuid() or facts.st_mode & 0o022:
+                    if sys.platform != "win32" and (
+                        facts.st_uid != os.geteuid() or facts.st_mode & 0o022
+                    ):
                         raise PermissionError(f"another user may have written {path}")
                     return msgspec.json.decode(file.read(), type=Result)
         return None

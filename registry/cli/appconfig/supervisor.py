@@ -21,22 +21,15 @@ from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from types import FrameType
 
-from registry.cli.processes import handled_by
+from registry.cli.processes import handled_by, signals_named
 from registry.programs.program import Program
 
 #: Signals that are forwarded to the program.
-FORWARDED = (
-    signal.SIGHUP,
-    signal.SIGINT,
-    signal.SIGQUIT,
-    signal.SIGTERM,
-    signal.SIGUSR1,
-    signal.SIGUSR2,
-)
+FORWARDED = signals_named("HUP", "INT", "QUIT", "TERM", "USR1", "USR2")
 #: Signals that a terminal sends to its whole foreground process group.
-KEYBOARD = (signal.SIGINT, signal.SIGQUIT)
+KEYBOARD = signals_named("INT", "QUIT")
 #: Signals after which the program is not restarted.
-ENDING = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
+ENDING = signals_named("INT", "QUIT", "TERM")
 
 #: How long a program that a rollout has ended waits for the former release.
 TAKE_BACK_S = 30.0
