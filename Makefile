@@ -1,10 +1,11 @@
-# Everything a newcomer needs: `make run` starts the quick start, `make test` the tests.
+# Everything a newcomer needs: `make run` starts the demo, `make test` the tests.
 # Only Python 3.11+ and make are expected; all else goes into a virtual environment.
 
 PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
-RUN_ARGS ?= -dev -ui -enable-script-checks -config-dir=config.d
+# With flags here, `make run` starts only an agent, with exactly these flags.
+RUN_ARGS ?=
 # Tests with real agents mostly wait, so there are more workers than the two cores that we assume.
 JOBS ?= 4
 PYTEST_ARGS ?= -n $(JOBS) --dist loadfile --no-loadscope-reorder
@@ -22,7 +23,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, features/dns agent/checks/test_probes.p
 	plugins/test_collection.py features/jwt state/test_regexp.py storage/test_rocks.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help run shop test test-all test-slow test-alone test-simulated test-lowest campaign constraints \
+.PHONY: help run test test-all test-slow test-alone test-simulated test-lowest campaign constraints \
 	check lint types layers format clean ui ui-types ui-fresh screenshots bench docs docs-serve dist
 
 # Without compiled modules each command and each agent takes three times as long to start.
@@ -45,7 +46,7 @@ EDITABLE := PYTHONWARNINGS='ignore:Editable installation'
 
 $(VENV)/.run: pyproject.toml $(PLUGINS) constraints.txt | $(BIN)/python
 	$(INSTALL) 'setuptools>=77'
-	$(EDITABLE) $(INSTALL) --editable . $(EDITABLE_PLUGINS)
+	$(EDITABLE) $(INSTALL) --editable '.[demo]' $(EDITABLE_PLUGINS)
 	@touch $@
 
 $(VENV)/.test: $(VENV)/.run
@@ -70,12 +71,8 @@ $(VENV)/lowest/.test: pyproject.toml | $(VENV)/.test
 		hypothesis pyyaml
 	@touch $@
 
-run: $(VENV)/.run  ## start a development agent with example services and our plugins (stop it with Ctrl-C)
-	$(BIN)/registry agent $(RUN_ARGS)
-
-shop: $(VENV)/.run  ## start the example shop, in which a bad release rolls itself back (stop it with Ctrl-C)
-	$(INSTALL) fastapi
-	$(BIN)/python examples/shop/run.py
+run: $(VENV)/.run  ## start the demo: an agent with config.d, and the example shop (stop it with Ctrl-C)
+	@exec $(if $(RUN_ARGS),$(BIN)/registry agent $(RUN_ARGS),$(BIN)/python examples/shop/run.py)
 
 dist: $(BIN)/python  ## build the wheels of the agent, the plugins and the client, in dist
 	$(INSTALL) 'setuptools>=77'

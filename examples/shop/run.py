@@ -1,6 +1,6 @@
-"""Run the shop on this machine: an agent, a storefront, and three instances of pricing.
+"""The demo: an agent with config.d, a storefront, and three instances of pricing.
 
-    make shop       # or, with FastAPI installed: python examples/shop/run.py
+    make run       # or, with FastAPI installed: python examples/shop/run.py
 
 README.md has the tour. Ctrl-C stops everything, and the agent's data is gone.
 """
@@ -8,134 +8,169 @@ README.md has the tour. Ctrl-C stops everything, and the agent's data is gone.
 from __future__ import annotations
 
 import argparse
+import ctypes
 import os
 import shlex
+import shutil
 import signal
 import socket
-import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from pathlib import Path
+from subprocess import DEVNULL, Popen, TimeoutExpired
 
 from registry.client import Client, Settings
 from registry.errors import RegistryError
 
 SHOP = Path(__file__).resolve().parent
-SERVICES = {8000: "storefront", 8001: "pricing", 8002: "pricing", 8003: "pricing"}
+#: Each start replaces this folder, so a bad value from the last run cannot break the shop.
+WORK = Path("build/demo")
+CONFIG, LOG = WORK / "config", WORK / "log"
+
+AGENT_FLAGS = ("-dev", "-log-level=info", "-enable-local-script-checks", "-config-dir=config.d")
+AGENT_PORTS = (8500, 8600, 8300, 8301, 8302)
+SERVICES = {8010: "storefront", 8001: "pricing", 8002: "pricing", 8003: "pricing"}
 START_SECONDS_MAX = 120.0
+PR_SET_PDEATHSIG = 1
 
 TOUR = """
-The shop is open: http://{host}:8000/   The web UI: http://{agent}/ui/
-Below, each instance of pricing prints every configuration that it gets. In a second terminal:
+The demo is ready. Ctrl-C stops it. The log continues in {log}.
 
-  export PATH={programs}:$PATH REGISTRY_HTTP_ADDR={agent}
-  cd {shop}
+  Web UI:   http://{agent}/ui/
+  The shop: http://{host}:8010/
 
-A bad release, which rolls itself back: there is no exchange rate for CHF.
+Three things to try, in a second terminal in this directory:
+     {prepare}
 
-  echo 'currency: CHF' > config/pricing/prod.yaml
-  registry release apply config -m "Sell in francs"
-  registry timeline -kind=release,check
-
-A good one, which is promoted:
-
-  echo 'currency: USD' > config/pricing/prod.yaml
-  registry release apply config -m "Sell in dollars"
-  curl {host}:8000
-
-Ctrl-C closes the shop.
-"""
+1. Release a bad value, and watch it roll itself back:
+     echo 'currency: CHF' > {config}/pricing/prod.yaml
+     registry release apply {config} -m "Sell in francs"
+2. See what happened:
+     registry timeline -kind=release,check
+3. Register a service with a file:
+     echo '{{"service": {{"name": "cache", "port": 6379}}}}' > config.d/cache.json
+     registry catalog services"""
 
 
-@contextmanager
-def running(*words: str, **variables: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Run `python -m WORDS` during the block."""
-    # Its own session hides Ctrl-C from it, so the services can deregister before the agent stops.
-    with subprocess.Popen(
-        [sys.executable, "-m", *words],
-        cwd=SHOP,
-        env=os.environ | variables,
-        stdin=subprocess.DEVNULL,
-        start_new_session=True,
-    ) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
-            try:
-                process.wait(30)
-            finally:
-                process.kill()
+class Demo(ExitStack):
+    """Its programs write to the log. They stop in reverse order, or when this process is killed."""
+
+    def __init__(self, host: str, agent: str) -> None:
+        super().__init__()
+        self.host, self.agent = host, agent
+        self.client = Client(Settings(address=agent))
+
+    def start(self, *words: str, **variables: str) -> Popen[bytes]:
+        """Start `python -m WORDS`."""
+        variables |= {"REGISTRY_HTTP_ADDR": self.agent, "REGISTRY_CACHE_DIR": str(WORK / "cache")}
+        with LOG.open("ab") as log:
+            process = Popen(
+                [sys.executable, "-m", *words],
+                env=os.environ | variables,
+                stdin=DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,  # hides Ctrl-C, so the services can deregister first
+                preexec_fn=die_with_parent,
+            )
+        self.callback(stop, process)
+        return process
+
+    def start_agent(self) -> Popen[bytes]:
+        addresses = (f"-bind={self.host}", f"-client={self.host}")
+        agent = self.start("registry", "agent", *AGENT_FLAGS, *addresses)
+        wait_for("The agent", lambda: b"agent running!" in LOG.read_bytes(), agent)
+        print(LOG.read_text(errors="replace"))
+        return agent
+
+    def release(self) -> None:
+        words = ("registry", "release", "apply", str(CONFIG), "-now", "-m", "Open the shop")
+        if self.start(*words).wait():
+            raise failure("The shop's configuration was not released.")
+
+    def start_services(self) -> None:
+        services = []
+        flags = (f"--app-dir={SHOP}", f"--host={self.host}", "--log-level=error")
+        for port, name in SERVICES.items():
+            words = ("uvicorn", f"{name}:app", f"--port={port}", *flags)
+            services.append(self.start(*words, HOST=self.host, PORT=str(port)))
+        self.callback(stop, *services)  # all at once
+        wait_for("The shop", self.is_healthy, *services)
+
+    def is_healthy(self) -> bool:
+        """Only the shop counts: a service that you add to config.d may fail."""
+        passing = self.client.get("/v1/health/state/passing").json()
+        ours = {each["ServiceID"] for each in passing if each["ServiceName"] in SERVICES.values()}
+        return len(ours) >= len(SERVICES)
+
+    def tour(self) -> str:
+        prepare = f". {shlex.quote(os.path.relpath(Path(sys.executable).with_name('activate')))}"
+        if self.agent != "127.0.0.1:8500":
+            prepare += f"; export REGISTRY_HTTP_ADDR={self.agent}"
+        return TOUR.format(
+            host=self.host, agent=self.agent, prepare=prepare, config=CONFIG, log=LOG
+        )
 
 
-def wait_for(process: subprocess.Popen[bytes], name: str, is_ready: Callable[[], object]) -> None:
+def die_with_parent() -> None:
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+
+
+def stop(*processes: Popen[bytes]) -> None:
+    for process in processes:
+        process.terminate()
+    for process in processes:
+        with suppress(TimeoutExpired):
+            process.wait(30)
+        process.kill()
+
+
+def failure(text: str) -> SystemExit:
+    return SystemExit("\n".join([*LOG.read_text(errors="replace").splitlines()[-20:], text]))
+
+
+def wait_for(name: str, is_ready: Callable[[], bool], *processes: Popen[bytes]) -> None:
     deadline = time.monotonic() + START_SECONDS_MAX
-    while process.poll() is None and time.monotonic() < deadline:
+    while all(each.poll() is None for each in processes) and time.monotonic() < deadline:
         with suppress(RegistryError):
             if is_ready():
                 return
         time.sleep(0.1)
-    raise SystemExit(f"{name} did not start")
+    raise failure(f"{name} did not start.")
 
 
-def is_listening(host: str, port: int) -> bool:
+def validate_free(host: str, port: int) -> None:
     with suppress(OSError), socket.create_connection((host, port), timeout=5):
-        return True
-    return False
-
-
-def start_agent(stack: ExitStack, host: str) -> str:
-    """Start a development agent, and return its address."""
-    address = f"{host}:8500"
-    if is_listening(host, 8500):
-        raise SystemExit(f"an agent is running already: stop it, or pass --agent={address}")
-    words = ("registry", "agent", "-dev", f"-bind={host}", f"-client={host}", "-log-level=error")
-    agent = stack.enter_context(running(*words))
-    client = Client(Settings(address=address))
-    wait_for(agent, "the agent", lambda: client.get("/v1/status/leader").json())
-    return address
-
-
-def release(agent: str) -> None:
-    words = ("registry", "release", "apply", "config", "-now", "-m", "Open the shop")
-    with running(*words, REGISTRY_HTTP_ADDR=agent) as command:
-        if command.wait():
-            raise SystemExit(f"cannot release {SHOP / 'config'}")
-
-
-def start_services(stack: ExitStack, host: str, agent: str) -> None:
-    cache = stack.enter_context(tempfile.TemporaryDirectory(prefix="registry-shop-"))
-    variables = {"REGISTRY_HTTP_ADDR": agent, "REGISTRY_CACHE_DIR": cache, "HOST": host}
-    processes = {}
-    for port, name in SERVICES.items():
-        words = ("uvicorn", f"{name}:app", f"--host={host}", f"--port={port}", "--log-level=error")
-        processes[port] = stack.enter_context(running(*words, PORT=str(port), **variables))
-    for port, process in processes.items():
-        wait_for(process, SERVICES[port], lambda port=port: is_listening(host, port))
+        raise SystemExit(f"{host}:{port} is in use: stop the program that listens there.")
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Run the example shop on this machine.")
+    parser = argparse.ArgumentParser(description="Run an agent and the example shop.")
     parser.add_argument("--host", default="127.0.0.1", help="the address to listen on")
     parser.add_argument("--agent", metavar="HOST:PORT", help="use this agent, and start none")
     arguments = parser.parse_args()
-    host = arguments.host
-    for port in SERVICES:
-        if is_listening(host, port):
-            raise SystemExit(f"{host}:{port} is in use: stop its program, or pass another --host")
-    with suppress(KeyboardInterrupt), ExitStack() as stack:
-        agent = arguments.agent or start_agent(stack, host)
-        release(agent)
-        start_services(stack, host, agent)
-        programs, shop = (shlex.quote(str(each)) for each in (Path(sys.executable).parent, SHOP))
-        print(TOUR.format(host=host, agent=agent, programs=programs, shop=shop), flush=True)
-        signal.pause()
+    host, agent = arguments.host, arguments.agent
+    for port in SERVICES if agent else (*AGENT_PORTS, *SERVICES):
+        validate_free(host, port)
+    os.chdir(SHOP.parents[1])
+    shutil.rmtree(WORK, ignore_errors=True)
+    shutil.copytree(SHOP / "config", CONFIG)
+    with Demo(host, agent or f"{host}:8500") as demo:
+        wait = signal.pause if agent else demo.start_agent().wait
+        print("Starting the example shop...", flush=True)
+        demo.release()
+        demo.start_services()
+        print(demo.tour(), flush=True)
+        wait()
+        raise failure("The agent has stopped.")
 
 
 if __name__ == "__main__":
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)
-    main()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup
+            signal.signal(number, signal.default_int_handler)
+    with suppress(KeyboardInterrupt):
+        main()

@@ -1,4 +1,4 @@
-"""The commands and programs of the tutorial and the guides do what their pages show."""
+"""The commands and programs of the README, the tutorial and the guides do what they show."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 
 from support.project.manual import DOCS
-from support.project.terminal import Step, follow, steps
+from support.project.requirements import REPOSITORY
+from support.project.terminal import Step, copy_demo, follow, steps
 
+README = REPOSITORY / "README.md"
 PAGES = [
     "tutorial.md",
     "developer.md",
@@ -29,6 +31,24 @@ def test_a_reader_can_follow(page: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize("page", PAGES)
 def test_each_block_is_run_or_says_why_not(page: str) -> None:
     assert steps((DOCS / page).read_text())
+
+
+@pytest.mark.slow
+def test_a_reader_can_follow_the_readme(tmp_path: Path) -> None:
+    copy_demo(tmp_path)
+    follow(README, tmp_path, {"MAKEFLAGS": ""})
+    screen = (tmp_path / "terminal.log").read_text()
+    suggested = re.findall(r"(?m)^     ((?:\.|echo|registry) .*)", screen)
+    assert suggested == [step.command for step in steps(README.read_text())[1:7]]
+
+
+def test_the_commands_of_the_readme_that_are_not_typed() -> None:
+    text = README.read_text()
+    typed = "\n".join(step.command for step in steps(text))
+    named = re.findall(r"(?m)^\$ (.*?)(?: +#.*)?$", text)
+    named += re.findall(r"`((?:make|registry|pip|curl) [^`]*)`", text)
+    # One would run this test, and the other installs packages.
+    assert [each for each in named if each not in typed] == ["make test", "make docs-serve"]
 
 
 def test_the_first_application_has_fewer_than_ten_lines() -> None:

@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -22,7 +23,7 @@ import pytest
 from registry.client import ApiError, Client, Settings
 from registry.testing.agent_cluster import AgentCluster, loopback_address
 from registry.testing.process import START_LIMIT_S, wait_until
-from support.project.terminal import Step, Terminal, section, steps, terminal
+from support.project.terminal import Step, Terminal, copy_demo, section, steps, terminal
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "shop"
 CANARY, *OTHERS = INSTANCES = ["pricing-8001", "pricing-8002", "pricing-8003"]
@@ -40,7 +41,7 @@ class Shop:
 
     host: str
     agent: Client
-    screen: Path
+    log: Path
     reader: Terminal
     process: psutil.Process
 
@@ -51,7 +52,7 @@ class Shop:
 
     def record(self) -> dict[str, list[str]]:
         """Return the currency of every configuration that each instance has got, in order."""
-        text = self.screen.read_text()
+        text = self.log.read_text()
         return {each: re.findall(rf"{each} got the currency ([A-Z]+)", text) for each in INSTANCES}
 
     def record_since(self, earlier: dict[str, list[str]]) -> dict[str, list[str]]:
@@ -88,53 +89,84 @@ class Shop:
         self.settle()
 
 
+def is_alive(process: psutil.Process) -> bool:
+    with suppress(psutil.NoSuchProcess):
+        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+    return False
+
+
 @contextmanager
-def open_shop(root: Path, host: str, agent: str = "") -> Iterator[Shop]:
-    """Run a copy of the example. At the end press Ctrl-C, after which nothing may be left."""
-    copy, screen, temporary = shutil.copytree(EXAMPLE, root / "shop"), root / "log", root / "tmp"
-    temporary.mkdir()
-    words = [sys.executable, copy / "run.py", f"--host={host}", f"--agent={agent}"]
+def open_shop(root: Path, host: str, agent: str = "", stop: int = signal.SIGINT) -> Iterator[Shop]:
+    """Run the copy of the demo in `root`. At the end stop it, after which nothing may be left."""
+    work, screen, temporary = root / "build/demo", root / "screen", root / "tmp"
+    temporary.mkdir(exist_ok=True)
+    words = [sys.executable, root / "examples/shop/run.py", f"--host={host}", f"--agent={agent}"]
     environment = os.environ | {"TMPDIR": str(temporary)}
-    with screen.open("ab") as output:
+    with screen.open("wb") as output:
         process = psutil.Popen(
             words, stdout=output, stderr=output, env=environment, start_new_session=True
         )
 
     def is_open() -> bool:
         assert process.poll() is None, screen.read_text()
-        return "Ctrl-C closes the shop" in screen.read_text()
+        return "The demo is ready" in screen.read_text()
 
     try:
         wait_until(is_open, screen.read_text, seconds=2 * START_LIMIT_S)
         address = agent or f"{host}:8500"
-        with terminal(copy, {"REGISTRY_HTTP_ADDR": address}) as reader:
-            yield Shop(host, Client(Settings(address=address)), screen, reader, process)
+        with terminal(work, {"REGISTRY_HTTP_ADDR": address}) as reader:
+            yield Shop(host, Client(Settings(address=address)), work / "log", reader, process)
     finally:
         children = process.children(recursive=True) if process.poll() is None else []
         try:
             with suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGINT)
+                os.killpg(process.pid, stop)
             status = process.wait(START_LIMIT_S)
+            # The agent's helpers for script checks end when they notice that it has ended.
+            wait_until(lambda: not any(map(is_alive, children)), lambda: f"the end of {children}")
         finally:
-            left = [each for each in [process, *children] if each.is_running()]
+            left = [each for each in [process, *children] if is_alive(each)]
             for each in left:
                 each.kill()
     assert (status, left, list(temporary.iterdir())) == (0, [], [])
 
 
-def test_one_command_opens_the_shop(tmp_path: Path) -> None:
-    with open_shop(tmp_path, loopback_address()) as shop:
+def test_one_command_opens_the_shop_again_and_again(tmp_path: Path) -> None:
+    copy_demo(tmp_path)
+    host = loopback_address()
+    docs_port = re.findall(r"DOCS_PORT \?= (\d+)", (tmp_path / "Makefile").read_text())[0]
+    with socket.create_server((host, int(docs_port))), open_shop(tmp_path, host) as shop:
+        checks = shop.agent.get("/v1/health/state/any").json()
+        assert {each["Status"] for each in checks} == {"passing"}
+        assert {each["ServiceName"] for each in checks} >= {"web", "pricing", "storefront"}
+        shop.reader.run(*shop.steps("A bad release")[0])
+
+        refused = subprocess.run(shop.process.cmdline(), capture_output=True, text=True)
+        assert refused.stderr == f"{host}:8500 is in use: stop the program that listens there.\n"
+    screen = (tmp_path / "screen").read_text()
+    assert screen.startswith("==> Starting registry agent...")
+    assert re.findall(r".*(?:Consul|DEBUG|script.checks).*", screen) == [
+        "==> Consul agent running!"
+    ]
+    assert f"  Web UI:   http://{host}:8500/ui/" in screen.splitlines()[-20:]
+    assert screen.endswith("registry catalog services\n")
+    assert not re.findall(r".*(?:ERROR|Traceback|cannot).*", shop.log.read_text())
+
+    failing = '{"service": {"name": "mine", "check": {"ttl": "1h"}}}'
+    (tmp_path / "config.d/mine.json").write_text(failing)
+    with open_shop(tmp_path, host, stop=signal.SIGTERM) as shop:
         shop.extend_ttls()
         for step in shop.steps("Look around"):
             shop.reader.run(*step)
-        suggested = re.findall(r"(?m)^  ((?:echo|registry|curl) .*)", shop.screen.read_text())
-        tour = shop.steps("A bad release") + shop.steps("A good release")
-        assert suggested == [step.command for step in tour]
 
-        again = [sys.executable, EXAMPLE / "run.py", f"--host={shop.host}"]
-        refused = subprocess.run(again, capture_output=True, text=True, check=False)
-        assert refused.stderr.startswith(f"{shop.host}:8000 is in use")
-    assert not re.findall(r".*(?:ERROR|Traceback|cannot).*", shop.screen.read_text())
+
+def test_an_agent_that_cannot_start_says_why(tmp_path: Path) -> None:
+    copy_demo(tmp_path)
+    (tmp_path / "config.d/mine.json").write_text("{")
+    with terminal(tmp_path, {"MAKEFLAGS": ""}) as reader:
+        demo = f"python examples/shop/run.py --host={loopback_address()}"
+        reader.run(demo, ["…mine.json…", "The agent did not start."], status=1)
+        reader.run("make run RUN_ARGS=-nonsense", ["==> …-nonsense…"], status=2)
 
 
 @pytest.fixture(scope="module")
@@ -147,7 +179,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
 @pytest.fixture(scope="module")
 def shared_shop(cluster: AgentCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
     (agent,) = cluster.clients
-    with open_shop(tmp_path_factory.mktemp("shop"), agent.address, agent.http_address) as shop:
+    copy_demo(root := tmp_path_factory.mktemp("shop"))
+    with open_shop(root, agent.address, agent.http_address) as shop:
         yield shop
     assert agent.client.get("/v1/agent/services").json() == {}
 

@@ -12,12 +12,14 @@ Comments on the lines before a block change that:
     <!-- not run: REASON -->    required for each other block of commands or code
     <!-- status: 2 -->          the exit status of the block's last command
     <!-- repeat: REASON -->     each command that shows output is repeated until it prints that
+    <!-- keeps running: REASON -->  the last command does not end, so it becomes a background job
 """
 
 from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -31,6 +33,7 @@ import pytest
 
 from registry.testing.process import wait_until
 from support.platforms.client_packages import need
+from support.project.requirements import REPOSITORY
 
 LIMIT_S = 90.0
 
@@ -79,7 +82,9 @@ def steps(text: str) -> list[Step]:
 def _steps_of(block: re.Match[str], paragraph: str) -> list[Step]:
     marks = dict(re.findall(r"<!-- *(.*?)(?:: (.*?))? *-->", block["marks"]))
     text = textwrap.dedent(block["text"])
-    if not marks.keys() <= {"not run", "status", "repeat"} or not all(marks.values()):
+    if not marks.keys() <= {"not run", "status", "repeat", "keeps running"} or not all(
+        marks.values()
+    ):
         raise ValueError(f"an unknown mark, or one without a reason: {block['marks']}")
     if "not run" in marks:
         return []
@@ -94,6 +99,8 @@ def _steps_of(block: re.Match[str], paragraph: str) -> list[Step]:
         Step(each["command"], each["shown"].splitlines(), repeats=repeats and bool(each["shown"]))
         for each in _STEP.finditer(text)
     )
+    if "keeps running" in marks:
+        last = last._replace(command=f"{{ {last.command}\n}} &")
     return [*first, last._replace(status=int(marks.get("status", 0)))]
 
 
@@ -186,8 +193,21 @@ def terminal(
                 os.killpg(shell.pid, signal.SIGKILL)
 
 
+def copy_demo(home: Path) -> None:
+    """Copy what `make run` needs. The environment of the tests stands in for its installation."""
+    for name in ("Makefile", "pyproject.toml", "constraints.txt", ".gitignore"):
+        shutil.copy2(REPOSITORY / name, home)
+    of_the_tour = shutil.ignore_patterns("cache.json")
+    for name in ("config.d", "examples/shop"):
+        shutil.copytree(REPOSITORY / name, home / name, ignore=of_the_tour)
+    (home / ".venv").mkdir()
+    for path in Path(sys.prefix).glob("[!.]*"):
+        (home / ".venv" / path.name).symlink_to(path)
+    (home / ".venv/.run").touch()
+
+
 def follow(page: Path, home: Path, variables: Mapping[str, str] | None = None) -> None:
-    """Do what a page says, in the empty directory `home`. All ports on loopback are free there.
+    """Do what a page says, in the directory `home`. All ports on loopback are free there.
 
     Skips the test on a machine that has no network namespaces for this user.
     """

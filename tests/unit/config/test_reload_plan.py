@@ -202,9 +202,9 @@ def test_reloadable_keys_exist() -> None:
 def test_the_definitions_of_the_quick_start() -> None:
     directory = Path(__file__).parents[3] / "config.d"
     loaded = load_config(
-        ["-dev", "-ui", "-enable-script-checks", f"-config-dir={directory}"], host=HOST
+        ["-dev", "-enable-local-script-checks", f"-config-dir={directory}"], host=HOST
     )
     assert [service.name for service in loaded.services] == ["web", "reports"]
     assert [check.id for check in loaded.checks] == ["disk"]
     assert [watch.prefix for watch in loaded.watches] == ["web/"]
-    assert not any("config.d" in warning for warning in loaded.warnings)
+    assert not loaded.warnings
