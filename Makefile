@@ -45,6 +45,7 @@ INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt
 EDITABLE := PYTHONWARNINGS='ignore:Editable installation'
 
 $(VENV)/.run: pyproject.toml $(PLUGINS) constraints.txt | $(BIN)/python
+	@echo "Installing into $(VENV). This takes a minute or two, once."
 	$(INSTALL) 'setuptools>=77'
 	$(EDITABLE) $(INSTALL) --editable '.[demo]' $(EDITABLE_PLUGINS)
 	@touch $@

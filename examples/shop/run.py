@@ -51,7 +51,7 @@ Three things to try, in a second terminal in this directory:
      registry timeline -kind=release,check
 3. Register a service with a file:
      echo '{{"service": {{"name": "cache", "port": 6379}}}}' > config.d/cache.json
-     registry catalog services"""
+     registry catalog services    # a second later"""
 
 
 class Demo(ExitStack):

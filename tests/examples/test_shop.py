@@ -149,7 +149,7 @@ def test_one_command_opens_the_shop_again_and_again(tmp_path: Path) -> None:
         "==> Consul agent running!"
     ]
     assert f"  Web UI:   http://{host}:8500/ui/" in screen.splitlines()[-20:]
-    assert screen.endswith("registry catalog services\n")
+    assert "registry catalog services" in screen.splitlines()[-1]
     assert not re.findall(r".*(?:ERROR|Traceback|cannot).*", shop.log.read_text())
 
     failing = '{"service": {"name": "mine", "check": {"ttl": "1h"}}}'

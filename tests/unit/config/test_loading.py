@@ -1044,7 +1044,7 @@ def test_validate_and_the_agent_agree(tmp_path: Path, content: Any, reason: str)
 
 
 def test_the_examples_of_the_repository_are_valid() -> None:
-    findings, errors = validate_paths([Path(__file__).parents[3] / "config.d"])
+    findings, errors = validate_paths(sorted(Path(__file__).parents[3].glob("config.d/[0-9]*")))
     assert len([each for each in findings if each.subject.startswith("service ")]) == 2
     assert errors.found == []
 
