@@ -28,6 +28,9 @@ from support.inputs import shop
 #: Time limit for a page to show its content. Tests in parallel open many pages at once.
 PATIENCE_MS = 15_000
 
+#: A name for 127.0.0.1 that browsers do not trust: its pages lack `crypto.subtle`, for example.
+INSECURE_HOST = "registry.test"
+
 #: Logs violations of the page's own policy to the console.
 TELL_VIOLATIONS = """
 addEventListener("securitypolicyviolation", (event) =>
@@ -49,7 +52,11 @@ def browser() -> Iterator[Browser]:
     with sync_playwright() as playwright:
         # Containers do not support the sandbox, and the pages are trusted.
         expect.set_options(timeout=PATIENCE_MS)
-        browser = playwright.chromium.launch(executable_path=program, chromium_sandbox=False)
+        browser = playwright.chromium.launch(
+            executable_path=program,
+            chromium_sandbox=False,
+            args=[f"--host-resolver-rules=MAP {INSECURE_HOST} 127.0.0.1", "--no-proxy-server"],
+        )
         yield browser
         browser.close()
 
@@ -104,14 +111,17 @@ def open_window(
 
     with ExitStack() as windows:
 
-        def open_window(at: AgentProcess | AgentThread = agent, **options: Any) -> Page:
-            options = {"base_url": f"http://{at.http_address}/ui/dc1/", "locale": "en-US"} | options
+        def open_window(
+            at: AgentProcess | AgentThread = agent, host: str = "", **options: Any
+        ) -> Page:
+            address = f"{host}:{at.http_address.rpartition(':')[2]}" if host else at.http_address
+            options = {"base_url": f"http://{address}/ui/dc1/", "locale": "en-US"} | options
             context = browser.new_context(**options)
             windows.callback(context.close)
             context.set_default_timeout(PATIENCE_MS)
             context.add_init_script(TELL_VIOLATIONS)
             page = context.new_page()
-            listen(page, at.http_address)
+            listen(page, address)
             return page
 
         yield open_window

@@ -265,7 +265,7 @@ def test_rollouts_are_followed_paused_aborted_and_promoted(
 
 @pytest.mark.parametrize(
     ("right", "verb", "denied", "pool"),
-    [("approve", "Approve", "Abort", 20), ("rollback", "Abort", "Approve", 10)],
+    [("approve", "Approve", "Reject", 20), ("rollback", "Reject", "Approve", 10)],
 )
 def test_approving_and_aborting_are_separate_rights(
     page: Page, admin: Client, right: str, verb: str, denied: str, pool: int
@@ -277,10 +277,12 @@ def test_approving_and_aborting_are_separate_rights(
     main = open_as(page, f"applications/{app}", create_token(admin, app, rules)["SecretID"])
     card = main.get_by_role("region", name="Rollout", exact=True)
     expect(card).to_contain_text("Needs approval")
-    expect(card.get_by_role("button", name=denied)).to_be_disabled()
-    press(card, verb)
-    if verb == "Approve":
-        press(page.get_by_role("dialog"), verb)
+    expect(card.get_by_role("button", name="Abort")).to_be_enabled(enabled=right == "rollback")
+    press(card, "Review")
+    dialog = page.get_by_role("dialog")
+    expect(row(dialog, "db.pool")).to_contain_text("10 → 20")
+    expect(dialog.get_by_role("button", name=denied)).to_be_disabled()
+    press(dialog, verb)
     expect(card).to_be_hidden()
     assert pool_of(admin, app) == pool
 

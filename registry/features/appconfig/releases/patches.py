@@ -10,7 +10,7 @@ from typing import Literal
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.releases.comparing import Case
-from registry.features.appconfig.store.revisions import Override, Revision
+from registry.features.appconfig.store.revisions import Override
 from registry.http.schemas.objects import ApiObject
 
 
@@ -24,9 +24,9 @@ class LeftOutObject(ApiObject, frozen=True):
 
 
 class PatchObject(ApiObject, frozen=True):
-    """`Patch` is for `git apply` in the released directory. `LeftOut` are overrides that stay."""
+    """`Patch`, in base64, is for `git apply` in the directory. `LeftOut` overrides stay."""
 
-    patch: str
+    patch: bytes
     left_out: list[LeftOutObject]
 
 
@@ -34,15 +34,18 @@ def make_patch(case: Case) -> PatchObject:
     """Runs in the sandbox. The objects of the case include its files. Raises `InvalidInput`."""
     from registry.features.appconfig.releases.folding import folded
 
-    old = _files(case.old[case.app], case.objects)
-    new, left = folded(case, old)
+    served = case.old[case.app]
+    old = _files(served.directory_digests, case.objects)
+    new, left = folded(case, _files(served.content.digests, case.objects))
     changed = sorted(path for path in old | new if old.get(path) != new.get(path))
     lines = (line for path in changed for line in _diff(path, old.get(path), new.get(path)))
-    return PatchObject("".join(lines), list(map(_left_out, left)))
+    return PatchObject("".join(lines).encode(errors="surrogateescape"), list(map(_left_out, left)))
 
 
-def _files(revision: Revision, objects: Mapping[str, bytes]) -> dict[str, bytes]:
-    return {each.path: zlib.decompress(objects[each.digest]) for each in revision.content.files}
+def _files(digests: Mapping[str, str], objects: Mapping[str, bytes]) -> dict[str, bytes]:
+    if gone := [path for path, digest in digests.items() if digest not in objects]:
+        raise InvalidInput(f"the original of {gone[0]} is gone: use `registry release export`")
+    return {path: zlib.decompress(objects[digest]) for path, digest in digests.items()}
 
 
 def _left_out(it: Override) -> LeftOutObject:
@@ -56,10 +59,10 @@ def _left_out(it: Override) -> LeftOutObject:
 
 def _diff(path: str, old: bytes | None, new: bytes | None) -> Iterator[str]:
     """No `diff --git` line: with it, git silently skips the file if it runs in a subdirectory."""
-    try:
-        before, after = ([line.decode() for line in io.BytesIO(it or b"")] for it in (old, new))
-    except UnicodeDecodeError:
-        raise InvalidInput(f"{path} is not UTF-8: use `registry release export`") from None
+    before, after = (
+        [line.decode(errors="surrogateescape") for line in io.BytesIO(it or b"")]
+        for it in (old, new)
+    )
     name = path + "\t" * (" " in path)
     source = "/dev/null" if old is None else f"a/{name}"
     target = "/dev/null" if new is None else f"b/{name}"

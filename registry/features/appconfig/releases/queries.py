@@ -11,7 +11,7 @@ from registry.acl.permissions import Permissions
 from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.releases.comparing import Case
 from registry.features.appconfig.rollouts.records import Variant
-from registry.features.appconfig.store.objects import SECRET, get_revision, packed_object
+from registry.features.appconfig.store.objects import SECRET, get_revision, is_stored, packed_object
 from registry.features.appconfig.store.releases import (
     RELEASES,
     TOPIC,
@@ -136,6 +136,8 @@ class GetServed(Query, tag="config-served-get", frozen=True, kw_only=True):
         reports = REPORTS.scan(reader, self.app) if stored[self.app].overrides else ()
         variants = sorted({Variant(each.profiles) for each in reports})
         objects = _objects(reader, *revisions.values())
+        originals = (each.original for each in stored[self.app].edits if each.original)
+        objects |= {it: packed_object(reader, it) for it in originals if is_stored(reader, it)}
         return 0, Case(self.app, revisions, revisions, objects, variants=variants)
 
 

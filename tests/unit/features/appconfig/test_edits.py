@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -74,6 +75,11 @@ async def test_an_edit_is_drift_until_the_directory_has_it(agent: Guarded) -> No
     assert await agent.status("PUT release/apply", body=edit({**third})) == 409
     await agent.ok("PUT release/apply", body=edit({**third}, second))
     assert await agent.ok("GET appconfig/web") == {"port": 1, "pool": 3, "key": "s"}
+    patch = b64decode((await agent.ok("GET release/patch/web"))["Patch"])
+    assert patch.endswith(b"-pool: 1\n+pool: 3\n")
+    for number in 1, 2:
+        await agent.ok(f"PUT release/purge/{number}")
+    assert "original of web.yml is gone" in (await agent.send("GET release/patch/web")).text
     await agent.ok("PUT release/apply", body={"Rollback": 3})
     assert "web UI" not in await warnings(FILES, Profiles=["eu"])
     await agent.ok("PUT release/apply", body={"Files": FILES, "Profiles": ["eu"]})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+from base64 import b64decode
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -88,7 +89,7 @@ def applied(repository: Path, files: dict[str, str], patch: str) -> dict[str, st
         (root / path).parent.mkdir(parents=True, exist_ok=True)
         (root / path).write_bytes(text.encode())
     subprocess.run(["git", "init", "-q"], cwd=repository, check=True)
-    subprocess.run(["git", "apply"], input=patch.encode(), cwd=root, check=True)
+    subprocess.run(["git", "apply"], input=b64decode(patch), cwd=root, check=True)
     return {str(it.relative_to(root)): it.read_bytes().decode() for it in root.rglob("*.*")}
 
 

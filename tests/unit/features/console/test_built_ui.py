@@ -14,7 +14,7 @@ from registry.features.console.files import BUILT, PAGE
 from registry.http.formatting import FILE_LEVEL, compress
 
 FIRST_BYTES_MAX = 100_000
-ALL_BYTES_MAX = 350_000  # with the editor, a third of it, which only a key's page loads
+ALL_BYTES_MAX = 375_000  # with the editor, a third of it, which is loaded on first use
 
 FILES = [path.relative_to(BUILT).as_posix() for path in sorted(BUILT.rglob("*")) if path.is_file()]
 

@@ -14,6 +14,7 @@
   import { nameOf } from "../timeline/entries";
   import Comparison from "./Comparison.svelte";
   import Configuration from "./Configuration.svelte";
+  import Files from "./editing/Files.svelte";
   import Healthy from "./Healthy.svelte";
   import Instances from "./Instances.svelte";
   import Overrides from "./Overrides.svelte";
@@ -30,7 +31,7 @@
   const name = untrack(() => props.name);
 
   const PAUSE_MS = 500;
-  const tabs = name === SHARED ? (["configuration", "comparison", "overrides", "releases"] as const) : (["configuration", "comparison", "overrides", "releases", "instances"] as const);
+  const tabs = name === SHARED ? (["configuration", "files", "comparison", "overrides", "releases"] as const) : (["configuration", "files", "comparison", "overrides", "releases", "instances"] as const);
   const tab = $derived(tabs.find((each) => each === router.place.query.get("tab")) ?? tabs[0]);
 
   const found = new Reloaded(() => applications({ app: name }));
@@ -91,6 +92,7 @@
   {#if reports.length}<a href={router.to("applications", name, { tab: "instances" })}><Healthy healthy={countOf("passing") + countOf("warning")} warning={countOf("warning")} total={reports.length} /></a>{/if}
   <span class="row push">
     {#if reports.some((each) => each.Service === name)}<a class="button bare" href={router.to("services", name)}><Icon name="services" size={16} />{t("service")}</a>{/if}
+    {#if isReadable && tab !== "files"}<a class="button" href={router.to("applications", name, { tab: "files" })}><Icon name="edit" size={16} />{t("edit")}</a>{/if}
     {#if previous}
       <button class="button" {@attach guard(rollbackDenial([previous.app]))} onclick={(event) => event.detail < 2 && attempt(() => undo(previous))}>
         <Icon name="history" size={16} />{t("rollBackTo", { number: String(previous.release.Number) })}
@@ -119,6 +121,8 @@
     {#if status.value}<Instances app={name} status={status.value.value} />{:else if found.value && !app?.HasDefault}<Notice icon="services" title={t("noInstances")}>{t("noInstancesAbout", { app: name })}</Notice>{/if}
   {:else if app && tab === "overrides"}
     {#if !isReadable}<Denied reason={t("overridesDenied", { name })} />{:else if overrides.problem}<Notice kind="bad" title={t("failed")}>{overrides.problem}</Notice>{:else if overrides.value}<Overrides app={name} overrides={overrides.value} />{/if}
+  {:else if app && tab === "files"}
+    {#if releases.value}<Files app={name} releases={releases.value} {version} />{/if}
   {:else if app && tab === "comparison"}
     <Comparison {app} {reports} {version} />
   {:else if app}

@@ -2,7 +2,7 @@
   import { get, path } from "../../lib/api";
   import type { Api } from "../../lib/schema";
   import { attempt } from "../../lib/toasts.svelte";
-  import { download } from "../../lib/value";
+  import { bytesOf, download } from "../../lib/value";
   import Notice from "../../parts/Notice.svelte";
   import { t } from "./words";
 
@@ -13,7 +13,7 @@
 
   async function make(): Promise<void> {
     made = (await get<Api["PatchObject"]>(path("/v1/release/patch", app))).value;
-    if (made.Patch) download(`${app}.patch`, made.Patch);
+    if (made.Patch) download(`${app}.patch`, bytesOf(made.Patch));
   }
 </script>
 

@@ -5,8 +5,9 @@
   import { attempt } from "../../lib/toasts.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import Approval from "./editing/Approval.svelte";
   import Evidence from "./Evidence.svelte";
-  import { approvable, releaseAddress, steer, steeringDenial, type Rollout, type Verb } from "./releases";
+  import { releaseAddress, steer, steeringDenial, type Rollout, type Verb } from "./releases";
   import { t } from "./words";
 
   /** A running rollout, with its evidence. */
@@ -22,15 +23,15 @@
   const hasBegun = $derived(rollout.Phase !== "approval");
   const number = $derived(String(rollout.Release));
   const leftS = $derived((ticks(), Math.max(0, (Date.parse(rollout.Until) - Date.now()) / 1000 || 0)));
-  const verbs = $derived<Verb[]>([rollout.Paused ? "resume" : "pause", hasBegun ? "promote" : "approve", "abort"]);
+  const verbs = $derived([rollout.Paused ? "resume" : "pause", ...(hasBegun ? (["promote"] as const) : []), "abort"] as const);
 
-  let verb = $state<"promote" | "approve">("promote");
+  let isReviewing = $state(false);
   let isAsking = $state(false);
   let reason = $state("");
 
   /** Only what gives the release to more instances without evidence needs a confirmation. */
-  function press(wanted: Verb): void {
-    if (wanted === "promote" || wanted === "approve") [verb, reason, isAsking] = [wanted, "", true];
+  function press(wanted: Exclude<Verb, "approve">): void {
+    if (wanted === "promote") [reason, isAsking] = ["", true];
     else void attempt(() => steer(wanted, rollout, ""), t(`${wanted}Done`, { number }));
   }
 </script>
@@ -42,6 +43,7 @@
     <span class="cut">{message}</span>
     <a href={releaseAddress(app, rollout.Release)}>{t("showChanges")}</a>
     <span class="row push">
+      {#if !hasBegun}<button class="button main" onclick={() => (isReviewing = true)}>{t("review")}</button>{/if}
       <!-- The second half of a double click on Pause must not resume. -->
       {#each verbs as each}
         <button class={["button", { danger: each === "abort" }]} {@attach guard(steeringDenial(each, rollout))} onclick={(event) => event.detail < 2 && press(each)}>{t(each)}</button>
@@ -58,9 +60,10 @@
     <Evidence {app} {rollout} />
   </div>
 </section>
-<Confirm bind:open={isAsking} title="{t(verb)}: {t('numbered', { number })}" action={t(verb)} danger={false} done={t(`${verb}Done`, { number })} run={() => steer(verb, rollout, reason)}>
+{#if isReviewing && !hasBegun}<Approval {app} {rollout} close={() => (isReviewing = false)} />{/if}
+<Confirm bind:open={isAsking} title="{t('promote')}: {t('numbered', { number })}" action={t("promote")} danger={false} done={t("promoteDone", { number })} run={() => steer("promote", rollout, reason)}>
   <div class="stack">
-    <p>{t(`${verb}About`, { apps: (verb === "approve" ? approvable(rollout) : rollout.Applications).join(", ") })}</p>
+    <p>{t("promoteAbout", { apps: rollout.Applications.join(", ") })}</p>
     <label class="field">{t("reason")}<input bind:value={reason} maxlength="500" /></label>
   </div>
 </Confirm>

@@ -13,6 +13,7 @@
   import { lastPart } from "./names";
   import Path from "./Path.svelte";
   import { placeOf } from "./places";
+  import Released from "./Released.svelte";
   import Review from "./Review.svelte";
   import type { Entry } from "./store";
   import { bytesOf, FORMATS, formatOf, textOf, type Format } from "../../lib/value";
@@ -154,6 +155,7 @@
     {#if !present}<span class="faint">{own("new")}</span>{/if}
   </div>
 </div>
+<Released {name} />
 {#if isBehind}
   <Notice kind="warn" title={own(entry ? "changed" : "gone")}>{own("changedAbout")}</Notice>
 {/if}

@@ -2,4 +2,4 @@
 
 import { agent } from "../../lib/agent.svelte";
 
-export const has = (name: "kv"): boolean => agent.keyPlugins.includes(name);
+export const has = (name: "kv" | "appconfig"): boolean => agent.keyPlugins.includes(name);

@@ -4,16 +4,17 @@
   import type { Editor, Options } from "./editor";
   import type { Format } from "../../lib/value";
 
-  /** A viewer or editor with syntax highlighting. */
+  /** A viewer or editor with syntax highlighting. `mistake` is a line to mark. */
   const {
     text,
     format,
     label,
+    mistake = 0,
     authors,
     onEdit,
     onProblem,
     takesFocus = true,
-  }: { text: string; format: Format; label: string } & Pick<Options, "authors" | "onEdit" | "onProblem" | "takesFocus"> = $props();
+  }: { text: string; format: Format; label: string; mistake?: number } & Pick<Options, "authors" | "onEdit" | "onProblem" | "takesFocus"> = $props();
 
   const t = words(
     { failed: "The editor could not be loaded. Reload the page; drafts are kept." },
@@ -44,8 +45,12 @@
     };
   }
 
-  $effect(() => editor?.replace(text, !onEdit));
+  $effect(() => {
+    const [shown, wanted] = [editor, text];
+    untrack(() => shown?.replace(wanted, !onEdit)); // it calls `onEdit`
+  });
   $effect(() => editor?.setAuthors(authors));
+  $effect(() => editor?.markMistake(mistake));
 
   export function goTo(offset: number): void {
     editor?.goTo(offset);
