@@ -101,7 +101,31 @@ def test_a_failure_of_30_seconds_is_found_afterwards(page: Page, site: Site) -> 
     expect(page.get_by_text("2 changes in the last hour")).to_be_visible()
 
 
-def test_the_overview_ranks_by_lost_capacity_and_keeps_maintenance_apart(
+def test_a_service_that_always_had_a_healthy_instance_is_available_and_not_red(
+    page: Page, site: Site
+) -> None:
+    site.ago_s = 60 * MINUTE
+    for service, count in ("cart", 12), ("search", 4):
+        for number in range(count):
+            site.report(service, f"{service}-{number}", "passing")
+    site.ago_s = 40 * MINUTE
+    for node in "cart-0", "search-0", "search-1", "search-2":
+        site.report(node[:-2], node, "critical")
+
+    page.goto("overview")
+    expect(rows(page, "Most urgent first").locator(".about.critical")).to_have_text(
+        "1 of 4 healthy"
+    )
+    expect(rows(page, "Most urgent first").locator(".about.warning")).to_have_text(
+        "11 of 12 healthy"
+    )
+    page.goto("services")
+    expect(page.get_by_role("link").filter(has_text="1 of 4")).to_contain_text("100%")
+    page.goto("services/search")
+    expect(page.get_by_role("main").locator(".facts")).to_contain_text("100% available")
+
+
+def test_the_overview_ranks_causes_by_harm_and_keeps_maintenance_apart(
     page: Page, site: Site, take_picture: Callable[[Page, str], None]
 ) -> None:
     site.ago_s = 40 * MINUTE
@@ -132,13 +156,13 @@ def test_the_overview_ranks_by_lost_capacity_and_keeps_maintenance_apart(
 
     expect(rows(page, "Most urgent first").locator(".title")).to_contain_text(
         [
-            "payments 0 of 2 healthy",
+            "planned Node in maintenance 1 service affected",
             "billing 0 of 2 healthy 1 in maintenance",
-            "archive 0 of 1 healthy 1 in maintenance",
-            "search 2 of 4 healthy",
+            "dead Node check failing 1 service affected",
+            "payments 0 of 2 healthy",
             "cart 1 of 2 healthy",
+            "search 2 of 4 healthy",
             "api 3 of 4 healthy",
-            "dead A check of the node fails",
             "mail 1 of 1 healthy Flapping",
         ]
     )
@@ -162,7 +186,7 @@ def test_the_node_of_leases_is_no_machine_that_lacks_an_agent(page: Page, site: 
     page.goto("nodes")
     expect(page.get_by_role("link", name="_leases-shop")).to_contain_text("Holds leases")
     page.goto("services/shop?open=_leases-shop/shop")
-    expect(page.get_by_text("It has a lease")).to_be_visible()
+    expect(page.get_by_text("Registered with a lease")).to_be_visible()
 
 
 def test_a_quiet_overview_shows_a_new_finding(

@@ -78,8 +78,8 @@ def shop() -> Iterator[AgentThread]:
                 client_at(agent.http_address, create_token(admin, name, own)["SecretID"])
                 for name, own in (("Maria", WRITES_KEYS), ("deploy", rules), ("monitor", rules))
             )
-            admin.kv_put("db/pool", b"50")
-            admin.kv_put("db/pool-timeout", b"5s")
+            admin.kv_put("config/payments/pool", b"50")
+            admin.kv_put("config/payments/pool-timeout", b"5s")
             for instance in ("payments-1", "payments-2", "checkout-3"):
                 report(deploy, instance, "passing")
             at(2900)
@@ -89,13 +89,15 @@ def shop() -> Iterator[AgentThread]:
             at(530)
             report(deploy, "search-3", "passing")
             at(440)
-            maria.put("/v1/kv/db/pool", {"reason": "save connections"}, body=b"5")
+            maria.put("/v1/kv/config/payments/pool", {"reason": "save connections"}, body=b"5")
             at(400)
             report(monitor, "payments-1", "critical", NO_POOL)
             at(365)
             report(monitor, "checkout-3", "warning", "payments answers slowly: p99 4.8 s")
             at(170)
-            maria.put("/v1/kv/db/pool", {"reason": "put back, payments is down"}, body=b"50")
+            maria.put(
+                "/v1/kv/config/payments/pool", {"reason": "put back, payments is down"}, body=b"50"
+            )
             at(155)
             report(monitor, "payments-1", "passing")
             at(130)
@@ -109,7 +111,7 @@ def test_a_failure_is_shown_with_the_change_before_it(
     page = open_window(shop, viewport=WIDE)
     open_as(page, "timeline?since=10m&kind=check,key")
     failure = lines(page).filter(has_text="Check critical")
-    expect(failure).to_contain_text("40 s after Maria changed db/pool")
+    expect(failure).to_contain_text("40 s after key config/payments/pool was written")
     expect(failure).to_contain_text(NO_POOL)
     expect(lines(page)).to_have_count(6)
     axis = page.get_by_role("img", name="time axis")
@@ -141,9 +143,10 @@ def test_a_failure_is_shown_with_the_change_before_it(
 
     visit(page, "services/payments")
     expect(lines(page).first).to_contain_text("Check passing")
-    expect(lines(page).filter(has_text="db/pool")).to_have_count(0)
-    page.get_by_label("With changes of keys").check()
-    expect(failure).to_contain_text("40 s after Maria changed db/pool")
+    expect(lines(page).filter(has_text="Key written")).to_have_count(0)
+    expect(failure).to_contain_text("40 s after key config/payments/pool was written")
+    page.get_by_label("Include key changes").check()
+    expect(lines(page).filter(has_text="Key written")).to_have_count(4)
 
 
 def test_a_past_range_has_a_bar_for_a_check_that_was_critical_throughout(
@@ -164,10 +167,10 @@ def test_a_past_range_has_a_bar_for_a_check_that_was_critical_throughout(
 
 def test_a_key_says_who_changed_it(shop: AgentThread, open_window: Callable[..., Page]) -> None:
     page = open_window(shop)
-    main = open_as(page, "kv/db/pool")
+    main = open_as(page, "kv/config/payments/pool")
     expect(main.get_by_role("definition").first).to_contain_text("by Maria put back")
     expect(lines(page)).to_contain_text(["put back", "save connections", "Key written"])
-    expect(lines(page)).to_have_count(3)  # not that of db/pool-timeout
+    expect(lines(page)).to_have_count(3)  # not that of config/payments/pool-timeout
     expect(lines(page).first).to_contain_text(re.compile(r"by Maria token \w{8} from 127.0.0.1"))
 
 
@@ -248,14 +251,14 @@ def test_an_incident_outlasts_its_leader_and_a_restore(
         token = create_token(admin, "Maria", WRITES_KEYS)
         maria = client_at(agent.http_address, token["SecretID"])
         page = open_window(agent)
-        open_as(page, "timeline?service=payments&prefix=db/&kind=check,key")
+        open_as(page, "timeline?service=payments&prefix=config/payments/&kind=check,key")
         expect(page.get_by_text("Live", exact=True)).to_be_visible()
 
-        maria.put("/v1/kv/db/pool", {"reason": "save connections"}, body=b"5")
+        maria.put("/v1/kv/config/payments/pool", {"reason": "save connections"}, body=b"5")
         check = {"TTL": "5s", "Status": "passing"}
         admin.put("/v1/agent/service/register", json_body={"Name": "payments", "Check": check})
         expect(lines(page).first).to_contain_text("TTL expired", timeout=60_000)
-        maria.put("/v1/kv/db/pool", {"reason": "put back"}, body=b"50")
+        maria.put("/v1/kv/config/payments/pool", {"reason": "put back"}, body=b"50")
         found = admin.get("/v1/timeline", {"kind": "check,key"}).json()["Entries"]
         times = [each["Time"] for each in reversed(found)]
         gap = datetime.fromisoformat(times[1]) - datetime.fromisoformat(times[2])
@@ -263,7 +266,7 @@ def test_an_incident_outlasts_its_leader_and_a_restore(
 
         def expect_the_incident() -> None:
             author = re.compile(f"by Maria token {token['AccessorID'][:8]} from .* via client1")
-            failure = f"{int(gap.total_seconds() + 0.5)} s after Maria changed db/pool"
+            failure = "s after instance payments was registered"  # the later of two changes
             expect(lines(page)).to_have_count(3)
             expect(lines(page)).to_contain_text([author, failure, author])
             expect(lines(page)).to_contain_text(["put back", "TTL expired", "save connections"])
@@ -272,8 +275,8 @@ def test_an_incident_outlasts_its_leader_and_a_restore(
 
         def expect_a_later_write() -> None:
             """The open page shows it, so the page is current."""
-            maria.put("/v1/kv/db/later", body=b"1")
-            expect(lines(page).first).to_contain_text("db/later")
+            maria.put("/v1/kv/config/payments/later", body=b"1")
+            expect(lines(page).first).to_contain_text("config/payments/later")
 
         expect_the_incident()
         snapshot = admin.get("/v1/snapshot").body
@@ -290,7 +293,7 @@ def test_an_incident_outlasts_its_leader_and_a_restore(
             seconds=60,
         )
         visit(page, "nodes")
-        visit(page, "timeline?service=payments&prefix=db/&kind=check,key")
+        visit(page, "timeline?service=payments&prefix=config/payments/&kind=check,key")
         expect_the_incident()
         expect_a_later_write()
 

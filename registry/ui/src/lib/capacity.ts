@@ -11,7 +11,9 @@ export type Past = Pick<CheckState, "Since" | "Availability" | "Flapping">;
 /** `Output` is the reason if the check stands for maintenance. */
 export type CheckState = Api["CheckState"];
 export type ServiceState = Api["ServiceState"];
-export type Triage = Api["Triage"];
+export type Cause = Api["Cause"];
+export type Hint = Api["Hint"];
+export type Triage = Api["Diagnosis"];
 type History = Omit<Api["CheckHistoryObject"], "Since"> & Past;
 
 const keyOf = (check: { Node: string; CheckID: string }) => JSON.stringify([check.Node, check.CheckID]).toLowerCase();

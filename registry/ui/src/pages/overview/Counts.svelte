@@ -1,38 +1,37 @@
 <script lang="ts">
+  import type { Triage } from "../../lib/capacity";
   import { router } from "../../lib/router.svelte";
   import { language } from "../../lib/words";
-  import Icon, { type IconName } from "../../parts/Icon.svelte";
+  import Icon from "../../parts/Icon.svelte";
   import type { Summary } from "./state.svelte";
-  import type { Trouble } from "./troubles";
   import { t } from "./words";
 
   /** The totals, with the share of failing services and nodes. */
-  const { summary, found }: { summary: Summary; found: Trouble[] | null } = $props();
+  const { summary, triage }: { summary: Summary; triage: Triage | undefined } = $props();
 
-  const failing = (icon: IconName, tone: Trouble["tone"]) =>
-    (found ?? []).filter((each) => each.icon === icon && each.tone === tone).length;
+  /** For each failing service and node, whether it is down. */
+  const services = $derived(triage?.FailingServices.map((each) => !each.Healthy));
+  const nodes = $derived(triage?.FailingNodes.map((each) => each.Status === "critical"));
 
   const counts = $derived([
-    { page: "services", icon: "services", name: "services", count: summary.Services, healths: true },
-    { page: "services", icon: "copy", name: "instances", count: summary.Instances, healths: false },
-    { page: "nodes", icon: "nodes", name: "nodes", count: summary.Nodes, healths: true },
-    { page: "kv", icon: "kv", name: "keys", count: summary.Keys, healths: false },
+    { page: "services", icon: "services", name: "services", count: summary.Services, failing: services },
+    { page: "services", icon: "copy", name: "instances", count: summary.Instances, failing: undefined },
+    { page: "nodes", icon: "nodes", name: "nodes", count: summary.Nodes, failing: nodes },
+    { page: "kv", icon: "kv", name: "keys", count: summary.Keys, failing: undefined },
   ] as const);
 </script>
 
 <ul class="counts">
-  {#each counts as { page, icon, name, count, healths } (name)}
+  {#each counts as { page, icon, name, count, failing } (name)}
     <li>
       <a class="card" href={router.to(page)}>
         <span class="label"><Icon name={icon} size={16} />{t(name, { n: count })}</span>
         <strong>{count.toLocaleString(language)}{name === "keys" && summary.HasMoreKeys ? "+" : ""}</strong>
         <svg class="bar" viewBox="0 0 100 1" preserveAspectRatio="none" aria-hidden="true">
-          {#if healths && found && count}
-            {@const critical = (failing(page, "critical") / count) * 100}
-            {@const warning = (failing(page, "warning") / count) * 100}
+          {#if failing && count}
             <rect class="good" width="100" height="1" />
-            <rect class="warn" width={critical + warning} height="1" />
-            <rect class="bad" width={critical} height="1" />
+            <rect class="warn" width={(failing.length / count) * 100} height="1" />
+            <rect class="bad" width={(failing.filter(Boolean).length / count) * 100} height="1" />
           {/if}
         </svg>
       </a>

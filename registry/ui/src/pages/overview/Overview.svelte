@@ -31,7 +31,7 @@
 
 <div class="stack">
   <Headline {found} isPartial={isFiltered || now.areServersHidden} isKnown={now.isReady || found.length > 0} />
-  {#if now.summary}<Counts summary={now.summary} found={now.isReady ? found : null} />{/if}
+  {#if now.summary}<Counts summary={now.summary} {triage} />{/if}
   {#if isEmpty && !found.length}
     <div class="card"><Notice icon="services" title={t("firstSteps")}>{t("firstStepsAbout")}</Notice></div>
   {/if}

@@ -1,6 +1,6 @@
 /** Lists problems, most urgent first, recoveries and maintenance, each with a link to its page. */
 
-import type { CheckState, ServiceState, Triage } from "../../lib/capacity";
+import type { Cause, CheckState, Hint, ServiceState, Triage } from "../../lib/capacity";
 import { GOSSIP_CHECK } from "../../lib/catalog";
 import { grouped } from "../../lib/groups";
 import { downAbout, logText, warningsOf } from "../../lib/log";
@@ -23,28 +23,70 @@ export interface Trouble {
   /** The last change of its status. */
   since?: string | null | undefined;
   lines: { id: string; name: string; text: string }[];
+  hint?: Hint | null | undefined;
   /** What to do. With it, the lines are shown in full. */
   remedy?: string;
 }
 
 export function troubles(now: Now): Trouble[] {
   const servers = fromServers(now);
-  const isNamed = (check: CheckState) => isGone(check) && servers.some((trouble) => trouble.title === check.Node);
-  const { FailingServices = [], FailingNodes = [] } = now.triage.value ?? {};
-  const failing = [...FailingServices.map(ofService), ...FailingNodes.filter((each) => !isNamed(each)).map(ofNode)];
+  const causes = now.triage.value ? causesOf(now.triage.value) : [];
+  // A failed server has one row, which also lists the services that it ran.
+  const isNodeOf = (server: Trouble, cause: Trouble) => cause.id === `node:${server.title}`;
+  for (const server of servers) server.lines.push(...(causes.find((cause) => isNodeOf(server, cause))?.lines ?? []));
   const findings = fromFindings(now, servers.length > 0);
   return [
     ...findings.filter((each) => each.tone === "critical"),
     ...servers,
     ...differences(now),
-    ...failing.filter((each) => each.tone === "critical"),
+    ...causes.filter((cause) => !servers.some((server) => isNodeOf(server, cause))),
     ...(servers.length ? [] : unknownHealth(now)),
     ...findings.filter((each) => each.tone === "warning"),
-    ...failing.filter((each) => each.tone !== "critical").map((each): Trouble => ({ ...each, tone: "warning" })),
     ...unsafeEngine(now),
     ...waiting(now),
   ];
 }
+
+/** One row for each cause, in the order and with the severity that the server has given it. */
+export function causesOf({ Causes, FailingServices }: Triage): Trouble[] {
+  const states = new Map(FailingServices.map((each) => [each.Name, each]));
+  return Causes.map((cause) => ({
+    ...describe(cause, states.get(cause.Name)),
+    id: `${cause.Kind}:${cause.Name}`,
+    tone: cause.Severity as Trouble["tone"],
+    since: cause.Since,
+    hint: cause.Hint,
+  }));
+}
+
+function describe(cause: Cause, service: ServiceState | undefined): Omit<Trouble, "id" | "tone"> {
+  const { Kind, Name, Check, Hint, Services } = cause;
+  const harm = Services.map((each) => ({ id: `service:${each.Name}`, name: each.Name, text: capacity(each) }));
+  const notes = harm.length ? [t("affected", { n: harm.length })] : [];
+  if (Kind === "zone") {
+    const address = router.to("nodes", "", { health: "critical" });
+    return { icon: "nodes", title: t("zone", { name: Name }), about: t("nodesDown", { n: cause.NodeCount }), address, notes, lines: harm };
+  }
+  if (Kind === "node") {
+    const node = ofNode(Check);
+    return { ...node, notes: [...(node.notes ?? []), ...notes], lines: [...node.lines, ...harm] };
+  }
+  if (Kind === "release" && Hint) {
+    const release = String(Hint.Release);
+    const address = router.to("applications", Hint.App, { tab: "releases", release });
+    return { icon: "applications", title: t("release", { release }), about: notes.join(), address, lines: [line(Check), ...harm] };
+  }
+  const address = router.to("services", Name);
+  return { icon: "services", title: Name, about: harm[0]?.text ?? "", address, notes: service ? notesOf(service) : [], lines: [line(Check)] };
+}
+
+const capacity = ({ Healthy, Instances }: Pick<ServiceState, "Healthy" | "Instances">) => catalogText("capacity", { healthy: Healthy, n: Instances });
+
+const notesOf = (service: ServiceState): string[] => [
+  ...(service.Warning ? [t("withWarning", { n: service.Warning })] : []),
+  ...(service.Maintenance ? [t("inMaintenance", { n: service.Maintenance })] : []),
+  ...(service.Flapping ? [catalogText("flapping")] : []),
+];
 
 export const planned = (triage: Triage): Trouble[] => [...triage.ServicesInMaintenance.map(ofService), ...triage.NodesInMaintenance.map(ofNode)];
 
@@ -115,7 +157,7 @@ function ofNode(check: CheckState): Trouble {
     tone: check.Status as Trouble["tone"],
     icon: "nodes",
     title: check.Node,
-    about: isGone(check) ? t("gone") : isFailing ? t("failingNode") : t("node"),
+    about: isGone(check) ? t("gone") : isFailing ? t("failingNode") : t(check.Status === "maintenance" ? "plannedNode" : "node"),
     notes: check.Flapping ? [catalogText("flapping")] : [],
     since: check.Since,
     address: router.to("nodes", check.Node),
@@ -129,12 +171,8 @@ function ofService(service: ServiceState): Trouble {
     tone: service.Status as Trouble["tone"],
     icon: "services",
     title: service.Name,
-    about: catalogText("capacity", { healthy: service.Healthy, n: service.Instances }),
-    notes: [
-      ...(service.Warning ? [t("withWarning", { n: service.Warning })] : []),
-      ...(service.Maintenance ? [t("inMaintenance", { n: service.Maintenance })] : []),
-      ...(service.Flapping ? [catalogText("flapping")] : []),
-    ],
+    about: capacity(service),
+    notes: notesOf(service),
     since: service.Since,
     address: router.to("services", service.Name),
     lines: service.Cause ? [line(service.Cause)] : [],

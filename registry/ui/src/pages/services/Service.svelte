@@ -1,7 +1,7 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { offer } from "../../lib/actions.svelte";
-  import { Histories } from "../../lib/capacity";
+  import { Histories, type ServiceState, type Triage } from "../../lib/capacity";
   import { agent } from "../../lib/agent.svelte";
   import { get } from "../../lib/api";
   import { isOfServers, type Instance } from "../../lib/catalog";
@@ -9,6 +9,7 @@
   import { textFilter } from "../../lib/filter";
   import { HEALTHS, worst } from "../../lib/health";
   import { Marks } from "../../lib/marks";
+  import { Reloaded } from "../../lib/reloaded.svelte";
   import { router } from "../../lib/router.svelte";
   import { collator } from "../../lib/shown";
   import { attempt } from "../../lib/toasts.svelte";
@@ -32,9 +33,11 @@
   import { covering, Overrides, zoneOf } from "../../parts/overrides/overrides.svelte";
   import Panels from "../../parts/Panels.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
+  import TroubleList from "../overview/TroubleList.svelte";
+  import { causesOf } from "../overview/troubles";
   import { followWithTimeline } from "../timeline/feed.svelte";
   import Section, { catalogFeed } from "../timeline/Section.svelte";
-  import { idOf, lastChange, pastOfAll, rowOf } from "./instance";
+  import { idOf, lastChange, rowOf } from "./instance";
   import InstanceDetails from "./InstanceDetails.svelte";
   import InstanceLine from "./InstanceLine.svelte";
   import Reach, { curlLine, dnsName } from "./Reach.svelte";
@@ -45,7 +48,10 @@
   const marks = new Marks();
   // The component is created again for each service.
   const topic = untrack(() => `service:${name}`);
-  const histories = new Histories({ service: untrack(() => name) });
+  const subject = { service: untrack(() => name) };
+  const histories = new Histories(subject);
+  const judged = new Reloaded(() => get<ServiceState[]>("/v1/internal/ui/health/services", subject));
+  const triage = new Reloaded(() => get<Triage>("/v1/internal/ui/health/triage", subject));
   const overrides = new Overrides(untrack(() => name));
   const { service } = followWithTimeline<{ service: Instance[] }>({ service: topic }, { onConnect: reload, onChange: mark });
   const timeline = catalogFeed(() => ({ service: name }));
@@ -62,7 +68,8 @@
   );
   const first = $derived(rows[0]?.instance.Service);
   const covers = $derived(covering(rows.map(({ instance: { Node, Service } }) => ({ Node: Node.Node, Zone: zoneOf(Service, Node) }))));
-  const past = $derived(pastOfAll(rows, histories));
+  const past = $derived(judged.value?.[0]);
+  const causes = $derived(triage.value ? causesOf(triage.value) : []);
   const healthy = $derived(rows.filter((row) => row.health !== "critical" && row.health !== "maintenance").length);
   const fitting = $derived.by(() => {
     const fits = textFilter();
@@ -92,8 +99,7 @@
   ]);
 
   function reload(): void {
-    histories.reload();
-    overrides.reload();
+    for (const each of [histories, judged, triage, overrides]) each.reload();
   }
 
   function mark(_topic: string, _key: string, value: unknown): void {
@@ -124,9 +130,10 @@
       <strong>{catalogText("capacity", { healthy, n: rows.length })}</strong>
       <span class="faint"><Since {past} /></span>
       <Flapping {past} />
-      <span class="push"><Availability share={past.Availability} isLabelled /></span>
+      <span class="push"><Availability share={past?.Availability} isLabelled /></span>
     </p>
     <HealthBar healths={rows.map((row) => row.health)} />
+    {#if causes.length}<TroubleList title={t("causes")} found={causes} step={3} />{/if}
     <div class="row">
       <HealthFilter healths={fitting.map((row) => row.health)} />
       <TextFilter label={t("searchInstances")} />

@@ -32,14 +32,15 @@
   const states = $derived(new Map(judged.value?.map((each) => [each.Name.toLowerCase(), each])));
   const { services } = follow<{ services: Summary }>({ services: "services" }, { onConnect: judged.reload, onChange: judged.reload });
 
-  const healthyShare = ({ state }: Row) => (state ? state.Healthy / state.Instances : 1);
-  const failed = ({ state }: Row) => state?.Critical ?? 0;
+  /** The server ranks the services that have lost an instance. */
+  const ranks = $derived(new Map(judged.value?.filter((each) => each.Healthy < each.Instances).map((each, at) => [each, at])));
+  const rank = ({ state }: Row) => (state && ranks.get(state)) ?? ranks.size;
   const availability = ({ state }: Row) => state?.Availability ?? 1;
 
   const byHealth: Column<Row> = {
     id: "health",
     title: t("health"),
-    compare: (a, b) => HEALTHS.indexOf(a.health) - HEALTHS.indexOf(b.health) || healthyShare(a) - healthyShare(b) || failed(b) - failed(a),
+    compare: (a, b) => HEALTHS.indexOf(a.health) - HEALTHS.indexOf(b.health) || rank(a) - rank(b),
   };
   const byName: Column<Row> = { id: "name", title: t("name"), compare: (a, b) => collator.compare(a.service.Name, b.service.Name) };
   const byInstances: Column<Row> = { id: "instances", title: t("instances"), compare: (a, b) => a.service.InstanceCount - b.service.InstanceCount };

@@ -1,4 +1,3 @@
-import type { Histories, Past } from "../../lib/capacity";
 import { metaOf, endpoint, healthOfInstance, type Instance } from "../../lib/catalog";
 import { searchable } from "../../lib/filter";
 import type { Health } from "../../lib/health";
@@ -30,15 +29,3 @@ export function rowOf(instance: Instance): Row {
 
 export const lastChange = ({ Service, Checks }: Instance): number =>
   Math.max(Service.ModifyIndex, ...Checks.map((each) => each.ModifyIndex));
-
-/** The past of a service, whose worst row is the first: the latest change among such rows, and the average availability. */
-export function pastOfAll(rows: readonly Row[], histories: Histories): Past {
-  const pasts = rows.map((row) => ({ ...histories.ofInstance(row.instance.Checks), health: row.health }));
-  const times = pasts.filter((each) => each.health === rows[0]?.health).map((each) => each.Since ?? "");
-  const shares = pasts.flatMap((each) => each.Availability ?? []);
-  return {
-    Since: times.sort().at(-1) || null,
-    Availability: shares.length ? shares.reduce((sum, each) => sum + each) / shares.length : null,
-    Flapping: pasts.some((each) => each.Flapping && each.health !== "maintenance"),
-  };
-}

@@ -3,7 +3,8 @@
   import Ago from "../../parts/Ago.svelte";
   import Details from "./Details.svelte";
   import { duration } from "./durations";
-  import { nameOf, namesOf, subjectOf, summaryOf, timeOf, type Row } from "./entries";
+  import { nameOf, namesOf, summaryOf, timeOf, type Row } from "./entries";
+  import Hint from "./Hint.svelte";
   import Sign from "./Sign.svelte";
   import { t } from "./words";
 
@@ -14,6 +15,8 @@
   const lastMs = $derived(timeOf(row.last));
   const author = $derived(nameOf(row.last.Author));
   const gapMs = $derived(before ? firstMs - timeOf(before.last) : 0);
+  /** A burst of several services shows hints only when it is open, each beside its failure. */
+  const hinted = $derived(row.entries.every((each) => each.Service === row.last.Service) ? row.entries.find((each) => each.Hint) : undefined);
   let isOpen = $state(false);
 </script>
 
@@ -42,15 +45,15 @@
         </summary>
         {#if isOpen}
           {#each row.entries.toReversed() as entry (entry.ID)}
-            <div class="part"><time class="faint" datetime={entry.Time}>{clock(timeOf(entry))}</time><div><Details {entry} /></div></div>
+            <div class="part">
+              <time class="faint" datetime={entry.Time}>{clock(timeOf(entry))}</time>
+              <div><Details {entry} />{#if entry.Hint}<Hint hint={entry.Hint} since={entry.Time} />{/if}</div>
+            </div>
           {/each}
         {/if}
       </details>
     {/if}
-    {#if row.edit}
-      {@const facts = { time: duration(firstMs - timeOf(row.edit)), author: nameOf(row.edit.Author), key: subjectOf(row.edit).name }}
-      <p class="after small">{t(facts.author ? "afterEdit" : "afterChange", facts)}</p>
-    {/if}
+    {#if !isOpen && hinted?.Hint}<Hint hint={hinted.Hint} since={hinted.Time} />{/if}
   </div>
   {#if gapMs >= 1000}<small class="gap faint">{t("gap", { time: duration(gapMs) })}</small>{/if}
 </li>
@@ -63,7 +66,6 @@
   .rail { margin: -0.5rem 0; padding-top: 0.5rem; background: linear-gradient(var(--line), var(--line)) center / 1px 100% no-repeat; }
   .what { padding-top: 0.12rem; overflow-wrap: anywhere; }
   .gap { padding-top: 0.25rem; text-align: right; font-variant-numeric: tabular-nums; }
-  .after { width: fit-content; margin-top: 0.25rem; padding: 0.05rem 0.5rem; border-radius: 6px; color: var(--accent); background: var(--accent-bg); font-weight: 550; }
   summary { cursor: pointer; }
   summary b { margin-right: 0.3rem; color: var(--text); font-weight: 600; }
   summary span { display: block; }

@@ -97,16 +97,11 @@ export interface Row {
   /** Oldest first. */
   entries: Entry[];
   last: Entry;
-  /** For a failure, the last change of a key shortly before it. */
-  edit?: Entry;
 }
 
 /** A burst has at least so many entries of one author, with at most this pause between two. */
 const BURST_MIN = 4;
 const BURST_PAUSE_MS = 2000;
-
-/** A failure names the change of a key up to this long before it. */
-const EDIT_AGE_MS = 5 * 60_000;
 
 /** An agent that starts registers services and reports their checks by turns. That is one burst. */
 const sourceOf = (entry: Entry) => `${entry.Kind === "check" ? "catalog" : groupOf(entry)} ${JSON.stringify(entry.Author)}`;
@@ -120,16 +115,9 @@ export function rowsOf(entries: Entry[]): Row[] {
     if (continues) runs.at(-1)!.push(entry);
     else runs.push([entry]);
   });
-  let edit: Entry | undefined;
   return runs
     .flatMap((run) => (run.length >= BURST_MIN ? [run] : run.map((entry) => [entry])))
-    .map((run) => {
-      const [first, last] = [run[0]!, run.at(-1)!];
-      if (toneOf(last) === "edit" && !last.Count) edit = last;
-      const fails = run.every((entry) => ["bad", "warn"].includes(toneOf(entry)));
-      const isNear = edit && timeOf(first) - timeOf(edit) <= EDIT_AGE_MS;
-      return { id: first.ID, entries: run, last, edit: fails && isNear ? edit : undefined };
-    });
+    .map((run) => ({ id: run[0]!.ID, entries: run, last: run.at(-1)! }));
 }
 
 /** "Service registered × 30, Check critical × 2". */
