@@ -128,7 +128,7 @@ def test_one_edits_another_approves_and_the_instances_decide(
     rewrite(ada, path, PRICING[path].replace("EUR", "pounds"))
     expect(ada.get_by_role("alert")).to_contain_text("at /currency")
     expect(ada.locator(".cm-mistake")).to_have_text("currency: pounds")
-    inspect(ada, "edit")
+    inspect(ada, "edit-files")
 
     propose("GBP")
     expect(row(ada.get_by_role("dialog"), "Step 1")).to_contain_text("pricing-1")
