@@ -836,7 +836,7 @@ class RolloutJudge(msgspec.Struct, frozen=True, kw_only=True):
 
     `judge(context, step)` is async, and returns a `StepVerdict` about a `RolloutStep`, or None for
     an application that it does not judge. It is called at the start of each bake, every
-    `interval_s`, and after the bake. A fail takes the release back at once. The step ends only with
+    `interval_s`, and after the bake. A fail rolls the release back at once. The step ends only with
     a pass from a call after its bake.
 
     The rollout is held if the judge raises, needs more than 30 seconds, still says "wait" after the

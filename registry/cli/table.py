@@ -116,7 +116,7 @@ COMMANDS = {
     "plugins info": ("plugins", "Show details of a plugin"),
     "plugins list": ("plugins", "List an agent's plugins"),
     "plugins new": ("new_plugin", "Create a new plugin package"),
-    "release abort": ("release.rollouts", "End a rollout, and take its release back"),
+    "release abort": ("release.rollouts", "End a rollout, and roll its release back"),
     "release apply": ("release.making", "Write a directory of configuration as one release"),
     "release approve": ("release.rollouts", "Approve somebody else's release"),
     "release diff": ("release.reading", "Compare two releases"),

@@ -242,7 +242,7 @@ def test_rollouts_are_followed_paused_aborted_and_promoted(
     press(card, "Abort")
     expect(card).to_be_hidden()
     verdict = main.get_by_role("region", name="Last rollout")
-    expect(verdict).to_contain_text(f"Release {number} was taken back")
+    expect(verdict).to_contain_text(f"Release {number} was rolled back")
     expect(verdict.get_by_role("group", name="Step 1")).to_contain_text("too many connections")
     page.set_viewport_size(WIDE)
     inspect_page(page, "verdict", take_picture)

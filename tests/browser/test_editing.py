@@ -145,9 +145,9 @@ def test_one_edits_another_approves_and_the_instances_decide(
     assert running(admin) == [first, first]
     press(bob, "Approve")
     verdict = ada.get_by_role("region", name="Last rollout")
-    for text in f"Release {first + 1} was taken back", "pricing-1", "check raised KeyError":
+    for text in f"Release {first + 1} was rolled back", "pricing-1", "check raised KeyError":
         expect(verdict).to_contain_text(text)
-    take_picture(ada, "edit-taken-back")
+    take_picture(ada, "edit-rolled-back")
     wait_for(admin, first)
 
     press(ada, f"Continue from release {first + 1}")

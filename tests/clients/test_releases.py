@@ -257,7 +257,7 @@ class Fleet(NamedTuple):
         self.wait(has_ended, "the end of the rollout")
         return self.site.agent.ok(line)
 
-    def takes_back(self, pool: str, reason: str, grace: str = "1s") -> None:
+    def rolls_back(self, pool: str, reason: str, grace: str = "1s") -> None:
         bad = self.roll_out(
             {"shop-eu.yml": f"db: {{pool: {pool}}}"}, self.size - 1, Bake="1h", Grace=grace
         )
@@ -298,7 +298,7 @@ def test_rollouts_to_spring(spring_application: Path, site: Site) -> None:
     with fleet_of(site, commands) as fleet:
         urls = [f"http://127.0.0.1:{each}/actuator/health/readiness" for each in ports]
         fleet.wait(lambda: all(fleet.client.get(it).is_success for it in urls), "readiness")
-        fleet.takes_back("many", "failed a check")
+        fleet.rolls_back("many", "failed a check")
         fleet.completes(CHANGE, serving_min=2)
 
 
@@ -332,7 +332,7 @@ def test_rollouts_to_gunicorn(site: Site, tmp_path: Path) -> None:
         for port, more in zip(free_ports(2), ([], ["--preload"]), strict=True)
     ]
     with fleet_of(site, commands) as fleet:
-        fleet.takes_back("many", "failed a check")
+        fleet.rolls_back("many", "failed a check")
         fleet.completes(CHANGE, serving_min=2)
 
 
@@ -358,8 +358,8 @@ def test_rollouts_to_programs_that_restart(site: Site, monkeypatch: pytest.Monke
     with fleet_of(
         site, [[*sidecar, f"-port={it}", *program, str(it)] for it in free_ports(5)]
     ) as fleet:
-        fleet.takes_back("many", "rejected it", grace="1h")
-        fleet.takes_back("0", "failed a check")
+        fleet.rolls_back("many", "rejected it", grace="1h")
+        fleet.rolls_back("0", "failed a check")
         # One restarts at a time, but a round of requests can meet two restarts.
         fleet.completes(CHANGE, serving_min=3)
         fleet.completes(CHANGE | {"shop.xml": "<unread/>"}, serving_min=5)

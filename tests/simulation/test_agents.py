@@ -85,7 +85,7 @@ def test_views_pass_a_lagging_server_and_show_no_hidden_row() -> None:
     simulate(options, "--until", "rows hidden from a view", "lagging server passed")
 
 
-ROLLOUTS = ("good releases completed", "fatal releases taken back", "releases withdrawn")
+ROLLOUTS = ("good releases completed", "fatal releases rolled back", "releases withdrawn")
 
 
 def test_fleets_keep_good_releases_and_lose_the_others() -> None:

@@ -1,4 +1,4 @@
-"""Takes a release back if Prometheus shows that its instances do worse than the others."""
+"""Rolls a release back if Prometheus shows that its instances do worse than the others."""
 
 from __future__ import annotations
 

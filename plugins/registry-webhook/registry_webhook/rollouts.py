@@ -26,7 +26,7 @@ WORDS = {
     "running": "began its rollout",
     "step": "moved on",
     "held": "is held",
-    "aborted": "was taken back",
+    "aborted": "was rolled back",
 }
 
 _CURSOR, _KINDS = "cursor", ("release",)

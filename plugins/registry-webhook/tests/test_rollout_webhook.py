@@ -42,7 +42,7 @@ def test_templates() -> None:
         assert settings.safe_url == "h"
         return json.loads(settings.body(rollouts.event_of(entry, "dc1")))
 
-    text = 'dc1: release 7 of web was taken back: "$ID" <\u200b!here> @\u200ball'
+    text = 'dc1: release 7 of web was rolled back: "$ID" <\u200b!here> @\u200ball'
     assert body("chat") == {"text": text}
     assert body('{"a": [{"b": "$Application#$Release"}, 1]}') == {"a": [{"b": "web#7"}, 1]}
     assert body("")["Reason"] == entry.reason

@@ -38,7 +38,7 @@ class LastGood:
         return None
 
     def save(self, result: Result) -> None:
-        if result.is_canary:  # it may be taken back while we are down
+        if result.is_canary:  # it may be rolled back while we are down
             return
         if result.has_secrets and not self._keeps_secrets:
             self._say("the configuration has secrets, so only -cache=secrets would keep a copy")

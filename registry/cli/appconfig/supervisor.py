@@ -32,7 +32,7 @@ KEYBOARD = signals_named("INT", "QUIT")
 ENDING = signals_named("INT", "QUIT", "TERM")
 
 #: How long a program that a rollout has ended waits for the former release.
-TAKE_BACK_S = 30.0
+ROLL_BACK_S = 30.0
 
 #: Exit statuses, as in shells.
 NOT_FOUND, NOT_EXECUTABLE = 127, 126
@@ -132,21 +132,21 @@ class Supervisor:
                 is_done = status == 0 and self._newest is first  # a job that met no change
                 if self._is_ending or is_done:
                     return status
-                if self._kill_at is None and not self._is_taken_back(status):
+                if self._kill_at is None and not self._is_rolled_back(status):
                     return status
                 self._kill_at = None
                 program = self._start(self._newest)
 
-    def _is_taken_back(self, status: int) -> bool:
+    def _is_rolled_back(self, status: int) -> bool:
         """Reject a release that is being rolled out, and wait for another configuration.
 
         If the sidecar ended too, the rollout would take that for scaling in, and try the next one.
         """
         if not (self._newest.is_canary and self._on_failure):
             return False
-        release, deadline = self._newest.release, time.monotonic() + TAKE_BACK_S
+        release, deadline = self._newest.release, time.monotonic() + ROLL_BACK_S
         reason = f"release {release} is rejected: the program has exited with status {status}"
-        self._say(f"{reason}; waiting for it to be taken back")
+        self._say(f"{reason}; waiting for it to be rolled back")
         self._on_failure(reason, release)
         with suppress(Empty):
             while True:

@@ -20,7 +20,7 @@ _SUBJECTS = {
     "override": 'override "{}"',
     "maintenance": "maintenance of {}",
 }
-_RELEASE_STATES = {"running": " (still rolling out)", "aborted": " (since taken back)"}
+_RELEASE_STATES = {"running": " (still rolling out)", "aborted": " (since rolled back)"}
 
 
 def read_diagnosis(reader: Reader, service: str = "") -> Diagnosis | None:

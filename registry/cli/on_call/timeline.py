@@ -46,7 +46,7 @@ _OF_RELEASES = {
     "running": "began its rollout",
     "step": "moved on",
     "held": "is held",
-    "aborted": "was taken back",
+    "aborted": "was rolled back",
 }
 
 

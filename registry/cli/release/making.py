@@ -27,7 +27,7 @@ from registry.values.goflags import Flag, switch
 HAS_CHANGES: Final = 2
 
 _APP = Flag("app", "Only this application.", repeat=True, metavar="name")
-_RETRY = switch("retry", "Allow changes that were taken back before.")
+_RETRY = switch("retry", "Allow changes that were rolled back before.")
 _MESSAGE = Flag("m", "Why the release is made, for its list and the timeline.", default="")
 _BASE = Flag("base", "Refuse after any change since the plan with this base.", default="")
 _FORCE = switch("force", "Change _shared even if that breaks other applications.")
@@ -99,8 +99,8 @@ def apply(call: Invocation) -> int:
     The release replaces the files of each application in the directory. Other applications and
     secrets stay as they are. An override stays until the files have its value.
 
-    Its instances get it step by step, and it is taken back if their checks fail. The command waits
-    for that. Its exit status is 3 if the release was taken back, and 4 if it needs approval or was
+    Its instances get it step by step, and it is rolled back if their checks fail. The command waits
+    for that. Its exit status is 3 if the release was rolled back, and 4 if it needs approval or was
     paused.
 
     $ registry release apply config/ -m "Raise the pool size"

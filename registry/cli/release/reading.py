@@ -46,7 +46,8 @@ def _row(release: Any) -> list[str]:
     author = author_text(release.get("Author", {}))
     changed = names_text(release["Changed"])
     message = screen.excerpt(release["Message"])
-    state = release["State"] + ", purged" * release.get("Purged", False)
+    state = "rolled back" if release["State"] == "aborted" else release["State"]
+    state += ", purged" * release.get("Purged", False)
     return [str(release["Number"]), state, time, changed, author, message]
 
 

@@ -42,7 +42,7 @@ def _duration_flag(name: str, about: str) -> Flag:
 
 
 FLAGS: Final = (
-    switch("now", "Skip the rollout: all instances get it at once, and nothing takes it back."),
+    switch("now", "Skip the rollout: all instances get it at once, and nothing rolls it back."),
     Flag(
         "steps",
         "Such as 3, 25%, tag:NAME, zone:NAME, profile:NAME or id:NAME; default 1,25%,all.",
@@ -149,7 +149,7 @@ def _print_result(rollout: Any) -> None:
         screen.say(f"Release {number} is not complete yet. {ways}.")
         return
     if state == "aborted":
-        screen.say(f"Release {number} was taken back: {rollout['Reason']}", screen.RED)
+        screen.say(f"Release {number} was rolled back: {rollout['Reason']}", screen.RED)
     else:
         screen.say(f"Success! Release {number} is {state}: {rollout['Reason']}")
     for each in rollout["Instances"][:_NAMES_MAX]:
@@ -196,7 +196,7 @@ def _read(call: Invocation, number: int, index: int, wait_s: int) -> tuple[Any, 
 
 @command("release wait [options] NUMBER", FORMAT, flags_anywhere=True)
 def wait(call: Invocation) -> int:
-    """Waits until a rollout has ended. The exit status is 0 if it is promoted, and 3 if aborted."""
+    """Waits until a rollout has ended. The exit status is 3 if the release was rolled back."""
     number = release_number(call.only_argument("NUMBER"))
     return follow(call, number, waits=True, outwaits_people=True)
 
@@ -216,12 +216,12 @@ def abort(call: Invocation) -> None:
 
     $ registry release abort 42 -m "Too slow"
     """
-    _steer(call, "abort", "aborted")
+    _steer(call, "abort", "rolled back")
 
 
 @command("release pause [options] NUMBER", _REASON, FORMAT, flags_anywhere=True)
 def pause(call: Invocation) -> None:
-    """Pauses a rollout. A failure still takes it back."""
+    """Pauses a rollout. A failure still rolls it back."""
     _steer(call, "pause", "paused")
 
 

@@ -16,7 +16,7 @@ METRICS = (
     gauge(
         "release.last_taken_back",
         "seconds",
-        "When a rollout last took its release back by itself, since 1970; or 0.",
+        "When a rollout last rolled its release back by itself, since 1970; or 0.",
         "datacenter",
     ),
 )

@@ -127,7 +127,7 @@ class Oracle:
         self._lasting = [it for it in self._lasting if not it.is_removed and site.sees(it)]
         if site.now_s > self._deadline_s() and (holders := self.holders):
             self._fail(
-                "not taken back",
+                "not rolled back",
                 f"{holders[:5]} have it; harmed: {list(self._harmed_s.items())[:5]}",
             )
 
@@ -149,12 +149,14 @@ class Oracle:
         if holders and (lacking := [each for each in self._lasting if each not in holders]):
             self._fail("half a rollout", f"{holders[:5]} have it, but not {lacking[:5]}")
         if holders and (self._must_go_back or self.withdrawn_s < math.inf):
-            self._fail("not taken back", f"it has stayed on {holders[:5]}")
+            self._fail("not rolled back", f"it has stayed on {holders[:5]}")
         if self.withdrawn_s < math.inf:
             note("releases withdrawn")
         elif self.poison and self._harmed_s:
             note(
-                "fatal releases within the known limits" if holders else "fatal releases taken back"
+                "fatal releases within the known limits"
+                if holders
+                else "fatal releases rolled back"
             )
             if self._shows_in_first_step:
                 note("fatal releases stopped in the first step")

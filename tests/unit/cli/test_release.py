@@ -247,9 +247,9 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
     waited = registry("release", "wait", str(first + 2))
     assert (waited.status, waited.out.splitlines()[0]) == (
         3,
-        f"Release {first + 2} was taken back: too slow",
+        f"Release {first + 2} was rolled back: too slow",
     )
-    assert "aborted" in registry("release", "list", "-app=tried").out.splitlines()[1]
+    assert "rolled back" in registry("release", "list", "-app=tried").out.splitlines()[1]
 
     apply(4, "-now")
     assert registry("appconfig", "render", "-app=tried", "-instance=tried", "-report").status == 0

@@ -48,7 +48,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     drops_overrides: bool = False
     is_forced: bool = False  # whether `_shared` may break other applications
     restores_secrets: bool = False  # in a rollback
-    is_retry: bool = False  # whether it may have changes that were taken back
+    is_retry: bool = False  # whether it may have changes that were rolled back
     is_immediate: bool = False  # whether it skips the rollout
     terms: Terms | None = None  # over those of the manifest
 

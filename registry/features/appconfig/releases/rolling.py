@@ -159,14 +159,14 @@ class RolloutPlanner:
         )
 
     def withdrawn_errors(self) -> Iterator[str]:
-        """Files that still have what was taken back are most likely an accident."""
+        """Files that still have what was rolled back are most likely an accident."""
         if not self.proposal.upload or self.proposal.is_retry:
             return
         again = (each for each in self.repeated if each[0] not in self.plan.aborts)
         for number, own in grouped(again, lambda each: each[0]).items():
             names = [app for _, app in own if may_list(self.permissions, app)] or [SHARED]
             yield (
-                f"release {number} was taken back, and the files still have its changes of "
+                f"release {number} was rolled back, and the files still have its changes of "
                 f"{', '.join(names[:5])}: revert them, choose other applications with -app, "
                 "or try them again with -retry"
             )

@@ -77,7 +77,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
 
     A file that the servers have may be in `Digests`. `Only` names the applications to take, and
     `Profiles` the profiles. `Force` lets `_shared` break applications that are not in the release.
-    `Now` skips the rollout. `Retry` allows changes that were taken back. With `Secrets`, a
+    `Now` skips the rollout. `Retry` allows changes that were rolled back. With `Secrets`, a
     rollback also returns to the secrets of that time.
     """
 

@@ -1,4 +1,4 @@
-"""Rollouts: a release goes to its instances step by step, and is taken back if they fail.
+"""Rollouts: a release goes to its instances step by step, and is rolled back if they fail.
 
     records     a rollout, and the trial of each instance that has got it. Start here
     fleet       the instances of an application, as the catalog and their reports show them

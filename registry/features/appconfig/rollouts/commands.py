@@ -144,7 +144,7 @@ class PromoteRollout(RolloutCommand, tag="config-rollout-promote", frozen=True, 
 
 
 class PauseRollout(RolloutCommand, tag="config-rollout-pause", frozen=True, kw_only=True):
-    """Take no further instance. A failure still takes the release back."""
+    """Take no further instance. A failure still rolls the release back."""
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         if not rollout.is_paused:

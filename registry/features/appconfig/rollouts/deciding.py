@@ -274,7 +274,7 @@ def _take_joiners(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -
 
 
 def _awaits_recovery(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> bool:
-    """Instances may still be restarting, as after a release that was just taken back."""
+    """Instances may still be restarting, as after a release that was just rolled back."""
     following = [each for each in groups if each.sample.follows]
     services = grouped(following, lambda each: fold(each.sample.service)).values()
     if rollout.step or not any(map(is_weakened, (*services, *([each] for each in following)))):

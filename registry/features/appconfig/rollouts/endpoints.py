@@ -199,7 +199,7 @@ async def abort(request: ApiRequest) -> None:
 
 @routes.put("/v1/release/pause/", *CHANGING)
 async def pause(request: ApiRequest) -> None:
-    """Give a release to no further instance. A failure still takes it back.
+    """Give a release to no further instance. A failure still rolls it back.
 
     It needs the permissions of an abort.
     """

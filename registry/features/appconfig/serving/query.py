@@ -144,7 +144,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         index = max(release.modify_index, taken.modify_index)
         is_shared = release.is_open or 0 < self.rollout == release.rollout
         is_canary = is_shared or self._is_among(reader, taken)
-        # A restored rollout may have been taken back since. The leader is about to abort it.
+        # A restored rollout may have been rolled back since. The leader is about to abort it.
         is_canary = is_canary and release.modify_index >= last_indexes(reader).floor
         revisions = served_revisions(reader, self.app, is_canary=is_canary)
         find = self._file if self.file else self._sources

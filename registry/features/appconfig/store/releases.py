@@ -58,11 +58,11 @@ class Release(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     size_bytes: int = 0
     state: str = APPLIED
     reason: str = ""  # why it was promoted or aborted
-    failed_ms: int = 0  # when the leader, and no person, has taken it back
+    failed_ms: int = 0  # when the leader, and no person, has rolled it back
     is_purged: bool = False  # whether its files were erased
     #: By application, the fingerprints of some of the changes of its merged configurations.
     changes: dict[str, tuple[int, ...]] = {}
-    withdrawn: tuple[str, ...] = ()  # the applications whose changes were taken back
+    withdrawn: tuple[str, ...] = ()  # the applications whose changes were rolled back
 
     @property
     def applications(self) -> tuple[str, ...]:

@@ -76,7 +76,7 @@
   async function undo(wanted: Target): Promise<void> {
     const number = String(wanted.release.Number);
     const plan = await planRollback(wanted);
-    // After a release was taken back, this would also undo the good one before it.
+    // After a release was rolled back, this would also undo the good one before it.
     if (newest?.State === "aborted" || wanted.app === SHARED || !plan.Changed.length || [plan.Errors, plan.Warnings, plan.Aborts].some((each) => each.length)) {
       target = wanted;
       return;

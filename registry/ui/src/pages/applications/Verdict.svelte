@@ -14,7 +14,7 @@
 
 <section class={["card", { hasFailed }]} aria-label={t("lastRollout")}>
   <details class="inside" open={hasFailed}>
-    <summary><h2>{t(hasFailed ? "takenBack" : "rolledOut", { number: String(number) })}</h2>: {release.Reason}</summary>
+    <summary><h2>{t(hasFailed ? "wasRolledBack" : "rolledOut", { number: String(number) })}</h2>: {release.Reason}</summary>
     <div class="stack">
       <p class="row">{#if release.Message}<q>{release.Message}</q>{/if}<a href={releaseAddress(app, number)}>{t("showChanges")}</a></p>
       {#await ended then { value }}<Evidence {app} rollout={value} />{:catch problem}<p class="faint">{problem.message}</p>{/await}

@@ -79,7 +79,7 @@ def next_decision(
         ([trial(SILENT, health=CRITICAL)] + [trial(SILENT)] * 10, 120, "1 of 11"),
     ],
 )
-def test_a_release_is_taken_back(trials: list[Trial], after_s: int, reason: str) -> None:
+def test_a_release_is_rolled_back(trials: list[Trial], after_s: int, reason: str) -> None:
     at_s, due = next_decision(trials, step=2, phase=CONFIRMING, is_open=True)
     assert isinstance(due, Verdict)
     assert (at_s, due.promotes) == (after_s, False)

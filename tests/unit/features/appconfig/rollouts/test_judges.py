@@ -54,7 +54,7 @@ async def test_registry_rollout_judges(answer: StepVerdict | None) -> None:
     assert (one.address, one.port, one.tags, one.profiles) == ("127.0.0.1", 80, ("t",), ("eu",))
 
 
-async def test_a_fail_ends_the_bake_and_only_that_counts_as_taken_back() -> None:
+async def test_a_fail_ends_the_bake_and_only_that_counts_as_rolled_back() -> None:
     async with judged_by(plugin := JudgingPlugin(PASS)) as fleet:
         await fleet.apply({"web/default.yaml": "b: 1"}, LASTING)
         await gauge(fleet.agent, "running", bool)
@@ -67,7 +67,7 @@ async def test_a_fail_ends_the_bake_and_only_that_counts_as_taken_back() -> None
         assert result["Reason"] == "in step 1, the judge mine failed it: slow  " + "!" * 154
         await gauge(fleet.agent, "last_taken_back", bool)
         entry = (await fleet.agent.ok("GET timeline?kind=release"))["Entries"][-1]
-        assert describe(entry) == f"release 3 of web was taken back: {result['Reason']}".replace(
+        assert describe(entry) == f"release 3 of web was rolled back: {result['Reason']}".replace(
             "  ", " "
         )
 

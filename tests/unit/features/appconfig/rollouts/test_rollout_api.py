@@ -80,7 +80,7 @@ async def test_withdrawn_content_is_not_released_by_accident(agent: Guarded, way
         for other in ("job/default", "web/default"):
             body = {"Files": adding("more: 1", other, files=FATAL), "Now": True}
             refused = await agent.send("PUT release/apply", body=body)
-            assert (refused.status_code, "release 2 was taken back" in refused.text) == (409, True)
+            assert (refused.status_code, "release 2 was rolled back" in refused.text) == (409, True)
         assert await fleet.apply(adding("more: 1", "job/default", files=FATAL), Only=["job"])
         assert "fatal" not in await agent.ok("GET appconfig/web")
         assert await fleet.apply(adding("fatal: false"), Now=True)
@@ -136,7 +136,7 @@ async def test_instances_that_report_nothing_are_named_and_watched(agent: Guarde
     [(4, False), (1, False), (1, True)],
     ids=["too much on four", "all fail", "only the others fail"],
 )
-async def test_an_overloaded_database_takes_it_back(
+async def test_an_overloaded_database_rolls_it_back(
     agent: Guarded, limit: int, spares_itself: bool
 ) -> None:
     def check(program: Program) -> bool:
