@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 def registry_state() -> list[ModuleType]:
     from registry.features.console.state import (
         agent_actions,
+        availability,
         catalog_search,
         health,
         overview,
@@ -26,7 +27,7 @@ def registry_state() -> list[ModuleType]:
         times,
     )
 
-    return [agent_actions, catalog_search, health, overview, search, times]
+    return [agent_actions, availability, catalog_search, health, overview, search, times]
 
 
 @agent_hook

@@ -1,55 +1,170 @@
-"""The share of the last day in which a service had a healthy instance.
+"""Records when each service had a healthy instance.
 
-Only its present instances have a history. So until the newest of them has started, time without a
-healthy one is left out: the instance that it has replaced may have been.
+    availability           name                   -> ServiceHistory
+    availability.healthy   name, node, service id -> Counted
+    availability.removals  number % REMOVALS_MAX  -> Removal     the key "last" has the latest
+
+A history outlasts the instances, because replacing them is how many outages end. A service from
+before `RELEASE_LEVEL`, or from a snapshot of Consul, gets one when an instance changes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator
+from typing import Final
 
-from registry.state.catalog.history import START_MS_MAX, day_start_ms, history_of
-from registry.storage.store import Reader
-from registry.values.capacity import MAINTENANCE, InstanceState
-from registry.values.catalog import CRITICAL
+import msgspec
+from msgspec.structs import replace
+
+from registry.state.base import Listener, Transaction, max_index
+from registry.state.catalog.history import START_MS_MAX, CheckHistory, day_start_ms
+from registry.state.catalog.records import (
+    INSTANCES,
+    checks_of_instance,
+    fold,
+    get_service,
+    node_level_checks,
+    service_index,
+    services_of_node,
+)
+from registry.state.level import RELEASE_LEVEL, has_level
+from registry.state.tables import Table
+from registry.storage.store import Reader, prefix_stop
+from registry.values.catalog import CRITICAL, PASSING, Check, Service
+from registry.values.traffic import is_weightless
+
+#: The history of a service without instances is deleted after this many further such removals.
+REMOVALS_MAX: Final = 1000
+
+#: Each change also counts this many of the instances that are older than the history.
+_OLDER_PER_CHANGE: Final = 8
 
 
-def availability(reader: Reader, instances: Sequence[InstanceState], now_ms: int) -> float | None:
-    """None if nothing was observed."""
-    is_up = [each.status not in (CRITICAL, MAINTENANCE) for each in instances]
-    if not any(check.since for each in instances for check in each.checks):
-        return None
-    for each, is_healthy in zip(instances, is_up, strict=True):
-        if is_healthy and not any(check.downtime_s for check in each.checks):
-            return 1.0
-    start_ms = complete_ms = day_start_ms(now_ms)
-    # From this time on, this check of this instance is critical for this share of the time.
-    steps: list[tuple[int, int, str, float]] = []
-    for number, each in enumerate(instances):
-        known = [(check, past) for check in each.checks if (past := history_of(reader, check))]
-        if not known or (each.status == CRITICAL and each.since is None):
-            return None
-        firsts = ((it.status == MAINTENANCE, it.is_of_node, past.first_ms) for it, past in known)
-        born_ms = min(firsts)[-1]
-        complete_ms = max(complete_ms, born_ms)
-        steps.append((born_ms, number, "", 0))
-        for check, past in known:
-            is_down = check.status in (CRITICAL, MAINTENANCE)
-            shares = [*past.critical_shares(now_ms), (past.since_ms, float(is_down))]
-            steps += ((at_ms, number, check.check_id, share) for at_ms, share in shares)
-            if shares[0] == (born_ms, 1.0) and past.changes_ms:  # it failed while it was starting
-                complete_ms = max(complete_ms, min(past.changes_ms[0], born_ms + START_MS_MAX))
-    steps.append((complete_ms, 0, "", 0))
-    steps.sort(key=lambda step: step[0])
-    down = [{"": 1.0} for _ in instances]  # "" stands for the time before the registration
-    healthy = up_ms = observed_ms = 0.0
-    for at_ms, number, check_id, share in (*steps, (now_ms, 0, "", 0)):
-        if (span_ms := min(at_ms, now_ms) - start_ms) > 0:
-            served_ms = span_ms * min(1, round(healthy, 9))
-            up_ms += served_ms
-            observed_ms += span_ms if start_ms >= complete_ms else served_ms
-            start_ms += span_ms
-        healthy += max(down[number].values())
-        down[number][check_id] = share
-        healthy -= max(down[number].values())
-    return up_ms / observed_ms if observed_ms else float(any(is_up))
+class ServiceHistory(msgspec.Struct, frozen=True, array_like=True):
+    history: CheckHistory  # as of a check that is critical while no instance is healthy
+    healthy: int = 0  # the number of its rows in `_COUNTED`
+    uncounted: bytes | None = b""  # the key, after the name, at which to go on counting
+    removal: int = 0  # the number of its `Removal`, or 0 while it has instances
+
+    @property
+    def status(self) -> str:
+        return PASSING if self.healthy else CRITICAL
+
+
+class Counted(msgspec.Struct, frozen=True, array_like=True):
+    """Marks an instance that is counted as healthy."""
+
+
+class Removal(msgspec.Struct, frozen=True, array_like=True):
+    """A service has lost its last instance."""
+
+    number: int
+    name: str
+
+
+_HISTORIES: Final = Table("availability", ServiceHistory)
+_COUNTED: Final = Table("availability.healthy", Counted)
+_REMOVALS: Final = Table("availability.removals", Removal)
+
+
+def availability(reader: Reader, name: str, now_ms: int) -> float | None:
+    """The share of the last day with a healthy instance. None if nothing was observed."""
+    found = _HISTORIES.get(reader, fold(name))
+    return found.history.past(found.status, now_ms).availability if found else None
+
+
+@Listener
+def after_command(tx: Transaction) -> None:
+    if not tx.catalog_changes or not has_level(tx, RELEASE_LEVEL):
+        return
+    gains: dict[str, int] = {}
+    for key in dict.fromkeys(map(_key, _affected(tx))):
+        gains[key[0]] = gains.get(key[0], 0) + _recount(tx, key)
+    for name, gain in gains.items():
+        _update(tx, name, gain)
+
+
+def _key(instance: Service) -> tuple[str, str, str]:
+    return fold(instance.name), fold(instance.node), fold(instance.id)
+
+
+def _affected(tx: Transaction) -> Iterator[Service]:
+    """The present and former instances whose health the command may have changed."""
+    owners: list[tuple[str, str]] = []
+    for old, new in tx.catalog_changes:
+        if type(new or old) is Service:
+            yield from filter(None, (old, new))
+        elif type(new or old) is Check and _failed_owner(old) != _failed_owner(new):
+            owners += filter(None, (_failed_owner(old), _failed_owner(new)))
+    for node, service_id in dict.fromkeys(owners):
+        if not service_id:
+            yield from services_of_node(tx, node)
+        elif instance := get_service(tx, node, service_id):
+            yield instance
+
+
+def _failed_owner(check: Check | None) -> tuple[str, str] | None:
+    return (check.node, check.service_id) if check and check.status == CRITICAL else None
+
+
+def _is_healthy(reader: Reader, instance: Service | None) -> bool:
+    return not (
+        instance is None
+        or is_weightless(instance)
+        or any(each.status == CRITICAL for each in node_level_checks(reader, instance.node))
+        or any(each.status == CRITICAL for each in checks_of_instance(reader, instance))
+    )
+
+
+def _recount(tx: Transaction, key: tuple[str, str, str]) -> int:
+    """Update the mark of an instance. Returns the change of the count: 1, 0 or -1."""
+    gain = _is_healthy(tx, INSTANCES.get(tx, *key)) - (_COUNTED.get(tx, *key) is not None)
+    if gain > 0:
+        _COUNTED.put(tx, Counted(), *key)
+    elif gain < 0:
+        _COUNTED.delete(tx, *key)
+    return gain
+
+
+def _update(tx: Transaction, name: str, gain: int) -> None:
+    old = stored = _HISTORIES.get(tx, name)
+    fresh = CheckHistory(tx.now_ms, tx.now_ms)
+    if old is None or (old.removal and old.history.since_ms < day_start_ms(tx.now_ms)):
+        old = ServiceHistory(fresh)
+    new = _count_older(tx, name, replace(old, healthy=old.healthy + gain, removal=0))
+    if new.status != old.status:
+        has_started = (
+            not old.history.changes_ms and tx.now_ms - old.history.first_ms <= START_MS_MAX
+        )
+        history = fresh if has_started else replace(old.history, changes_ms=())
+        new = replace(new, history=history.ended(old.status, tx.now_ms))
+    if not new.healthy and not max_index(tx, service_index(name)):
+        new = replace(new, removal=_record_removal(tx, name))
+    if new != stored:
+        _HISTORIES.put(tx, new, name)
+
+
+def _count_older(tx: Transaction, name: str, record: ServiceHistory) -> ServiceHistory:
+    """Count a few of the older instances, and more only until one is healthy."""
+    if record.uncounted is None:
+        return record
+    prefix, healthy = INSTANCES.key(name), record.healthy
+    for number, (key, raw) in enumerate(tx.scan(prefix + record.uncounted, prefix_stop(prefix))):
+        if healthy and number >= _OLDER_PER_CHANGE:
+            return replace(record, healthy=healthy, uncounted=key.removeprefix(prefix))
+        healthy += _recount(tx, _key(INSTANCES.decode(raw)))
+    return replace(record, healthy=healthy, uncounted=None)
+
+
+def _record_removal(tx: Transaction, name: str) -> int:
+    """Returns the number of the removal, which takes the place of the oldest."""
+    last = _REMOVALS.get(tx, "last")
+    number = last.number + 1 if last else 1
+    place = str(number % REMOVALS_MAX)
+    if oldest := _REMOVALS.get(tx, place):
+        kept = _HISTORIES.get(tx, oldest.name)
+        if kept and kept.removal == oldest.number:
+            _HISTORIES.delete(tx, oldest.name)
+    for key in place, "last":
+        _REMOVALS.put(tx, Removal(number, name), key)
+    return number

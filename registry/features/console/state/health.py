@@ -70,8 +70,10 @@ class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
             _, instances = ServiceHealth(name=self.name).run_as(permissions, reader)
         else:
             instances = _readable_instances(permissions, reader)
-        for _, group in groupby(instances, key=lambda each: fold(each.service.name)):
-            yield _examined(reader, [(each, state(each)) for each in group], self.now_ms)
+        sees_all_nodes = permissions.allows_all("node", "read")  # a history covers them all
+        for name, group in groupby(instances, key=lambda each: fold(each.service.name)):
+            share = availability(reader, name, self.now_ms) if sees_all_nodes else None
+            yield _examined([(each, state(each)) for each in group], share)
         return AllHealth().index(reader)
 
 
@@ -120,10 +122,10 @@ class NodeZones(Listing, tag="node-zones", frozen=True, kw_only=True):
 
 
 def _examined(
-    reader: Reader, instances: list[tuple[InstanceHealth, InstanceState]], now_ms: int
+    instances: list[tuple[InstanceHealth, InstanceState]], share: float | None
 ) -> ExaminedService:
     states = [state for _, state in instances]
-    service = capacity.service_state(states, availability(reader, states, now_ms))
+    service = capacity.service_state(states, share)
     examined = ExaminedService(*astuple(service))
     for found, state in instances if service.is_failing else ():
         if check := explaining_check(state, service):

@@ -36,6 +36,7 @@ LOST: Final = {
 HISTORY: Final = {
     "versions": "earlier versions of keys",
     "catalog.check-history": "histories of checks",
+    "availability": "histories of services",
     "timeline": "events of the timeline",
     "orders": "actions of the web UI",
 }
@@ -54,5 +55,6 @@ BOOKKEEPING: Final = _names(
     config-rollout-results config-rollout-taken config-trials
     versions-status versions-gaps versions-counted versions-heads versions-values versions-live
     versions-queue versions-trees versions-shares versions-share-members
+    availability.healthy availability.removals
     sources times times-last timeline-lanes timeline-folds timeline-rates"""
 )

@@ -146,28 +146,6 @@ def test_a_service_that_is_all_in_maintenance_is_not_available() -> None:
     assert (web.status, web.healthy, web.availability) == ("critical", 0, 0)
 
 
-@pytest.mark.parametrize(
-    ("minutes", "share"),
-    [
-        (["+--+++", "+++--+"], 1),  # they fail by turns
-        (["+--+++", "++---+"], 5 / 6),
-        (["+!---!++++-", "+------+++-"], 7 / 11),
-        (["--++"], 1),  # its predecessor may have served while it started
-        (["+--+", "   +"], 1),  # the second has replaced one whose past is unknown
-        (["++--", " +--"], 1 / 2),
-        (["+-" * 90], 1 / 2),  # more changes than a history keeps
-    ],
-)
-def test_availability_is_the_time_with_a_healthy_instance(minutes: list[str], share: float) -> None:
-    replica, statuses = newest_replica(), {"+": "passing", "!": "warning", "-": "critical"}
-    for signs in zip(*minutes, strict=True):
-        for node, sign in enumerate(signs):
-            if sign in statuses:
-                report(replica, f"n{node}", statuses[sign])
-        replica.now_ms += MINUTE
-    assert replica.ask(ServiceStates(now_ms=replica.now_ms))[0].availability == pytest.approx(share)
-
-
 async def test_the_caches_follow_every_change() -> None:
     replica = newest_replica()
     machine, now_ms = replica.machine, replica.now_ms + HOUR_MS

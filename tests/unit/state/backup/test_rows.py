@@ -107,6 +107,8 @@ def full() -> Replica:
         TidyVersions(),
         SetVersioning(bytes_max=40_000),
         *(Register(node="n", skip_node_update=True, checks=(each,)) for each in flaps * 6),
+        Register(node="gone", address=ADDRESS, service=Service(id="gone", name="gone")),
+        Deregister(node="gone"),
         CreateIdentity(),
         RegisterLease(lease=Lease(service=Service(name="shop", address=ADDRESS), ttl_ms=1000)),
         SessionDestroy(id=many),
