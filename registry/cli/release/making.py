@@ -36,7 +36,7 @@ _OF_DIRECTORY = (
     Flag("profile", "Only the files of this profile.", repeat=True, metavar="name"),
     _RETRY,
     switch("allow-deletes", "Allow deleting most values of a profile."),
-    switch("drop-overrides", "Drop the overrides of these applications. Secrets stay."),
+    switch("drop-overrides", "Discard overrides, and edits made in the web UI. Secrets stay."),
 )
 _SCOPE = (
     Flag("profile", "Only for this profile.", default="", metavar="name"),

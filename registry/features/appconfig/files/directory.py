@@ -53,6 +53,11 @@ class Directory(msgspec.Struct, frozen=True):
     warnings: list[str]
     places: list[Place]
 
+    @property
+    def shared(self) -> set[str]:
+        """The files that are for several applications, or for each."""
+        return {each.path for each in self.places if len(each.owners) != 1}
+
 
 class Known(msgspec.Struct, frozen=True):
     """What a whole directory has told, for reading the files of one application without it."""

@@ -52,6 +52,8 @@ class Case(msgspec.Struct, frozen=True):
     secret_prefixes: tuple[bytes, ...] = ()  # the setting `secrets.prefixes`
     variants: list[Variant] = []  # that its instances report
     withdrawn: dict[int, tuple[int, ...]] = {}  # fingerprints, by the number of their release
+    #: In a rollback: what was served at the time to which it returns.
+    former: Revisions = {}
 
     @property
     def overridden(self) -> tuple[str, ...]:
@@ -66,6 +68,7 @@ class Comparison(msgspec.Struct):
     #: Each profile alone, each instance with an override, and the variants of the case.
     changed: list[Variant] = []
     unchanged: list[Variant] = []
+    uncovered: list[Variant] = []  # those to which a rollback gives a value that they did not have
     fingerprints: tuple[int, ...] = ()  # a sample of those of its changes
     repeated: list[int] = []  # the withdrawn releases whose changes it all has
 
@@ -162,6 +165,8 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
         old_files, new_files = _whole_files(case.old, scope), _whole_files(case.new, scope)
         is_same = old.digest == new.digest and old_files == new_files
         (found.unchanged if is_same else found.changed).append(_variant(scope))
+        if case.former and not is_same and _uncovers(merger, case, scope):
+            found.uncovered.append(_variant(scope))
         if scope in listed and not is_same:
             differences = list(_differences(old, new))
             _add_changes(found, scope, differences)
@@ -182,6 +187,26 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
     found.fingerprints = tuple(heapq.nsmallest(_FINGERPRINTS_MAX, fingerprints))
     found.repeated = [at for at, own in case.withdrawn.items() if own and fingerprints >= set(own)]
     return found
+
+
+def _uncovers(merger: _Merger, case: Case, scope: Scope) -> bool:
+    """Whether a value is neither the present nor the former one.
+
+    A rollback mixes old files with today's secrets and `_shared`, which can reveal a covered value.
+    """
+
+    def values(revisions: Revisions) -> dict[tuple[str, str], object]:
+        settings = merger.merged(revisions, scope, resolves=False).settings()
+        files = {("file", name): it for name, it in _whole_files(revisions, scope).items()}
+        return {**files, **{("value", name): it.identity for name, it in settings.items()}}
+
+    if case.new == case.former:
+        return False
+    try:
+        old, former, new = map(values, (case.old, case.former, case.new))
+    except InvalidInput:
+        return True
+    return any(new.get(name) not in (old.get(name), former.get(name)) for name in old | new)
 
 
 def _new_problems(merger: _Merger, case: Case, scope: Scope, errors: list[str]) -> list[str]:

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import SHARED, Content
-from registry.features.appconfig.files.policy import is_looser
 from registry.features.appconfig.releases.applying import Prepared
 from registry.features.appconfig.releases.comparing import Case, needed_objects
+from registry.features.appconfig.releases.editing import restored
 from registry.features.appconfig.releases.proposals import Drift, FileChange, Plan
 from registry.features.appconfig.releases.uploads import BYTES_MAX, too_large, validate_packed_size
 from registry.features.appconfig.store.objects import (
@@ -25,7 +25,12 @@ from registry.features.appconfig.store.objects import (
     is_stored,
     packed_object,
 )
-from registry.features.appconfig.store.releases import current_release, current_revision, released
+from registry.features.appconfig.store.releases import (
+    RELEASES,
+    current_release,
+    current_revision,
+    released,
+)
 from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, Scope
 from registry.features.appconfig.store.rights import (
     folder_of,
@@ -57,8 +62,8 @@ class Draft:
     contained: set[str] = field(default_factory=set)
     #: Whether it returns to revisions that all instances once had.
     was_published: bool = False
-    #: The applications that it returns to a time with a looser policy of approval.
-    were_unguarded: set[str] = field(default_factory=set)
+    #: If so, the id of the revision that each application was served then.
+    former_ids: dict[str, str] = field(default_factory=dict)
     #: How each file was understood.
     meanings: dict[str, str] = field(default_factory=dict)
 
@@ -81,10 +86,10 @@ class Draft:
                 same = (it for it in overrides if not it.secret or it.target in secrets)
                 overrides = tuple(({it.target: it for it in same} | secrets).values())
             self.new[app] = Revision(
-                replace(former.content, approval=old.content.approval), overrides, former.edits
+                replace(former.content, approval=old.content.approval),
+                overrides,
+                restored(old, former),
             )
-            if is_looser(former.content.approval, old.content.approval):
-                self.were_unguarded.add(app)
         return [app for app, it in formers.items() if it.overrides != self.new[app].overrides]
 
     def shows(self, permissions: Permissions, app: str) -> bool:
@@ -118,12 +123,21 @@ class Draft:
     def case(self, app: str, reader: Reader) -> Case:
         old = {SHARED: self.old[SHARED], app: self.old.get(app) or current_revision(reader, app)}
         new = {owner: self.new.get(owner, revision) for owner, revision in old.items()}
-        objects = {
-            each: self.objects[each].packed if each in self.objects else packed_object(reader, each)
-            for each in needed_objects(*old.values(), *new.values())
-        }
+        guarded = old if self.was_published and old[app].content.approval else ()
+        former = {it: get_revision(reader, self.former_ids.get(it, "")) for it in guarded}
+        objects = self.packed(
+            needed_objects(*old.values(), *new.values(), *former.values()), reader
+        )
         # The schema of another team must not be able to test a new secret of `_shared`.
-        return Case(app, old, new, objects, self.secrets if app in self.new else {})
+        return Case(app, old, new, objects, self.secrets if app in self.new else {}, former=former)
+
+    def packed(self, digests: Iterable[str], reader: Reader) -> dict[str, bytes]:
+        """Those of these objects that are new or still stored."""
+        return {
+            each: self.objects[each].packed if each in self.objects else packed_object(reader, each)
+            for each in digests
+            if each in self.objects or is_stored(reader, each)
+        }
 
     def describe(self, plan: Plan, permissions: Permissions, reader: Reader) -> None:
         """Fill in all of a plan that needs no merge."""
@@ -238,16 +252,28 @@ def file_changes(
     return [FileChange(path, actions[path], meanings.get(path, "")) for path in sorted(actions)]
 
 
-def neighbours(permissions: Permissions, app: str, reader: Reader) -> dict[str, dict[str, str]]:
-    """The digests of the other readable applications that have one of its files, unchanged."""
-    own = current_revision(reader, app).content.digests.items()
+def served_at(number: int, reader: Reader) -> dict[str, str]:
+    """The id of each revision that was served after this release, as far as it is still stored."""
+    earlier = (it for it in RELEASES.scan(reader) if it.number <= number and it.is_published)
+    found = {
+        app: "" if it.is_purged else it.revisions[app] for it in earlier for app in it.revisions
+    }
+    return found | {it.owner: it.revision for it in released(reader) if it.number <= number}
+
+
+def neighbours(permissions: Permissions, app: str, reader: Reader) -> dict[str, Revision]:
+    """The other readable applications that share a file with it."""
+    own = current_revision(reader, app)
     others = (it for it in released(reader) if may_read_folder(permissions, it.owner))
-    found = ((it.owner, get_revision(reader, it.revision).content.digests) for it in others)
-    return {name: digests for name, digests in found if name != app and own & digests.items()}
+    found = ((it.owner, get_revision(reader, it.revision)) for it in others)
+    return {name: other for name, other in found if name != app and shared_paths(own, other)}
 
 
-def packed_files(content: Content, reader: Reader) -> dict[str, bytes]:
-    return {each.digest: packed_object(reader, each.digest) for each in content.files}
+def shared_paths(one: Revision, other: Revision) -> set[str]:
+    """The files that are equal in both, or were before an edit."""
+    now = one.content.digests.items() & other.content.digests.items()
+    before = one.directory_digests.items() & other.directory_digests.items()
+    return {path for path, _ in now | before}
 
 
 def stored_files(permissions: Permissions, digests: set[str], reader: Reader) -> dict[str, bytes]:

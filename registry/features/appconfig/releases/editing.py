@@ -6,7 +6,9 @@ The servers have no directory, only the files of each application. So each is re
 from __future__ import annotations
 
 import zlib
+from collections import Counter
 from collections.abc import Iterator
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -34,7 +36,8 @@ def parse(job: Job) -> Parsed:
 
     app, known = job.app, Known((job.app, *job.neighbours), job.content)
     old = {each.path: zlib.decompress(job.stored[each.digest]) for each in job.content.files}
-    before = parse_files(old, job.stored, known=known).contents[app]
+    unedited = parse_files(old, job.stored, known=known)
+    before = unedited.contents[app]
     if differing := set(before.files) ^ set(job.content.files):
         path = min(each.path for each in differing)
         raise InvalidInput(f"{path} is unclear without the rest of its directory: release that")
@@ -48,7 +51,7 @@ def parse(job: Job) -> Parsed:
         raise InvalidInput(f"{app} would have no file left: use `registry release remove`")
     if content.approval == before.approval:  # after a rollback, the manifest is not the policy
         found.contents[app] = replace(content, approval=job.content.approval)
-    return found
+    return replace(found, shared=found.shared | unedited.shared)
 
 
 def edited(old: Revision, content: Content) -> Revision:
@@ -65,13 +68,37 @@ def remaining(old: Revision, content: Content, directory: Content) -> tuple[Edit
     return tuple(each for each in old.edits if new.get(each.path) != wanted.get(each.path))
 
 
-def undone(old: Revision, content: Content) -> Iterator[str]:
-    """Warn of each edit that the files of a directory replace."""
+def restored(old: Revision, former: Revision) -> tuple[Edited, ...]:
+    """The edits that a rollback brings back. The directory may have changed since."""
+    directory, new = old.directory_digests, former.content.digests
+    paths = (path for path, _ in former.edits if directory.get(path) != new.get(path))
+    return tuple(Edited(path, directory.get(path, "")) for path in paths)
+
+
+class Replaced(NamedTuple):
+    """An edited file that a directory replaces."""
+
+    path: str
+    digests: tuple[str, str, str]  # before the edit, after it, and in the directory; "" for none
+
+
+def replaced(old: Revision, content: Content) -> Iterator[Replaced]:
     served, new = old.content.digests, content.digests
     for path, original in old.edits:
         if new.get(path) != served.get(path):
-            verb = "undoes" if new.get(path, "") == original else "may undo"
-            yield (
-                f"this {verb} a change of {path} that was made in the web UI: "
-                "to keep it, apply the patch from the application's Files tab"
-            )
+            yield Replaced(path, (original, served.get(path, ""), new.get(path, "")))
+
+
+def undone(files: list[Replaced], objects: dict[str, bytes]) -> list[str]:
+    """The files that do not add and remove each line that their edit did. Runs in the sandbox."""
+
+    def lines(digest: str) -> Counter[bytes]:
+        return Counter(zlib.decompress(objects[digest]).splitlines() if digest else ())
+
+    def has_edit(original: str, served: str, new: str) -> bool:
+        if not (served and new) or (original and original not in objects):
+            return False
+        base, ours, theirs = map(lines, (original, served, new))
+        return ours != base and ours - base <= theirs - base and base - ours <= base - theirs
+
+    return sorted({each.path for each in files if not has_edit(*each.digests)})

@@ -24,10 +24,14 @@ class LeftOutObject(ApiObject, frozen=True):
 
 
 class PatchObject(ApiObject, frozen=True):
-    """`Patch`, in base64, is for `git apply` in the directory. `LeftOut` overrides stay."""
+    """`Patch`, in base64, is for `git apply` in the directory. `LeftOut` overrides stay.
+
+    Other applications of the directory read the `Shared` files too, so it may change them.
+    """
 
     patch: bytes
     left_out: list[LeftOutObject]
+    shared: list[str]
 
 
 def make_patch(case: Case) -> PatchObject:
@@ -39,7 +43,18 @@ def make_patch(case: Case) -> PatchObject:
     new, left = folded(case, _files(served.content.digests, case.objects))
     changed = sorted(path for path in old | new if old.get(path) != new.get(path))
     lines = (line for path in changed for line in _diff(path, old.get(path), new.get(path)))
-    return PatchObject("".join(lines).encode(errors="surrogateescape"), list(map(_left_out, left)))
+    patch = "".join(lines).encode(errors="surrogateescape")
+    shared = _shared(case, old) | _shared(case, new) if served.edits else set()
+    return PatchObject(patch, list(map(_left_out, left)), sorted(shared.intersection(changed)))
+
+
+def _shared(case: Case, files: dict[str, bytes]) -> set[str]:
+    from registry.features.appconfig.files.directory import Known, read_directory
+
+    try:
+        return read_directory(files, known=Known((case.app,), case.old[case.app].content)).shared
+    except InvalidInput:  # they are unclear without the rest of the directory
+        return set(files)
 
 
 def _files(digests: Mapping[str, str], objects: Mapping[str, bytes]) -> dict[str, bytes]:
@@ -63,6 +78,8 @@ def _diff(path: str, old: bytes | None, new: bytes | None) -> Iterator[str]:
         [line.decode(errors="surrogateescape") for line in io.BytesIO(it or b"")]
         for it in (old, new)
     )
+    if not (old or new):  # a hunk needs a line, so an empty file gets one without a line break
+        before, after = ([], [""]) if old is None else ([""], [])
     name = path + "\t" * (" " in path)
     source = "/dev/null" if old is None else f"a/{name}"
     target = "/dev/null" if new is None else f"b/{name}"

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import astuple, replace
 
 from registry.acl.permissions import ALL_PERMISSIONS
-from registry.errors import InvalidInput, NotFound, OverLimit, SecretUnavailable
+from registry.errors import InvalidInput, NotFound, OverLimit, PermissionDenied, SecretUnavailable
 from registry.features.appconfig.files.content import (
     DEFAULT,
     MANIFEST,
@@ -37,7 +37,8 @@ from registry.features.appconfig.releases.applying import (
 from registry.features.appconfig.releases.drafts import (
     Draft,
     neighbours,
-    packed_files,
+    served_at,
+    shared_paths,
     stored_files,
     with_profiles,
 )
@@ -54,6 +55,8 @@ from registry.features.appconfig.store.releases import (
 )
 from registry.features.appconfig.store.revisions import EMPTY, Override, Revision
 from registry.features.appconfig.store.rights import (
+    ROOT,
+    may_read,
     prefix_of,
     secret_key,
     validate_folder,
@@ -70,10 +73,12 @@ from registry.state.authors import author_of
 from registry.state.base import ReadOptions, Refused, Transaction
 from registry.storage.store import Reader, Snapshot
 from registry.storage.throttled import ThrottledReader
+from registry.values.quote import first_few
 
 T = TypeVar("T")
 
 _ATTEMPTS: Final = range(3)
+_NAMED_MAX: Final = 5
 #: The limit for the JSON of an override or a secret.
 VALUE_BYTES_MAX: Final = 32 << 10
 
@@ -232,15 +237,30 @@ class _Planner:
         draft.objects = {digest: Stored(packed) for digest, packed in parsed.objects.items()}
         draft.meanings, self._plan.warnings = parsed.meanings, parsed.warnings
         contents = await in_background(lambda _: self._contents(parsed.contents))
-        undone = set[str]()
+        replaced = set[editing.Replaced]()
         for app, content in contents.items():
             old = draft.old[app]
             kept = tuple(each for each in old.overrides if each.secret or not drops)
             edits = editing.remaining(old, content, parsed.contents[app])
             draft.new[app] = Revision(content, kept, edits)
-            undone.update(editing.undone(old, content))
-        self._plan.warnings += sorted(undone)
+            replaced.update(editing.replaced(old, content))
         await self._settle_files()
+        if replaced:
+            await self._protect_edits(sorted(replaced))
+
+    async def _protect_edits(self, files: list[editing.Replaced]) -> None:
+        digests = {digest for each in files for digest in each.digests if digest}
+        objects = await self._read(self._draft.packed, digests)
+        if not (paths := await in_sandbox(self._team, editing.undone, files, objects)):
+            return
+        edit = f"an edit of {first_few(paths, _NAMED_MAX)} that was made in the web UI"
+        if self._proposal.drops_overrides:
+            self._plan.warnings.append(f"this undoes {edit}")
+        else:
+            self._plan.errors.append(
+                f"this would undo {edit}: commit the patch from the application's Files tab, "
+                "or discard all edits and overrides with -drop-overrides"
+            )
 
     async def _take_edit(self, edit: Edit) -> None:
         app, only = edit.application, self._proposal.only
@@ -253,19 +273,40 @@ class _Planner:
         others = await self._read(neighbours, self._permissions, app)
         parsed = await self._edit(app, set(edit.before), list(others))
         self._draft.meanings, self._plan.warnings = parsed.meanings, parsed.warnings
-        for other, digests in others.items():
-            common = {path for path, _ in served.items() & digests.items()}
-            if common != {MANIFEST}:  # unrelated directories often have equal manifests
-                common |= parsed.contents[other].digests.keys() - served.keys() - digests.keys()
-            if (paths := common & edit.before.keys()) and (not only or other in only):
-                await self._load({other})
-                await self._edit(other, paths, [])
+        shared = sorted(parsed.shared & edit.before.keys())
+        if shared and (only or not may_read(self._permissions, ROOT)):
+            self._plan.warnings.append(
+                f"applications outside this release may read {first_few(shared, _NAMED_MAX)} too: "
+                "they get the change only once it is released from git"
+            )
+        for other, revision in others.items():
+            if not only or other in only:
+                await self._share_edit(edit, other, revision, parsed.contents[other])
             await asyncio.sleep(0)
-        await self._settle_files()
+        try:
+            await self._settle_files()
+        except PermissionDenied as error:
+            text = f"Permission denied: the token lacks write on {error.name}"
+            if not error.name.startswith(f"config/{app}/"):
+                text += f", which shares an edited file: change only {app}"
+            raise PermissionDenied(text, error.decision) from error
+
+    async def _share_edit(self, edit: Edit, app: str, old: Revision, parsed: Content) -> None:
+        """Give a neighbour the edited files that it has too, and the new ones that it reads."""
+        paths, digests = shared_paths(self._draft.old[edit.application], old), old.content.digests
+        if paths != {MANIFEST}:  # unrelated directories often have equal manifests
+            paths |= {path for path in parsed.digests if not edit.before.get(path)}
+        paths &= edit.before.keys()
+        if forked := {path for path in paths if digests.get(path, "") != edit.before[path]}:
+            names = first_few(sorted(forked), _NAMED_MAX)
+            self._plan.warnings.append(f"{app} keeps its own version of {names}")
+        if paths - forked:
+            await self._load({app})
+            await self._edit(app, paths - forked, [])
 
     async def _edit(self, app: str, paths: set[str], others: list[str]) -> uploads.Parsed:
         draft, old = self._draft, self._draft.old[app]
-        stored = await self._read(packed_files, old.content)
+        stored = await self._read(draft.packed, old.content.digests.values())
         job = editing.Job(app, old.content, stored, others, self._proposal.upload, paths)
         parsed = await in_sandbox(self._team, editing.parse, job)
         draft.objects |= {digest: Stored(packed) for digest, packed in parsed.objects.items()}
@@ -327,6 +368,7 @@ class _Planner:
         if not (release.is_published or self._proposal.is_retry):
             raise InvalidInput(f"release {number} was never promoted: use -retry to try it again")
         draft.load(apps, reader)
+        draft.former_ids = served_at(number, reader)
         formers = {app: get_revision(reader, release.revisions[app]) for app in apps}
         if kept := draft.return_to(formers, restores_secrets=self._proposal.restores_secrets):
             text = f"the secrets of {kept[0]} were different in release {number}"
@@ -450,7 +492,9 @@ class _Planner:
             if app in self._draft.new:
                 raise OverLimit(f"{app}: {error}") from error
             changed = [Variant(case.old[app].content.approval)]  # in doubt, all of it
-            found = comparing.Comparison(room_bytes, errors=[f"{app}: {error}"], changed=changed)
+            found = comparing.Comparison(
+                room_bytes, errors=[f"{app}: {error}"], changed=changed, uncovered=changed
+            )
         self._rolling.note(case, found)
         return found
 

@@ -127,7 +127,7 @@ class RolloutPlanner:
     def note(self, case: Case, found: Comparison) -> None:
         """Take the comparison of one application."""
         app, content = case.app, case.new[case.app].content
-        if self._needs_approval(case, found.changed):
+        if self._needs_approval(case, found):
             self._unapproved.append(app)
         if not found.changed:
             return
@@ -143,20 +143,20 @@ class RolloutPlanner:
                 {each.profiles[0] for each in found.changed if len(each.profiles) == 1}
             )
 
-    def _needs_approval(self, case: Case, changed: list[Variant]) -> bool:
+    def _needs_approval(self, case: Case, found: Comparison) -> bool:
         """The policy that is in force decides. A rollback to what it has approved is free."""
         old, new = (set(each[case.app].content.approval) for each in (case.old, case.new))
-        if not old or (self.draft.was_published and case.app not in self.draft.were_unguarded):
+        if not old:
             return False
+        if case.former and not is_looser(case.former[case.app].content.approval, old):
+            return _guards(old, found.uncovered)
         if is_looser(new, old):
             return True
         # A new secret counts also if an override covers it: a rollback would keep only the secret.
         added = set(case.new[case.app].overrides) - set(case.old[case.app].overrides)
         if any(it.secret and it.profile in ("", *old) for it in added):
             return True
-        return any(
-            it.instance or old & {EACH_PROFILE, *(it.profiles or ["default"])} for it in changed
-        )
+        return _guards(old, found.changed)
 
     def withdrawn_errors(self) -> Iterator[str]:
         """Files that still have what was rolled back are most likely an accident."""
@@ -257,6 +257,12 @@ class RolloutPlanner:
                 yield PlannedStep(
                     target.app, at + 1, name, len(taken), [f"{it.id} ({it.node})" for it in shown]
                 )
+
+
+def _guards(policy: set[str], variants: list[Variant]) -> bool:
+    return any(
+        it.instance or policy & {EACH_PROFILE, *(it.profiles or ["default"])} for it in variants
+    )
 
 
 def _wait_text(rollout: Rollout) -> str:

@@ -30,6 +30,7 @@ class Parsed(msgspec.Struct, frozen=True):
     objects: dict[str, bytes]  # files and documents, compressed, by digest
     meanings: dict[str, str]
     warnings: list[str]
+    shared: set[str]  # the paths that are not for one application alone
 
 
 def too_large(limit: str) -> InvalidInput:
@@ -97,7 +98,7 @@ def parse_files(
     used = {each.path for content in found.contents.values() for each in content.files}
     raw = {digest_of(files[path]): files[path] for path in used} | found.documents
     objects = {digest: stored.get(digest) or zlib.compress(data) for digest, data in raw.items()}
-    return Parsed(found.contents, objects, found.meanings, found.warnings)
+    return Parsed(found.contents, objects, found.meanings, found.warnings, found.shared)
 
 
 def proposed_manifest(upload: Upload) -> tuple[str, list[str]]:

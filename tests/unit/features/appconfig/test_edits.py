@@ -50,7 +50,9 @@ async def test_an_edit_reaches_those_who_share_the_file(agent: Guarded) -> None:
     team = await agent.issue(
         'key_prefix "config/" { policy = "read" } key_prefix "config/web/" { policy = "write" }'
     )
-    assert await agent.status("PUT release/apply", team.secret, common) == 403
+    denied = await agent.send("PUT release/apply", team.secret, common)
+    assert denied.status_code == 403
+    assert "lacks write on config/cart/default/" in denied.text
     await agent.ok("PUT release/apply", team.secret, common | {"Only": ["web"]})
     for path in "cart.yml", "cart.jks", "README.md":
         refused = await agent.send("PUT release/plan", body=edit({path: "a: 1"}, {}))
@@ -65,8 +67,8 @@ async def test_an_edit_reaches_those_who_share_the_file(agent: Guarded) -> None:
 
 
 async def test_an_edit_is_drift_until_the_directory_has_it(agent: Guarded) -> None:
-    async def warnings(files: dict[str, str], **more: Any) -> str:
-        return str((await agent.ok("PUT release/plan", body={"Files": files} | more))["Warnings"])
+    async def errors(files: dict[str, str], **more: Any) -> str:
+        return str((await agent.ok("PUT release/plan", body={"Files": files} | more))["Errors"])
 
     secret = {"Application": "web", "Name": "key", "Value": "s", "Secret": True}
     await agent.ok("PUT release/apply", body={"Set": [secret]})
@@ -81,13 +83,38 @@ async def test_an_edit_is_drift_until_the_directory_has_it(agent: Guarded) -> No
         await agent.ok(f"PUT release/purge/{number}")
     assert "original of web.yml is gone" in (await agent.send("GET release/patch/web")).text
     await agent.ok("PUT release/apply", body={"Rollback": 3})
-    assert "web UI" not in await warnings(FILES, Profiles=["eu"])
+    assert await errors(FILES, Profiles=["eu"]) == "[]"
     await agent.ok("PUT release/apply", body={"Files": FILES, "Profiles": ["eu"]})
-    assert "undoes a change of web.yml" in await warnings(FILES)
-    assert "may undo a change of web.yml" in await warnings(FILES | third)
-    assert await warnings(FILES | second) == "[]"
+    for files in FILES, FILES | third:
+        assert "would undo an edit of web.yml" in await errors(files)
     await agent.ok("PUT release/apply", body={"Files": FILES | second})
-    assert await warnings(FILES) == "[]"
+    assert await errors(FILES) == "[]"
+
+
+async def test_a_directory_has_to_contain_an_edit_or_drop_it(agent: Guarded) -> None:
+    await agent.ok("PUT release/apply", body=edit({"web.yml": "pool: 2\n"}))
+    for text, status in ("pool: 1\n", 409), ("pool: 1\nb: 1\n", 409), ("pool: 2\nb: 1\n", 200):
+        body = {"Files": FILES | {"web.yml": text}}
+        assert await agent.status("PUT release/apply", body=body) == status
+    await agent.ok("PUT release/apply", body={"Rollback": 2})
+    patch = b64decode((await agent.ok("GET release/patch/web"))["Patch"])
+    assert patch.endswith(b" pool: 2\n-b: 1\n")
+    await agent.ok("PUT release/apply", body={"Files": FILES, "DropOverrides": True})
+    assert (await agent.ok("GET appconfig/web"))["pool"] == 1
+
+
+async def test_a_shared_file_that_is_edited_for_one_application_is_named(agent: Guarded) -> None:
+    team = await agent.token(key="config/web/:write")
+    body = edit({"application.yml": "port: 2", "till.json": "{}", "web.yml": "pool: 2"})
+    [warning] = (await agent.ok("PUT release/plan", team, body))["Warnings"]
+    assert "may read application.yml, till.json too" in warning
+    await agent.ok("PUT release/apply", team, body)
+    patch = await agent.ok("GET release/patch/web", team)
+    assert patch["Shared"] == ["application.yml", "till.json"]
+    body = edit({"application.yml": "port: 3", "application-dev.yml": "a: 1"}, app="cart")
+    plan = await agent.ok("PUT release/plan", body=body)
+    assert plan["Changed"] == ["cart", "web"]
+    assert plan["Warnings"] == ["web keeps its own version of application.yml"]
 
 
 async def test_an_edit_keeps_the_policy_and_a_waiting_release(agent: Guarded) -> None:
@@ -101,3 +128,38 @@ async def test_an_edit_keeps_the_policy_and_a_waiting_release(agent: Guarded) ->
     assert await agent.status("PUT release/apply", body=other) == 409
     await agent.ok("PUT release/approve/4", await agent.token(key="config/:write"))
     assert (await agent.ok("PUT release/plan", body=other))["Unapproved"] == ["web"]
+
+
+@pytest.mark.parametrize("cover", ["secret", "file"])
+async def test_a_rollback_needs_approval_for_a_value_that_was_always_covered(
+    agent: Guarded, cover: str
+) -> None:
+    async def apply(**body: Any) -> Any:
+        return (await agent.ok("PUT release/apply", body=body))["State"]
+
+    files = {"registry.yaml": "rollout: {approval: [prod]}", "pay/prod.yaml": "a: 1"}
+    await apply(Files=files)
+    if cover == "secret":
+        await apply(Set=[{"Application": "pay", "Name": "url", "Value": "good", "Secret": True}])
+        evil = files | {"pay/prod.yaml": "a: 1\nurl: evil"}
+    else:
+        await apply(Files=files | {"pay/prod.yaml": "url: good\na: 1"})
+        evil = {"_shared/default.yaml": "url: evil"}
+    await agent.ok("PUT release/approve/3", await agent.token(key="config/:write"))
+    assert await apply(Files=evil) == "applied"
+    if cover == "secret":
+        assert await apply(Rollback=2, Secrets=True) == "applied"
+    assert await apply(Rollback=4 if cover == "secret" else 2) == "running"
+    assert "evil" not in str(await agent.ok("GET appconfig/pay?profile=prod"))
+
+
+async def test_a_rollback_past_approved_changes_of_others_needs_no_approval(agent: Guarded) -> None:
+    files = {"registry.yaml": "references: true\nrollout: {approval: true}"}
+    good, bad = (files | {"pay/default.yaml": f"url: {it}${{pw:-}}${{b:-}}"} for it in "xy")
+    await agent.ok("PUT release/apply", body={"Files": good})
+    secret = {"Application": "pay", "Name": "pw", "Value": "s", "Secret": True}
+    body = {"Files": bad | {"_shared/default.yaml": "b: z"}, "Set": [secret]}
+    await agent.ok("PUT release/apply", body=body)
+    await agent.ok("PUT release/approve/3", await agent.token(key="config/:write"))
+    await agent.ok("PUT release/apply", body={"Rollback": 2})
+    assert (await agent.ok("GET appconfig/pay"))["url"] == "xsz"

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from registry.features.appconfig.files.content import digest_of
 from support.access.guarded import Guarded, guarded_agent
 from support.leaks.cluster import new_key, write_keys
 
@@ -124,6 +125,15 @@ async def test_overrides_move_into_the_files(agent: Guarded, tmp_path: Path, cas
 async def test_a_patch_needs_read_on_the_shared_files(agent: Guarded) -> None:
     files = {"web/default.yaml": "a: 1", "_shared/default.yaml": "b: 1"}
     await agent.ok("PUT release/apply", body={"Files": files})
-    assert await agent.ok("GET release/patch/web") == {"Patch": "", "LeftOut": []}
+    assert await agent.ok("GET release/patch/web") == {"Patch": "", "LeftOut": [], "Shared": []}
     reader = await agent.token(key="config/web/:read")
     assert (await agent.send("GET release/patch/web", reader)).status_code == 403
+
+
+async def test_a_patch_adds_and_deletes_empty_files(agent: Guarded, tmp_path: Path) -> None:
+    kept, old, new = {"web/default.yaml": "a: 1"}, {"web/old.txt": ""}, {"web/new.txt": ""}
+    await agent.ok("PUT release/apply", body={"Files": kept | old})
+    edit = {"Application": "web", "Before": new | {"web/old.txt": digest_of(b"")}}
+    await agent.ok("PUT release/apply", body={"Edit": edit, "Files": new})
+    found = await agent.ok("GET release/patch/web")
+    assert applied(tmp_path, kept | old, found["Patch"]) == kept | new
