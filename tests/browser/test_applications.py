@@ -246,8 +246,7 @@ def test_rollouts_are_followed_paused_aborted_and_promoted(
     expect(verdict.get_by_role("group", name="Step 1")).to_contain_text("too many connections")
     page.set_viewport_size(WIDE)
     inspect_page(page, "verdict", take_picture)
-    press(main, f"Roll back to release {first - 1}")
-    press(dialog, "Cancel")
+    expect(main.get_by_text("Roll back to release")).to_be_hidden()
     assert pool_of(admin, "payments") == 10
 
     admin.put(f"/v1/agent/check/pass/service:{canary}")
@@ -302,3 +301,65 @@ def test_a_reader_sees_its_application_and_cannot_change_it(page: Page, admin: C
     visit(page, "applications?tab=releases")
     expect(row(main, "First release")).to_contain_text("purged")
     expect(main.get_by_role("button", name="Roll back")).to_have_count(0)
+
+
+def test_a_review_shows_all_that_the_approval_counts_for(page: Page, admin: Client) -> None:
+    def files(value: int) -> dict[str, str]:
+        return {
+            "registry.yaml": "rollout: {approval: [prod]}",
+            "front/dev.json": json.dumps({f"n{at}": value for at in range(120)}),
+            "front/prod.yaml": f"guarded: {value}",
+            "proxy/default.yaml": "a: 1",
+            "proxy/nginx.conf": f"listen {value};",
+        }
+
+    apply(admin, Files=files(1))
+    apply(admin, Files=files(2), Now=True)
+    main, dialog = open_as(page, "applications/front"), page.get_by_role("dialog")
+    page.route("**/v1/release/diff/*", lambda route: route.fulfill(status=409, body="no"), times=1)
+    press(main, "Review")
+    expect(dialog).to_contain_text("could not be loaded")
+    expect(dialog.get_by_role("button", name="Approve")).to_be_disabled()
+    page.keyboard.press("Escape")
+    press(main, "Review")
+    expect(row(dialog, "guarded")).to_contain_text("1 → 2")
+    expect(dialog).to_contain_text("listen 2;")
+    expect(dialog).to_contain_text("no canary")
+    press(dialog, "Approve")
+    expect(dialog).to_be_hidden()
+    number = apply(admin, Remove=["front"])
+    expect(main).to_contain_text(f"Rollout of release {number}")
+    press(main, "Review")
+    expect(dialog).to_contain_text("This removes front")
+    admin.put(f"/v1/release/abort/{number}")
+
+
+def test_a_rollback_asks_about_other_applications_and_secrets(page: Page, admin: Client) -> None:
+    paths = "east/default.yaml", "west/default.yaml"
+    good, bad = (apply(admin, Files=dict.fromkeys(paths, f"v: {it}")) for it in ("1.10", "2"))
+    main, dialog = open_as(page, "applications/east"), page.get_by_role("dialog")
+    press(main, f"Roll back to release {good}")
+    expect(dialog).to_contain_text(f"Release {bad} also changed west")
+    dialog.get_by_label("All 2 applications").check()
+    expect(row(dialog, "2 → 1.10")).to_have_count(2)
+    press(dialog, "Roll back")
+    expect(main.get_by_role("link", name=f"Release {bad + 1}")).to_be_visible()
+    expect(main.get_by_role("button", name="Roll back to")).to_be_hidden()
+
+    good, _ = (override(admin, "east", "pw", it, Secret=True) for it in ("good", "bad"))
+    press(main, f"Roll back to release {good}")
+    dialog.get_by_label("Also restore the secrets").check()
+    press(dialog, "Roll back")
+    expect(dialog).to_be_hidden()
+    assert admin.get("/v1/appconfig/east").json()["pw"] == "good"
+
+
+def test_an_instance_with_another_digest_does_not_run_the_values(page: Page, admin: Client) -> None:
+    number = release(admin, "odd", "First release", 10)
+    start_instances(admin, "odd", 1, number)
+    main = open_as(page, "applications/odd?instance=odd-1")
+    served = admin.get("/v1/appconfig/odd").headers["x-registry-digest"]
+    for digest, text in ("abcd", "with other values"), (served, "runs these values"):
+        body = {"Instance": "odd-1", "Release": number, "Digest": digest}
+        admin.put("/v1/appconfig/odd/running", json_body=body)
+        expect(main).to_contain_text(text)

@@ -121,8 +121,16 @@ def test_one_edits_another_approves_and_the_instances_decide(
 
     path = "pricing/prod.yaml"
     ada, bob = person("Ada", "applications/pricing"), person("Bob", "applications/pricing")
-    ada.get_by_role("link", name="Files", exact=True).click()
-    press(ada, path)
+    expect(ada.get_by_label("Profile")).to_have_value("prod")
+    ada.get_by_role("link", name="Edit", exact=True).click()
+    expect(ada.get_by_role("textbox", name=path)).to_be_visible()
+    defaults = "pricing/default.yaml"
+    press(ada, defaults)
+    rewrite(ada, defaults, PRICING[defaults].replace("EUR", "USD", 1))
+    press(ada, "Review and release")
+    expect(ada.get_by_role("dialog")).to_contain_text("Nothing changes for the profile prod")
+    for button in "Keep editing", "Revert", path:
+        press(ada, button)
     rewrite(ada, path, "a: 1\nb: c: d\n")
     expect(ada.locator(".cm-mistake")).to_have_text("b: c: d")
     rewrite(ada, path, PRICING[path].replace("EUR", "pounds"))
@@ -150,8 +158,9 @@ def test_one_edits_another_approves_and_the_instances_decide(
     take_picture(ada, "edit-rolled-back")
     wait_for(admin, first)
 
-    press(ada, f"Continue from release {first + 1}")
+    press(ada, f"Copy release {first + 1} into a draft")
     expect(ada.get_by_role("textbox", name=path)).to_contain_text("GBP")
+    expect(ada.get_by_role("alert")).to_contain_text(f"Release {first + 1} made the same change")
     propose("USD")
     submit(ada, "Sell in dollars", "Submit for approval")
     press(bob, "Review")
@@ -187,7 +196,7 @@ def test_a_draft_keeps_other_bytes_and_the_work_of_others(
     append("mail-prod.properties", "sign=é€")
     press(page, "old.xml")
     press(page, "Delete")
-    page.get_by_label("Path of a new file").fill("mail-dev.yml")
+    page.get_by_label("New file name").fill("mail-dev.yml")
     press(page, "Add")
     append("mail-dev.yml", "d: 4")
     visit(page, "services")
@@ -219,5 +228,6 @@ def test_a_draft_keeps_other_bytes_and_the_work_of_others(
         (tmp_path / path).write_bytes(data)
     with page.expect_download() as download:
         press(page, "Download as a patch")
+    expect(page.get_by_role("main")).to_contain_text("other application that reads application.yml")
     subprocess.run(["git", "apply", download.value.path()], cwd=tmp_path, check=True)
     assert {each.name: each.read_bytes() for each in tmp_path.iterdir()} == stored

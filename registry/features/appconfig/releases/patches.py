@@ -15,12 +15,15 @@ from registry.http.schemas.objects import ApiObject
 
 
 class LeftOutObject(ApiObject, frozen=True):
-    """With the `Reason` file, no edit of the application's own files gave the same result."""
+    """With the `Reason` file, no edit of the application's own files gave the same result.
+
+    With `empty`, `Name` is an empty file that has to be deleted by hand.
+    """
 
     name: str
     profile: str
     instance: str
-    reason: Literal["secret", "instance", "file"]
+    reason: Literal["secret", "instance", "file", "empty"]
 
 
 class PatchObject(ApiObject, frozen=True):
@@ -45,7 +48,8 @@ def make_patch(case: Case) -> PatchObject:
     lines = (line for path in changed for line in _diff(path, old.get(path), new.get(path)))
     patch = "".join(lines).encode(errors="surrogateescape")
     shared = _shared(case, old) | _shared(case, new) if served.edits else set()
-    return PatchObject(patch, list(map(_left_out, left)), sorted(shared.intersection(changed)))
+    empty = [LeftOutObject(it, "", "", "empty") for it in changed if not (it in new or old[it])]
+    return PatchObject(patch, [*map(_left_out, left), *empty], sorted(shared.intersection(changed)))
 
 
 def _shared(case: Case, files: dict[str, bytes]) -> set[str]:
@@ -78,8 +82,10 @@ def _diff(path: str, old: bytes | None, new: bytes | None) -> Iterator[str]:
         [line.decode(errors="surrogateescape") for line in io.BytesIO(it or b"")]
         for it in (old, new)
     )
-    if not (old or new):  # a hunk needs a line, so an empty file gets one without a line break
-        before, after = ([], [""]) if old is None else ([""], [])
+    if (
+        old is None and not new
+    ):  # a hunk needs a line, so an empty file gets one without a line break
+        after = [""]
     name = path + "\t" * (" " in path)
     source = "/dev/null" if old is None else f"a/{name}"
     target = "/dev/null" if new is None else f"b/{name}"

@@ -220,7 +220,7 @@ def _begin_phase(tx: Transaction, rollout: Rollout) -> Rollout:
         return rollout
     for owner in rollout.owners:
         open_rollout(tx, owner)
-    note_rollout(tx, rollout.number, "step", "all instances get it, and are watched")
+    note_rollout(tx, rollout.number, "step", "released to all instances; monitoring their health")
     return replace(rollout, is_open=True)
 
 

@@ -130,10 +130,13 @@ async def test_a_patch_needs_read_on_the_shared_files(agent: Guarded) -> None:
     assert (await agent.send("GET release/patch/web", reader)).status_code == 403
 
 
-async def test_a_patch_adds_and_deletes_empty_files(agent: Guarded, tmp_path: Path) -> None:
+async def test_a_patch_adds_empty_files_and_names_deleted_ones(
+    agent: Guarded, tmp_path: Path
+) -> None:
     kept, old, new = {"web/default.yaml": "a: 1"}, {"web/old.txt": ""}, {"web/new.txt": ""}
     await agent.ok("PUT release/apply", body={"Files": kept | old})
     edit = {"Application": "web", "Before": new | {"web/old.txt": digest_of(b"")}}
     await agent.ok("PUT release/apply", body={"Edit": edit, "Files": new})
     found = await agent.ok("GET release/patch/web")
-    assert applied(tmp_path, kept | old, found["Patch"]) == kept | new
+    assert applied(tmp_path, kept | old, found["Patch"]) == kept | old | new
+    assert [each["Name"] for each in found["LeftOut"]] == list(old)

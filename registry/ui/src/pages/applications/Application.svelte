@@ -15,6 +15,7 @@
   import Comparison from "./Comparison.svelte";
   import Configuration from "./Configuration.svelte";
   import Files from "./editing/Files.svelte";
+  import { profilesOf } from "./fleet";
   import Healthy from "./Healthy.svelte";
   import Instances from "./Instances.svelte";
   import Overrides from "./Overrides.svelte";
@@ -42,6 +43,7 @@
   const app = $derived(found.value?.[0]);
   const served = $derived(status.value?.value.Release ?? app?.Release ?? 0);
   const reports = $derived(status.value?.value.Instances ?? []);
+  const profile = $derived(router.place.query.get("profile") || (app && [...profilesOf(app, reports).keys()][0]) || "");
   const countOf = (health: string) => reports.filter((each) => each.Health === health).length;
   const rollout = $derived(status.value?.value.Rollout);
   const version = $derived(`${served} ${rollout?.Release}`);
@@ -63,12 +65,12 @@
 
   const newest = $derived(releases.value?.[0]);
   const current = $derived(releases.value?.find((each) => each.Number === served));
-  /** What undoes the current release. After a rollback, that would be the bad one again. */
+  /** What undoes the current release. After a rollback, that would be the bad one again, or undo a good one. */
   const previous = $derived.by((): Target | undefined => {
-    if (!current || current.RollbackOf || rollout) return undefined;
+    if (!current || current.RollbackOf || rollout || newest?.State === "aborted") return undefined;
     const owner = ownerOf(current, name);
-    const release = releases.value?.find((each) => each.Number < served && isRestorable(each) && each.Changed.includes(owner));
-    return release && { release, app: owner };
+    const release = releases.value?.find((each) => each.Number < served && each.State !== "aborted" && each.Changed.includes(owner));
+    return release && isRestorable(release) ? { release, app: owner, undone: current } : undefined;
   });
   let target = $state.raw<Target>();
 
@@ -76,8 +78,7 @@
   async function undo(wanted: Target): Promise<void> {
     const number = String(wanted.release.Number);
     const plan = await planRollback(wanted);
-    // After a release was rolled back, this would also undo the good one before it.
-    if (newest?.State === "aborted" || wanted.app === SHARED || !plan.Changed.length || [plan.Errors, plan.Warnings, plan.Aborts].some((each) => each.length)) {
+    if (wanted.undone?.Changed.length !== 1 || wanted.app === SHARED || !plan.Changed.length || [plan.Errors, plan.Warnings, plan.Aborts].some((each) => each.length)) {
       target = wanted;
       return;
     }
@@ -92,7 +93,7 @@
   {#if reports.length}<a href={router.to("applications", name, { tab: "instances" })}><Healthy healthy={countOf("passing") + countOf("warning")} warning={countOf("warning")} total={reports.length} /></a>{/if}
   <span class="row push">
     {#if reports.some((each) => each.Service === name)}<a class="button bare" href={router.to("services", name)}><Icon name="services" size={16} />{t("service")}</a>{/if}
-    {#if isReadable && tab !== "files"}<a class="button" href={router.to("applications", name, { tab: "files" })}><Icon name="edit" size={16} />{t("edit")}</a>{/if}
+    {#if isReadable && tab !== "files"}<a class="button" href={router.to("applications", name, { tab: "files", profile })}><Icon name="edit" size={16} />{t("edit")}</a>{/if}
     {#if previous}
       <button class="button" {@attach guard(rollbackDenial([previous.app]))} onclick={(event) => event.detail < 2 && attempt(() => undo(previous))}>
         <Icon name="history" size={16} />{t("rollBackTo", { number: String(previous.release.Number) })}
@@ -122,7 +123,7 @@
   {:else if app && tab === "overrides"}
     {#if !isReadable}<Denied reason={t("overridesDenied", { name })} />{:else if overrides.problem}<Notice kind="bad" title={t("failed")}>{overrides.problem}</Notice>{:else if overrides.value}<Overrides app={name} overrides={overrides.value} />{/if}
   {:else if app && tab === "files"}
-    {#if releases.value}<Files app={name} releases={releases.value} {version} />{/if}
+    {#if releases.value}<Files app={name} {profile} releases={releases.value} {version} />{/if}
   {:else if app && tab === "comparison"}
     <Comparison {app} {reports} {version} />
   {:else if app}

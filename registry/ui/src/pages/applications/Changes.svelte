@@ -17,6 +17,11 @@
   const shownValue = (value: unknown) => (value === undefined ? t("secret") : textOf(value));
   const placeOf = ({ Application, Profile }: Change) => `${Application} · ${Profile}`;
   const fitting = $derived(difference.Changes.filter((each) => searchable([placeOf(each), each.Name]).includes(wanted.toLowerCase())));
+  /** The first changes of each profile, so that a long list hides no other. */
+  const shown = $derived.by(() => {
+    const ranked = [...grouped(fitting, placeOf).values()].flatMap((own) => [...own.entries()]);
+    return ranked.sort(([a], [b]) => a - b).slice(0, limit).map(([, change]) => change);
+  });
   const files = $derived(difference.Files.filter((each) => each.Action && searchable([each.Path]).includes(wanted.toLowerCase())));
   const left = $derived(Math.max(0, fitting.length - limit) + Math.max(0, files.length - limit));
 </script>
@@ -24,7 +29,7 @@
 {#if difference.Changes.length >= SEARCH_MIN}
   <p class="row"><span class="faint">{t("changes", { n: fitting.length })}</span><input class="push" type="search" bind:value={wanted} placeholder={t("searchChanges")} aria-label={t("searchChanges")} /></p>
 {/if}
-{#each grouped(fitting.slice(0, limit), placeOf) as [place, changes] (place)}
+{#each grouped(shown, placeOf) as [place, changes] (place)}
   <section class="card">
     <header><h3>{place}</h3></header>
     <ul class="mono">

@@ -22,7 +22,7 @@
 
   const compared = new Reloaded(async () => {
     const asked = choice;
-    const sides = await Promise.all(chosen.map(async (each) => new Map(await settingsOf(app.Name, profileQuery(each)))));
+    const sides = await Promise.all(chosen.map(async (each) => new Map((await settingsOf(app.Name, profileQuery(each))).settings)));
     const rows = [...new Set(sides.flatMap((each) => [...each.keys()]))].map((name) => {
       const cells = sides.map((each) => each.get(name));
       const texts = cells.map((each) => (each ? textOf(each.Value) : ""));

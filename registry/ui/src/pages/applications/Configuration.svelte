@@ -11,7 +11,7 @@
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
   import { NO_PROFILE, profileName, profileOf, profileQuery, profilesOf } from "./fleet";
-  import { exactly, settingsOf, textOf, type Application, type Setting, type Status } from "./releases";
+  import { digestOf, exactly, settingsOf, textOf, type Application, type Setting, type Status } from "./releases";
   import { t } from "./words";
 
   /** The merged configuration. It loads again when `version` changes. Secrets stay on the servers. */
@@ -22,6 +22,7 @@
     asked: string;
     rows?: ReturnType<typeof rowOf>[];
     text?: string;
+    digest?: string | null;
     refusal?: ApiError;
   }
 
@@ -51,9 +52,12 @@
     const asked = choice;
     const query = { ...profileQuery(profile), instance: instance || undefined, node: report?.Node, release, format: format || undefined };
     try {
-      if (!format) return { value: { asked, rows: (await settingsOf(app.Name, query)).map(rowOf) } };
+      if (!format) {
+        const { settings, digest } = await settingsOf(app.Name, query);
+        return { value: { asked, digest, rows: settings.map(rowOf) } };
+      }
       const response = await request("GET", path("/v1/appconfig", app.Name), { ...query, masked: true });
-      return { value: { asked, text: query.format === "json" ? textOf(await exactly(response), 2) : await response.text() } };
+      return { value: { asked, digest: digestOf(response), text: query.format === "json" ? textOf(await exactly(response), 2) : await response.text() } };
     } catch (problem) {
       if (problem instanceof ApiError && [400, 403, 404, 422].includes(problem.status)) return { value: { asked, refusal: problem } };
       throw problem;
@@ -67,7 +71,7 @@
   });
 
   // The values of one profile must never appear under the name of another.
-  const { rows, text, refusal } = $derived<Partial<Merged>>(merged.value?.asked === choice ? merged.value : {});
+  const { rows, text, digest, refusal } = $derived<Partial<Merged>>(merged.value?.asked === choice ? merged.value : {});
   const shown = $derived.by(() => {
     const fits = textFilter();
     return rows?.filter((row) => fits(row.searched));
@@ -96,7 +100,9 @@
   {#if rows}<span class="faint">{t("names", { n: rows.length })}</span>{/if}
   {#if !format}<TextFilter label={t("searchNames")} />{/if}
 </div>
-{#if report}
+{#if report?.Digest && digest && report.Digest !== digest}
+  <Notice kind="warn" title={t("otherValues", { instance, number: String(report.Release) })} />
+{:else if report}
   <p>{t(report.Health === "critical" ? "ranValues" : report.State === "fetched" ? "fetchedValues" : "runsValues", { instance, number: String(report.Release) })}</p>
 {:else if instance}
   <Notice kind="warn" title={t("unknownValues", { instance })} />

@@ -19,8 +19,9 @@
 
 <p><button class="button" onclick={() => attempt(make)}>{t("downloadPatch")}</button></p>
 {#if made}<p role="status">{#if made.Patch}{t("applyPatch")} <code>git apply ~/Downloads/{app}.patch</code>{:else}{t("emptyPatch")}{/if}</p>{/if}
+{#if made?.Shared.length}<Notice kind="warn" title={t("sharedFiles", { names: made.Shared.join(", ") })} />{/if}
 {#if made?.LeftOut.length}
   <Notice kind="warn" title={t("leftOut")}>
-    {#each made.LeftOut as { Name, Profile, Instance, Reason }}<p><code>{Name}</code> ({Instance || Profile || "default"}): {t(`${Reason}LeftOut`)}</p>{/each}
+    {#each made.LeftOut as { Name, Profile, Instance, Reason }}<p><code>{Name}</code>{Reason === "empty" ? "" : ` (${Instance || Profile || "default"})`}: {t(`${Reason}LeftOut`)}</p>{/each}
   </Notice>
 {/if}

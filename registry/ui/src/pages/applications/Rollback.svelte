@@ -5,7 +5,7 @@
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Changes from "./Changes.svelte";
-  import { rollbackDenial, planRollback, rollBack, SHARED, type Plan, type Target } from "./releases";
+  import { rollbackDenial, planRollback, rollBack, SHARED, withoutFlags, type Plan, type Target } from "./releases";
   import { t } from "./words";
 
   /** Shows what a rollback would change now, and applies exactly that. */
@@ -14,17 +14,22 @@
   const CONFLICT = 409;
 
   let takesAll = $state(false);
+  let restoresSecrets = $state(false);
+  let hasOtherSecrets = $state(false);
   let reason = $state("");
   let isRunning = $state(false);
   let refusal = $state("");
   let attempts = $state(0);
 
   const number = $derived(String(target.release.Number));
-  const asked = $derived(takesAll ? { ...target, app: "" } : target);
+  const asked = $derived({ ...target, app: takesAll ? "" : target.app, restoresSecrets });
   const apps = $derived(asked.app ? [asked.app] : asked.release.Applications);
-  const planned = $derived.by(() => {
+  const left = $derived(target.undone?.Changed.filter((each) => !apps.includes(each)) ?? []);
+  const planned = $derived.by(async () => {
     void attempts;
-    return planRollback(asked);
+    const plan = await planRollback(asked);
+    if ([...plan.Errors, ...plan.Warnings].some((each) => each.includes(" -secrets"))) hasOtherSecrets = true;
+    return plan;
   });
 
   async function run(plan: Plan): Promise<void> {
@@ -48,14 +53,16 @@
     {#if target.app && target.release.Applications.length > 1}
       <label class="choice"><input type="checkbox" bind:checked={takesAll} />{t("takeAll", { n: target.release.Applications.length })}</label>
     {/if}
+    {#if hasOtherSecrets}<label class="choice"><input type="checkbox" bind:checked={restoresSecrets} />{t("restoreSecrets", { number })}</label>{/if}
+    {#if left.length}<Notice kind="warn" title={t("partly", { number: String(target.undone?.Number), apps: left.join(", ") })} />{/if}
     {#if refusal}<Notice kind="bad" title={t("refused")}>{refusal}</Notice>{/if}
     {#await planned}
       <p class="faint" role="status">{t("planning")}</p>
     {:then plan}
       {#if plan.Changed.includes(SHARED)}<Notice kind="warn" title={t("sharedWarning")} />{/if}
-      {#if plan.Errors.length}<Notice kind="bad" title={t("wouldRefuse")}>{#each plan.Errors as error}<p>{error}</p>{/each}</Notice>{/if}
+      {#if plan.Errors.length}<Notice kind="bad" title={t("wouldRefuse")}>{#each plan.Errors as error}<p>{withoutFlags(error)}</p>{/each}</Notice>{/if}
       {#each plan.Aborts as each}<Notice kind="warn" title={t("wouldAbort", { number: String(each) })} />{/each}
-      {#each plan.Warnings as warning}<Notice kind="warn" title={warning} />{/each}
+      {#each plan.Warnings as warning}<Notice kind="warn" title={withoutFlags(warning)} />{/each}
       <Changes difference={plan} />
     {:catch problem}
       <Notice kind="bad" title={t("failed")}>{problem.message}</Notice>

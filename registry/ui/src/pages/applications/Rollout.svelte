@@ -57,6 +57,7 @@
       {#if rollout.Taken}{t("ready", { ready: rollout.Ready, n: rollout.Taken })}{/if}
       {t(`${phase}About`, { time: duration(leftS), apps: rollout.Unapproved.join(", ") })}
     </p>
+    {#if !rollout.Steps}<Notice kind="warn" title={t("noSteps")} />{/if}
     <Evidence {app} {rollout} />
   </div>
 </section>

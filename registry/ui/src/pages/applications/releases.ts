@@ -30,6 +30,9 @@ export type Status = Api["ReleaseStatusObject"];
 export interface Target {
   release: Release;
   app: string;
+  /** The release that it is meant to undo. */
+  undone?: Release;
+  restoresSecrets?: boolean;
 }
 
 /** Rights are rules for names of keys: see `registry/features/appconfig/store/rights.py`. */
@@ -68,10 +71,10 @@ export const ownerOf = (release: Release, app: string): string => (!app || relea
 
 const { rawJSON } = JSON as { rawJSON?: (text: string) => unknown };
 
-/** Reads a response with configured values. An integer of 64 bits keeps its digits for `textOf`. */
+/** Reads a response with configured values. A number such as 1.10, or one of 64 bits, keeps its digits for `textOf`. */
 export const exactly = async <T>(response: Response): Promise<T> =>
   JSON.parse(await response.text(), (_, value, context?: { source: string }) =>
-    rawJSON && context && Number.isInteger(value) && !Number.isSafeInteger(value) ? rawJSON(context.source) : value,
+    rawJSON && context && typeof value === "number" && String(value) !== context.source ? rawJSON(context.source) : value,
   );
 
 /** Text has quotes, so that `"80"` and `80` differ. */
@@ -84,15 +87,22 @@ export interface Setting {
 }
 
 /** The merged values with their origins. Secrets stay on the servers. */
-export const settingsOf = async (app: string, query: Query): Promise<[string, Setting][]> =>
-  Object.entries(await request("GET", path("/v1/appconfig", app), { ...query, masked: true, origins: true }).then(exactly<Record<string, Setting>>));
+export async function settingsOf(app: string, query: Query): Promise<{ settings: [string, Setting][]; digest: string | null }> {
+  const response = await request("GET", path("/v1/appconfig", app), { ...query, masked: true, origins: true });
+  return { settings: Object.entries(await exactly<Record<string, Setting>>(response)), digest: digestOf(response) };
+}
+
+export const digestOf = (response: Response) => response.headers.get("X-Registry-Digest");
+
+/** The servers end a refusal with advice for the command line. A page offers a checkbox instead. */
+export const withoutFlags = (text: string): string => text.replace(/: [^:]* -(allow-deletes|secrets)\b[^:]*$/, "");
 
 export const difference = (number: number, from: number, app: string): Promise<Difference> =>
   request("GET", path("/v1/release/diff", String(number)), { from: from || undefined, app: app || undefined }).then(exactly<Difference>);
 
 /** The user confirms the plan with its deletions. */
-function propose(step: string, { release, app }: Target, more = {}): Promise<Response> {
-  const body = JSON.stringify({ Rollback: release.Number, Only: app ? [app] : [], AllowDeletes: true, ...more });
+function propose(step: string, { release, app, restoresSecrets }: Target, more = {}): Promise<Response> {
+  const body = JSON.stringify({ Rollback: release.Number, Only: app ? [app] : [], AllowDeletes: true, Secrets: restoresSecrets, ...more });
   return request("PUT", `/v1/release/${step}`, {}, { body, headers: { "Content-Type": "application/json" } });
 }
 

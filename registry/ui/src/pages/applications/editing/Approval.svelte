@@ -7,7 +7,8 @@
   import Notice from "../../../parts/Notice.svelte";
   import { nameOf } from "../../timeline/entries";
   import Changes from "../Changes.svelte";
-  import { approvable, difference, ownerOf, releasesOf, steer, steeringDenial, type Release, type Rollout } from "../releases";
+  import { approvable, difference, releasesOf, SHARED, steer, steeringDenial, type Release, type Rollout } from "../releases";
+  import { t as common } from "../words";
   import FileChange from "./FileChange.svelte";
   import { differing, servedNumber, storedFiles } from "./files";
   import { t } from "./words";
@@ -21,17 +22,27 @@
   let comment = $state("");
   let refusal = $state("");
   let isBusy = $state(true);
+  let isShown = $state(false);
 
   const isOwn = $derived(!!release?.Author?.AccessorID && release.Author.AccessorID === identity().token?.accessor);
   const denial = $derived(isOwn ? t("own") : steeringDenial("approve", rollout));
 
-  async function load() {
-    const releases = (await releasesOf(app)).value;
-    release = releases.find((each) => each.Number === number);
-    const owner = release ? ownerOf(release, app) : app;
+  async function filesOf(owner: string, releases: Release[]) {
     const served = servedNumber(releases, owner);
-    const [changes, after, before] = await Promise.all([difference(number, 0, ""), storedFiles(owner, number), served ? storedFiles(owner, served) : undefined]);
-    return { changes, before, after, names: before ? differing(before, after) : [...after.files.keys()] };
+    const [after, before] = await Promise.all([storedFiles(owner, number), served ? storedFiles(owner, served) : undefined]);
+    const names = before ? differing(before, after) : [...after.files.keys()];
+    return { owner, isRemoved: !after.files.size && before?.files.size !== 0, files: names.map((name) => ({ name, before: before?.files.get(name), after: after.files.get(name) })) };
+  }
+
+  /** Loads the files of each application that the approval counts for. A shared one is shown once. */
+  async function load() {
+    const [{ value: releases }, changes] = await Promise.all([releasesOf(""), difference(number, 0, "")]);
+    release = releases.find((each) => each.Number === number);
+    const wanted = new Set([app, SHARED, ...approvable(rollout)]);
+    const owners = await Promise.all((release?.Changed ?? [...wanted]).filter((each) => wanted.has(each)).map((each) => filesOf(each, releases)));
+    const files = new Map(owners.flatMap((each) => each.files).map((each) => [`${each.name} ${each.before?.digest} ${each.after?.digest}`, each]));
+    isShown = true;
+    return { changes, files, names: [...files.values()].map((each) => each.name), removed: owners.filter((each) => each.isRemoved) };
   }
   const loaded = load().finally(() => (isBusy = false));
 
@@ -50,20 +61,22 @@
 
 <Dialog wide title={t("reviewOf", { number: String(number) })} bind:open={() => true, (isOpen) => isOpen || close()}>
   <div class="stack">
-    {#if release}<p><strong>{release.Message}</strong> <span class="faint">{nameOf(release.Author)}</span></p>{/if}
+    {#if release}<p><strong>{release.Message}</strong> <span class="faint">{release.Author ? nameOf(release.Author) : t("hiddenAuthor")}</span></p>{/if}
     {#if denial}<Notice kind="warn" icon="shield" title={denial} />{:else}<p>{t("approving", { apps: approvable(rollout).join(", ") })}</p>{/if}
+    {#if rollout.Steps}<p>{t("inSteps", { n: rollout.Steps })}</p>{:else}<Notice kind="warn" title={common("noSteps")} />{/if}
     {#if refusal}<Notice kind="bad" title={refusal} />{/if}
     <label class="field">{t("comment")}<input bind:value={comment} maxlength="500" /></label>
-    {#await loaded then { changes, before, after, names }}
+    {#await loaded then { changes, files, names, removed }}
+      {#each removed as { owner }}<Notice kind="bad" title={t("removes", { app: owner })} />{/each}
       <Changes difference={{ ...changes, Files: changes.Files.filter((each) => each.Action !== "changed" || !names.includes(each.Path)) }} />
-      {#each names as name (name)}<FileChange {name} before={before?.files.get(name)?.text} after={after.files.get(name)?.text} />{/each}
+      {#each files as [key, { name, before, after }] (key)}<FileChange {name} before={before?.text} after={after?.text} />{/each}
     {:catch problem}
       <Notice kind="bad" title={t("failed")}>{problem.message}</Notice>
     {/await}
   </div>
   {#snippet actions()}
     <button class="button danger" disabled={isBusy} {@attach guard(steeringDenial("abort", rollout))} onclick={() => decide("abort")}>{t(isOwn ? "withdraw" : "reject")}</button>
-    <button class="button main" disabled={isBusy} {@attach guard(denial)} onclick={() => decide("approve")}>{t("approve")}</button>
+    <button class="button main" disabled={isBusy || !isShown} {@attach guard(denial)} onclick={() => decide("approve")}>{t("approve")}</button>
   {/snippet}
 </Dialog>
 

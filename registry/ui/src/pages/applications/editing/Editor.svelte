@@ -11,18 +11,20 @@
   import type { Plan } from "../releases";
   import { Draft } from "./draft.svelte";
   import FileChange from "./FileChange.svelte";
-  import { defaultEncoding, differing, lineOf, storedFiles, type Stored } from "./files";
+  import { defaultEncoding, differing, explained, fileFor, lineOf, storedFiles, type Stored } from "./files";
   import Submit from "./Submit.svelte";
   import { t } from "./words";
 
   /** Edits the files. Only the servers judge them, by a plan after each pause in typing. */
-  const { app, stored, version, aborted }: { app: string; stored: Stored; version: string; aborted: number } = $props();
+  const { app, profile, stored, version, aborted }: { app: string; profile: string; stored: Stored; version: string; aborted: number } = $props();
 
   const PAUSE_MS = 500;
 
   const draft = untrack(() => new Draft(app));
   const names = $derived([...new Set([...stored.files.keys(), ...draft.edits.keys()])].sort());
-  const name = $derived(names.find((each) => each === router.place.query.get("file")) ?? names.find((each) => each.includes(app)) ?? names[0] ?? "");
+  // Chosen once: the most used profile can change while the user types.
+  const first = untrack(() => fileFor(names, app, profile));
+  const name = $derived(names.find((each) => each === router.place.query.get("file")) ?? names.find((each) => each === first) ?? names[0] ?? "");
   const file = $derived(stored.files.get(name));
   const edit = $derived(draft.edits.get(name));
   const text = $derived((edit ?? file)?.text ?? null);
@@ -132,11 +134,11 @@
         {#if text === null}<p class="inside faint">{t(edit ? "deletedAbout" : "binary")}</p>
         {:else}{#key `${name} ${file?.digest} ${denial}`}<Code {text} {mistake} format={formatOf(name, "")} label={name} takesFocus={false} onEdit={denial ? undefined : (edited) => change(name, edited)} />{/key}{/if}
       </section>
-      {#if errors.length && !isSubmitting}<div class="errors"><Notice kind="bad" title={t("invalid")}>{#each errors as error}<p>{error}</p>{/each}</Notice></div>{/if}
+      {#if errors.length && !isSubmitting}<div class="errors"><Notice kind="bad" title={t("invalid")}>{#each errors as error}<p>{explained(error)}</p>{/each}</Notice></div>{/if}
     {/if}
   </div>
 </div>
-{#if isSubmitting}<Submit {draft} {stored} {plan} {errors} {isChecked} planAgain={() => (attempts += 1)} close={() => (isSubmitting = false)} />{/if}
+{#if isSubmitting}<Submit {draft} {profile} {stored} {plan} {errors} {isChecked} planAgain={() => (attempts += 1)} close={() => (isSubmitting = false)} />{/if}
 <Confirm bind:open={isDiscarding} title={t("discard")} action={t("discard")} danger done={t("discarded")} run={async () => draft.clear()}>{t("draft", { n: draft.edits.size })}</Confirm>
 
 <style>

@@ -8,7 +8,7 @@
   import { t } from "./words";
 
   /** Loads the served files. The editor stays open while a new release replaces them. */
-  const { app, releases, version }: { app: string; releases: Release[]; version: string } = $props();
+  const { app, profile, releases, version }: { app: string; profile: string; releases: Release[]; version: string } = $props();
 
   const number = $derived(servedNumber(releases, app));
   let last: { number: number; value: Stored } | undefined;
@@ -24,4 +24,4 @@
 </script>
 
 {#if stored.problem || !number}<Notice kind="bad" title={t("failed")}>{stored.problem || t("notStored")}</Notice>{/if}
-{#if stored.value}<Editor {app} {version} stored={stored.value} aborted={newest?.State === "aborted" && !newest.Purged ? newest.Number : 0} />{/if}
+{#if stored.value}<Editor {app} {profile} {version} stored={stored.value} aborted={newest?.State === "aborted" && !newest.Purged ? newest.Number : 0} />{/if}

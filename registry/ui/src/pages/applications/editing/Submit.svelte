@@ -3,15 +3,17 @@
   import Dialog from "../../../parts/Dialog.svelte";
   import Notice from "../../../parts/Notice.svelte";
   import Changes from "../Changes.svelte";
+  import { NO_PROFILE } from "../fleet";
   import { textOf, type Plan, type Release } from "../releases";
   import type { Draft } from "./draft.svelte";
   import FileChange from "./FileChange.svelte";
-  import type { Stored } from "./files";
+  import { explained, type Stored } from "./files";
   import { t } from "./words";
 
   /** Shows the plan of a draft, and releases exactly that. */
-  const { draft, stored, plan, errors, isChecked, planAgain, close }: {
+  const { draft, profile, stored, plan, errors, isChecked, planAgain, close }: {
     draft: Draft;
+    profile: string;
     stored: Stored;
     plan: Plan | undefined;
     errors: string[];
@@ -26,6 +28,8 @@
   let isRunning = $state(false);
   let refusal = $state("");
   const others = $derived(plan?.Changed.filter((each) => each !== draft.app) ?? []);
+  const changes = (name: string) => plan?.Changes.some((each) => each.Application === draft.app && each.Profile === name);
+  const isCovered = $derived(profile !== NO_PROFILE && !plan?.More && changes("default") && !profile.split(",").some(changes));
 
   async function run(event: SubmitEvent): Promise<void> {
     event.preventDefault();
@@ -50,7 +54,7 @@
       <label class="field">{t("message")}<input bind:value={draft.message} required maxlength="1024" placeholder={t("messageHint")} /></label>
     </form>
     {#if refusal}<Notice kind="bad" title={t("refused")}>{refusal}</Notice>{/if}
-    {#if isChecked && errors.length}<Notice kind="bad" title={t("invalid")}>{#each errors as error}<p>{error}</p>{/each}</Notice>{/if}
+    {#if isChecked && errors.length}<Notice kind="bad" title={t("invalid")}>{#each errors as error}<p>{explained(error)}</p>{/each}</Notice>{/if}
     {#each FLAGS as [option, flag]}
       {#if draft.options[option] || errors.some((each) => each.includes(flag))}<label class="choice"><input type="checkbox" bind:checked={draft.options[option]} />{t(option)}</label>{/if}
     {/each}
@@ -60,6 +64,7 @@
       <p class="faint" role="status">{t("checking")}</p>
     {:else if plan}
       {#each plan.Running as each}<Notice kind="warn" title={t("running", { number: String(each) })} />{/each}
+      {#if isCovered}<Notice kind="warn" title={t("covered", { profile })} />{/if}
       {#each plan.Warnings as warning}<Notice kind="warn" title={warning} />{/each}
       {#each plan.Overrides as { Application, Profile, Name, Value, Action }}
         <Notice kind="warn" title={t(Action === "kept" ? "kept" : "contained", { override: `${Name}=${textOf(Value)}`, place: `${Application} (${Profile})` })} />
@@ -73,7 +78,7 @@
             {#each plan.Steps as { Step, Application, Count, Instances }}
               <li><strong>{t("step", { n: Step })}</strong> {Count ? t("instances", { n: Count, app: Application }) : t("readers", { app: Application })} <span class="faint">{Instances.join(", ")}{Instances.length && Count > Instances.length ? ", …" : ""}</span></li>
             {:else}<li>{t("atOnce")}</li>{/each}
-            {#each plan.Untried as { Application, Count, Reason }}<li><span class="pill warn">{t("untried")}</span> {Count ? t("instances", { n: Count, app: Application }) : Application}: {Reason}</li>{/each}
+            {#each plan.Untried.filter((each) => each.Count || plan.Steps.length) as { Application, Count, Reason }}<li><span class="pill warn">{t("untried")}</span> {Count ? t("instances", { n: Count, app: Application }) : Application}: {Reason}</li>{/each}
           </ul>
         </section>
       {/if}

@@ -3,7 +3,7 @@
 import { get, path } from "../../../lib/api";
 import type { Api } from "../../../lib/schema";
 import { bytesOf, encoded, textOf } from "../../../lib/value";
-import { isRestorable, type Release } from "../releases";
+import { isRestorable, withoutFlags, type Release } from "../releases";
 import { t } from "./words";
 
 export type Encoding = "UTF-8" | "ISO-8859-1" | "ASCII";
@@ -64,4 +64,17 @@ export function lineOf(error: string, name: string, before: string, text: string
   const key = /: at (\/.*?): /.exec(error)?.[1]?.split("/").findLast((each) => /\D/.test(each));
   const old = new Set(before.split("\n"));
   return key ? text.split("\n").findIndex((line) => !old.has(line) && line.includes(key)) + 1 : 0;
+}
+
+/** By their names: the application's file for the last of these profiles, or else its first. */
+export function fileFor(names: string[], app: string, profiles: string): string | undefined {
+  const own = names.filter((each) => each.includes(app));
+  const endings = [..."/-."].map((separator) => `${separator}${profiles.split(",").at(-1)}.`);
+  return [...own, ...names].find((each) => endings.some((ending) => each.includes(ending))) ?? own[0];
+}
+
+/** An error of a plan, for somebody who has no command line. */
+export function explained(error: string): string {
+  const number = error.includes(" -retry") && /release (\d+)/.exec(error)?.[1];
+  return number ? t("repeated", { number }) : withoutFlags(error);
 }
