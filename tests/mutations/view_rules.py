@@ -31,7 +31,13 @@ VIEW_RULES = {
     ),
     "view-permissions": Rule(
         "a view keeps the permissions that its token had at first",
-        [(_Subscription._result_for_token, " or resolved is not view.resolved", "")],
+        [
+            (
+                _Subscription._result_for_token,
+                " or resolved is not view.resolved or own is not view.own",
+                "",
+            )
+        ],
         Seed(0, f"--seconds 30 {_RAFT} guarded_start transfer"),
     ),
     "kept-rendering": Rule(
@@ -47,7 +53,7 @@ VIEW_RULES = {
     "kept-fetched": Rule(
         "a token gets the result of a prepared query after it has lost a permission",
         [(ResultCache._find, "entry.permissions is permissions", "True")],
-        _KEPT,
+        "agent/test_result_cache.py::test_other_permissions_never_get_the_result",
     ),
     "kept-quorum": Rule(
         "a consistent read gets a cached response without a quorum round",

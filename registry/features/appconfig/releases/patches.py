@@ -82,10 +82,8 @@ def _diff(path: str, old: bytes | None, new: bytes | None) -> Iterator[str]:
         [line.decode(errors="surrogateescape") for line in io.BytesIO(it or b"")]
         for it in (old, new)
     )
-    if (
-        old is None and not new
-    ):  # a hunk needs a line, so an empty file gets one without a line break
-        after = [""]
+    if old is None and not new:
+        after = [""]  # a hunk needs a line, so an empty file gets one without a line break
     name = path + "\t" * (" " in path)
     source = "/dev/null" if old is None else f"a/{name}"
     target = "/dev/null" if new is None else f"b/{name}"
