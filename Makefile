@@ -46,8 +46,8 @@ EDITABLE := PYTHONWARNINGS='ignore:Editable installation'
 
 $(VENV)/.run: pyproject.toml $(PLUGINS) constraints.txt | $(BIN)/python
 	@echo "Installing into $(VENV). This takes a minute or two, once."
-	$(INSTALL) 'setuptools>=77'
-	$(EDITABLE) $(INSTALL) --editable '.[demo]' $(EDITABLE_PLUGINS)
+	@$(INSTALL) 'setuptools>=77'
+	@$(EDITABLE) $(INSTALL) --editable '.[demo]' $(EDITABLE_PLUGINS)
 	@touch $@
 
 $(VENV)/.test: $(VENV)/.run

@@ -18,6 +18,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from importlib.metadata import version
 from pathlib import Path
 from subprocess import DEVNULL, Popen, TimeoutExpired
 
@@ -36,10 +37,11 @@ START_SECONDS_MAX = 120.0
 PR_SET_PDEATHSIG = 1
 
 TOUR = """
-The demo is ready. Ctrl-C stops it. The log continues in {log}.
+The demo is ready. Ctrl-C stops it. The log is in {log}.
+Each start resets keys, releases and {config}. Your files in config.d stay.
 
   Web UI:   http://{agent}/ui/
-  The shop: http://{host}:8010/
+  The shop: http://{host}:8010/ (a JSON API)
 
 Three things to try, in a second terminal in this directory:
      {prepare}
@@ -82,7 +84,6 @@ class Demo(ExitStack):
         addresses = (f"-bind={self.host}", f"-client={self.host}")
         agent = self.start("registry", "agent", *AGENT_FLAGS, *addresses)
         wait_for("The agent", lambda: b"agent running!" in LOG.read_bytes(), agent)
-        print(LOG.read_text(errors="replace"))
         return agent
 
     def release(self) -> None:
@@ -142,9 +143,17 @@ def wait_for(name: str, is_ready: Callable[[], bool], *processes: Popen[bytes]) 
     raise failure(f"{name} did not start.")
 
 
+def show_errors(agent: Popen[bytes] | None) -> None:
+    """Follow the log like `tail -f`, and print the agent's errors until it ends."""
+    with LOG.open(errors="replace") as log:
+        while agent is None or agent.poll() is None:
+            print(*(line for line in log if "[ERROR]" in line), sep="", end="", flush=True)
+            time.sleep(0.5)
+
+
 def validate_free(host: str, port: int) -> None:
     with suppress(OSError), socket.create_connection((host, port), timeout=5):
-        raise SystemExit(f"{host}:{port} is in use: stop the program that listens there.")
+        raise SystemExit(f"{host}:{port} is in use. Is the demo or another agent running already?")
 
 
 def main() -> None:
@@ -159,12 +168,12 @@ def main() -> None:
     shutil.rmtree(WORK, ignore_errors=True)
     shutil.copytree(SHOP / "config", CONFIG)
     with Demo(host, agent or f"{host}:8500") as demo:
-        wait = signal.pause if agent else demo.start_agent().wait
-        print("Starting the example shop...", flush=True)
+        print(f"Starting registry {version('registry-agent')} and the shop...", flush=True)
+        own_agent = None if agent else demo.start_agent()
         demo.release()
         demo.start_services()
         print(demo.tour(), flush=True)
-        wait()
+        show_errors(own_agent)
         raise failure("The agent has stopped.")
 
 
@@ -174,3 +183,5 @@ if __name__ == "__main__":
             signal.signal(number, signal.default_int_handler)
     with suppress(KeyboardInterrupt):
         main()
+    with suppress(OSError):  # the terminal may be closed
+        os.write(sys.stdout.fileno(), b"\nThe demo has stopped.\n")

@@ -62,6 +62,7 @@ class AgentFacade:
     take_over_log: Callable[[bool], Awaitable[None]]
     #: This server's own view of the log; None on a client agent.
     own_log_status: Callable[[], LogStatus | None] = lambda: None
+    has_failed_reload: bool = False
     #: `Reloader.validate_files`. It blocks.
     validate_files: Callable[[], None] = lambda: None
     #: The command line, which names the configuration files.

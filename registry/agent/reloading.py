@@ -124,7 +124,9 @@ class Reloader:
         """
         async with self._reloading:
             with nullcontext() if only_if_changed else self._systemd.reloading():
-                return await self._reload(only_if_changed)
+                report = await self._reload(only_if_changed)
+            self._facade.has_failed_reload = False
+            return report
 
     async def _reload(self, only_if_changed: bool) -> ReloadReport:
         before = self._plugins.settings
@@ -140,6 +142,7 @@ class Reloader:
             is_renewal = new.certificates != self.loaded.certificates
             await self._apply(new, all_parts=is_renewal or not only_if_changed)
         except BaseException:
+            self._facade.has_failed_reload = True
             await self._configure_plugins(before)
             raise
         after = new.plugin_settings

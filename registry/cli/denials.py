@@ -1,4 +1,4 @@
-"""Puts the agent's explanation of a denial into words."""
+"""Explains a denied request or a refused connection."""
 
 from __future__ import annotations
 
@@ -9,20 +9,22 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from registry.cli.output import warn
-from registry.client import ApiError
+from registry.client import AgentUnreachable, ApiError
 from registry.values.quote import quote
 
 
-def warn_of_denial(error: BaseException | None) -> None:
-    """Print why the request behind an error was denied, if it was.
+def explain_error(error: BaseException | None) -> None:
+    """Print why the request behind an error was denied, or found no agent.
 
     Scripts compare the error output, so this needs a terminal or REGISTRY_EXPLAIN=1.
     """
     if os.environ.get("REGISTRY_EXPLAIN", "1" if sys.stderr.isatty() else "0") != "1":
         return
-    while error is not None and not isinstance(error, ApiError):
+    while error is not None and not isinstance(error, ApiError | AgentUnreachable):
         error = error.__cause__ or error.__context__
-    if error is not None and error.denial:
+    if isinstance(error, AgentUnreachable) and error.reason.endswith("connection refused"):
+        warn("Is the agent running? To use another address, set -http-addr or REGISTRY_HTTP_ADDR.")
+    if isinstance(error, ApiError) and error.denial:
         with suppress(ValueError, LookupError, TypeError):  # the header is not from our agent
             denial = json.loads(error.denial)
             token = f"The token {denial['AccessorID']}".rstrip()

@@ -61,7 +61,9 @@ def print_report(findings: Sequence[Finding]) -> None:
             say_styled(f"{title}:", style)
             lines = _by_file(section) if verdict is Verdict.WORKS else _by_line(section)
             print(textwrap.indent("\n".join(lines), "  "), end="\n\n")
-    parts = [f"{_SECTIONS[each].title.lower()} {counts[each]}" for each in Verdict if counts[each]]
+    parts = [
+        f"{_SECTIONS[each].title.lower()} ({counts[each]})" for each in Verdict if counts[each]
+    ]
     print("Summary:", ", ".join(parts) or "no keys and no definitions")
 
 

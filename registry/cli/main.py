@@ -45,10 +45,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
             sys.stdout.flush()  # flush here, where a closed pipe is handled
         return status
     except (CommandError, RegistryError) as error:
-        from registry.cli.denials import warn_of_denial
+        from registry.cli.denials import explain_error
 
         warn(str(error) if isinstance(error, CommandError) else f"Error: {error}")
-        warn_of_denial(error)
+        explain_error(error)
         return 1
     except BrokenPipeError:
         # The reader has closed the pipe (`registry kv export | head`), so print no message.
@@ -178,13 +178,15 @@ def _report_unknown(group: str, word: str, names: Iterable[str]) -> None:
     close = ends[0] if len(ends) == 1 else closest_name(word, (name.split()[0] for name in below))
     line = f"{PROGRAM} {group}".rstrip()
     hint = did_you_mean(close and f"{line} {close}")
-    warn(usage_line(f"There is no command {line} {word}{hint}", line))
+    warn(usage_line(f'There is no command "{line} {word}"{hint}', line))
 
 
 def overview() -> str:
     """The help text of the whole program."""
     return (
         f"Usage: {PROGRAM} [--version] [--help] <command> [<args>]\n\n"
+        "Start with `agent` to run one, `status` for health, `catalog` for services, `kv` for\n"
+        "keys, `release` to change the configuration of applications, or `docs` for the manual.\n\n"
         "Available commands are:\n" + _listing(_summaries(""))
     )
 

@@ -29,6 +29,8 @@ def load_json(path: Path, text: str) -> Mapping[str, Any]:
         value = json.loads(text, parse_constant=_no_constant, parse_int=parse_integer)
         value = without_surrogates(value)
     except json.JSONDecodeError as error:
+        if error.pos == len(text) and error.msg.startswith("Expecting ','"):
+            error = json.JSONDecodeError("missing } or ] at the end", text, len(text.rstrip()))
         where = f"{path}:{error.lineno}:{error.colno}"
         raise ConfigError(f"invalid JSON: {_lowered(error.msg)}", file=where) from None
     except RecursionError:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
+from importlib.metadata import version
 from itertools import groupby
 from pathlib import Path
 from typing import Any
@@ -142,15 +143,19 @@ def test_one_command_opens_the_shop_again_and_again(tmp_path: Path) -> None:
         shop.reader.run(*shop.steps("A bad release")[0])
 
         refused = subprocess.run(shop.process.cmdline(), capture_output=True, text=True)
-        assert refused.stderr == f"{host}:8500 is in use: stop the program that listens there.\n"
-    screen = (tmp_path / "screen").read_text()
-    assert screen.startswith("==> Starting registry agent...")
-    assert re.findall(r".*(?:Consul|DEBUG|script.checks).*", screen) == [
-        "==> Consul agent running!"
-    ]
+        question = "Is the demo or another agent running already?"
+        assert refused.stderr == f"{host}:8500 is in use. {question}\n"
+        screen = (tmp_path / "screen").read_text()
+    assert (tmp_path / "screen").read_text() == f"{screen}\nThe demo has stopped.\n"
+    assert screen.startswith(
+        f"Starting registry {version('registry-agent')} and the shop...\n\nThe demo is ready."
+    )
+    log = shop.log.read_text()
+    assert log.startswith("==> Starting registry agent...")
+    assert re.findall(r".*(?:Consul|DEBUG|script.checks).*", log) == ["==> Consul agent running!"]
     assert f"  Web UI:   http://{host}:8500/ui/" in screen.splitlines()[-20:]
     assert "registry catalog services" in screen.splitlines()[-1]
-    assert not re.findall(r".*(?:ERROR|Traceback|cannot).*", shop.log.read_text())
+    assert not re.findall(r".*(?:ERROR|Traceback|cannot).*", log)
 
     failing = '{"service": {"name": "mine", "check": {"ttl": "1h"}}}'
     (tmp_path / "config.d/mine.json").write_text(failing)
@@ -158,6 +163,9 @@ def test_one_command_opens_the_shop_again_and_again(tmp_path: Path) -> None:
         shop.extend_ttls()
         for step in shop.steps("Look around"):
             shop.reader.run(*step)
+        (tmp_path / "config.d/mine.json").write_text('{"service": {"name": "mine", "prot": 1}}')
+        shown = (tmp_path / "screen").read_text
+        wait_until(lambda: "did you mean port?" in shown(), shown)
 
 
 def test_an_agent_that_cannot_start_says_why(tmp_path: Path) -> None:
@@ -204,7 +212,7 @@ def start_rollout(shop: Shop, command: str, cluster: AgentCluster, kills: bool) 
     instance.suspend()
     try:
         shop.reader.type(command)
-        shop.reader.wait_for(["Step 1 of 2, starting: 0 of 1 instances …"])
+        shop.reader.wait_for(["Step 1 of 2, 1 instance so far: waiting for checks to pass"])
         cluster.leader().kill()
     finally:
         instance.resume()

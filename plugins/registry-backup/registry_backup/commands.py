@@ -107,7 +107,7 @@ COMMANDS = [
     ),
     CliCommand(
         name="backup verify",
-        help="Restore the last backup in a temporary directory, and try its secrets keys",
+        help="Test that the last backup can be restored and its secrets decrypted",
         configure=_configure,
         run=_verify,
     ),

@@ -105,7 +105,7 @@ async def frozen(server: Server, agent: AgentFacade) -> list[Finding]:
 
 
 async def restart(agent: AgentFacade) -> list[Finding]:
-    if agent.config.dev_mode:
+    if agent.config.dev_mode and not agent.has_failed_reload:
         return []
     try:
         await asyncio.to_thread(agent.validate_files)

@@ -28,14 +28,14 @@ HAS_CHANGES: Final = 2
 
 _APP = Flag("app", "Only this application.", repeat=True, metavar="name")
 _RETRY = switch("retry", "Allow changes that were rolled back before.")
-_MESSAGE = Flag("m", "Why the release is made, for its list and the timeline.", default="")
-_BASE = Flag("base", "Refuse after any change since the plan with this base.", default="")
+_MESSAGE = Flag("m", "The reason, for the list of releases and the timeline.", default="")
+_BASE = Flag("base", "Fail if the plan that printed this value is outdated.", default="")
 _FORCE = switch("force", "Change _shared even if that breaks other applications.")
 _OF_DIRECTORY = (
     _APP,
     Flag("profile", "Only the files of this profile.", repeat=True, metavar="name"),
     _RETRY,
-    switch("allow-deletes", "Allow deleting most values of a profile."),
+    switch("allow-deletes", "Proceed even if most of a profile's values are deleted."),
     switch("drop-overrides", "Discard overrides, and edits made in the web UI. Secrets stay."),
 )
 _SCOPE = (
@@ -94,12 +94,12 @@ def plan(call: Invocation) -> int:
     "release apply [options] DIRECTORY", _BASE, *_OF_DIRECTORY, *_OF_RELEASE, flags_anywhere=True
 )
 def apply(call: Invocation) -> int:
-    """Releases a directory under the next number. No reader sees a part of it.
+    """Releases a directory atomically: a reader gets all of its changes or none.
 
     The release replaces the files of each application in the directory. Other applications and
-    secrets stay as they are. An override stays until the files have its value.
+    secrets stay as they are. An override is removed once the files have the same value.
 
-    Its instances get it step by step, and it is rolled back if their checks fail. The command waits
+    Instances get it step by step, and it is rolled back if their checks fail. The command waits
     for that. Its exit status is 3 if the release was rolled back, and 4 if it needs approval or was
     paused.
 

@@ -35,12 +35,16 @@ def print_plan(plan: Any, *, lists_all_files: bool) -> None:
         screen.say(f"This aborts the rollout of release {number}.", screen.YELLOW)
     for number in plan["Running"]:
         print(f"Release {number} has the same content, and its rollout continues.")
-    _print_rollout(plan)
+    if not plan["Errors"]:
+        _print_rollout(plan)
     for text in plan["Warnings"]:
         warn(text)
+    if plan["Errors"]:
+        return
     if plan["Changed"] or plan["Aborts"]:
-        print(f"Plan: change {names_text(plan['Changed']) or 'nothing else'}. Base: {plan['Base']}")
-    elif not (plan["Errors"] or plan["Running"]):
+        changed = names_text(plan["Changed"]) or "nothing else"
+        print(f"This plan changes {changed} (-base={plan['Base']}).")
+    elif not plan["Running"]:
         print("No changes.")
 
 
@@ -50,14 +54,14 @@ def _print_rollout(plan: Any) -> None:
             f"Somebody else has to approve it for {names_text(plan['Unapproved'])}.", screen.YELLOW
         )
     if plan["Steps"]:
-        screen.say(f"Rollout, with each step watched for {plan['Bake']}", screen.BOLD)
+        screen.say(f"Rollout, with each step watched for at least {plan['Bake']}", screen.BOLD)
     for step in plan["Steps"]:
         rest = step["Count"] - len(step["Instances"])
         names = (
-            ", ".join([*step["Instances"], *[f"{rest} more"] * bool(rest)])
+            ", ".join([*sorted(step["Instances"]), *[f"{rest} more"] * bool(rest)])
             or "all remaining clients"
         )
-        screen.say(f"  step {step['Step']} ({step['Name']}), {step['Application']}: {names}")
+        screen.say(f"  step {step['Step']} of {step['Application']} ({step['Name']}): {names}")
     print_untried(plan)
 
 
@@ -75,7 +79,7 @@ def print_difference(found: Any, *, lists_all_files: bool = False) -> None:
         screen.say("Files", screen.BOLD)
     for each in files:
         mark, style = _MARKS[each["Action"]]
-        screen.say(f"  {mark} {each['Path']}: {each['Meaning']}".removesuffix(": "), style)
+        screen.say(f"  {mark} {each['Path']} ({each['Meaning']})".removesuffix(" ()"), style)
     groups = groupby(found["Changes"], lambda each: (each["Application"], each["Profile"]))
     for (application, profile), changes in groups:
         screen.say(f"{application} ({profile})", screen.BOLD)

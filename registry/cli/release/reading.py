@@ -18,6 +18,8 @@ from registry.cli.release.rollouts import release_number
 from registry.client import ApiError, key_path
 from registry.values.goflags import Flag
 
+_STATES = {"promoted": "rolled out", "aborted": "rolled back"}
+
 _APP = Flag("app", "Only this application.", default="", metavar="name")
 _WHY_PURGED = Flag("m", "Why they are purged, for the timeline.", default="")
 
@@ -46,7 +48,7 @@ def _row(release: Any) -> list[str]:
     author = author_text(release.get("Author", {}))
     changed = names_text(release["Changed"])
     message = screen.excerpt(release["Message"])
-    state = "rolled back" if release["State"] == "aborted" else release["State"]
+    state = _STATES.get(release["State"], release["State"])
     state += ", purged" * release.get("Purged", False)
     return [str(release["Number"]), state, time, changed, author, message]
 
@@ -148,6 +150,8 @@ def status(call: Invocation) -> None:
 
     An instance reports its release if it reads the configuration with its id.
     """
+    if not call.arguments:
+        raise CommandError("Missing APP argument: `registry release list` names the applications")
     app = call.only_argument("APP")
     with fails_as("Error reading releases"):
         found = call.client.get(key_path("/v1/release/status", app)).json()

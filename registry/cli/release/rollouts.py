@@ -34,6 +34,11 @@ _WAIT_S: Final = 60
 #: The command gives up when the agent or the servers have been away for this long.
 _OUTAGE_S: Final = 300
 _NAMES_MAX: Final = 10
+_PHASES: Final = {
+    "starting": "waiting for checks to pass",
+    "baking": "watching health",
+    "confirming": "waiting for checks to pass once more",
+}
 
 
 def _duration_flag(name: str, about: str) -> Flag:
@@ -51,7 +56,7 @@ FLAGS: Final = (
     Flag("service", "Count only the instances of this service.", repeat=True, metavar="name"),
     _duration_flag("bake", "How long each step is watched; default 2m."),
     _duration_flag("grace", "How long an instance may be down to restart; default 30s."),
-    _duration_flag("timeout", "How long it may take to report and to run its checks; default 2m."),
+    _duration_flag("timeout", "How long to wait for reports and check results; default 2m."),
 )
 DETACH: Final = switch("detach", "Do not wait for the end of the rollout.")
 
@@ -89,7 +94,7 @@ def progress_text(rollout: Any) -> str:
         return f"{step} is paused until `registry release resume {number}`"
     if rollout["Held"]:
         return f"{step} is held: {rollout['Held']}"
-    text = f"{step}, {phase}: {rollout['Ready']} of {rollout['Taken']} instances ready"
+    text = f"{step}, {screen.counted(rollout['Taken'], 'instance')} so far: {_PHASES[phase]}"
     if failing := [
         each for each in rollout["Instances"] if each["Health"] in ("warning", "critical")
     ]:
@@ -151,7 +156,7 @@ def _print_result(rollout: Any) -> None:
     if state == "aborted":
         screen.say(f"Release {number} was rolled back: {rollout['Reason']}", screen.RED)
     else:
-        screen.say(f"Success! Release {number} is {state}: {rollout['Reason']}")
+        screen.say(f"Success! Release {number} is rolled out: {rollout['Reason']}")
     for each in rollout["Instances"][:_NAMES_MAX]:
         screen.say(f"  {each['Instance']} ({each['Node']}): {screen.excerpt(_evidence(each))}")
     if (rest := rollout["Taken"] - _NAMES_MAX) > 0:
@@ -168,7 +173,7 @@ def _evidence(instance: Any) -> str:
     if instance["Follows"] and not instance["Running"]:
         return "did not report the release"
     checks = "its checks passed" if instance["Ready"] else "its checks had not passed yet"
-    what = "ran it" if instance["Running"] else "was monitored for health only"
+    what = "ran the release" if instance["Running"] else "was monitored for health only"
     return f"{what}; {checks if instance['HasChecks'] else 'it has no check'}"
 
 
@@ -207,7 +212,7 @@ def promote(call: Invocation) -> None:
 
     $ registry release promote 42 -m "Looks good"
     """
-    _steer(call, "promote", "promoted")
+    _steer(call, "promote", "rolled out")
 
 
 @command("release abort [options] NUMBER", _REASON, FORMAT, flags_anywhere=True)

@@ -36,6 +36,7 @@ from registry.state.acl.grants import permissions_of
 from registry.state.cluster import RaiseIndexes
 from registry.testing.command_line import Stub
 from registry.testing.consensus import InstantBackend
+from registry.testing.in_process import agent_in_process
 from support.access.authorities import VERIFY, FileAuthority
 from support.access.guarded import ACL, ROOT, Guarded, guarded_agent
 from support.access.issuer import Issuer
@@ -409,3 +410,11 @@ async def test_datacenters_that_cannot_replicate_or_call(
         monkeypatch.setattr(DatacenterClients, "relay", Mock(side_effect=Unavailable("TLS failed")))
         [finding] = await agent.ok(f"GET {PATH}")
         assert finding["Text"].endswith("cannot use the datacenter dc2: TLS failed.")
+
+
+async def test_a_dev_agent_warns_of_files_that_it_could_not_reload() -> None:
+    async with agent_in_process(arguments=["-dev"]) as agent:
+        for key, warns in ("prot", True), ("port", False):
+            agent.write_config("cache.json", {"service": {"name": "cache", key: 1}})
+            await agent.http.put("/v1/agent/reload")
+            assert ("fail to restart" in (await agent.http.get(f"/v1/{PATH}")).text) == warns

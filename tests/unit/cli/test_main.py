@@ -313,16 +313,18 @@ def test_the_overview_lists_all_commands(cli: RunCommand, words: list[str]) -> N
     ("words", "status", "message"),
     [
         pytest.param([], 127, "Usage: registry [--version]", id="nothing"),
-        pytest.param(["nope"], 127, "There is no command registry nope;", id="unknown"),
-        pytest.param(["help", "nope"], 127, "There is no command registry nope;", id="help-of-it"),
+        pytest.param(["nope"], 127, 'There is no command "registry nope";', id="unknown"),
+        pytest.param(
+            ["help", "nope"], 127, 'There is no command "registry nope";', id="help-of-it"
+        ),
         pytest.param(["kv"], 1, "Usage: registry kv <subcommand>", id="group"),
-        pytest.param(["kv", "nope"], 1, "There is no command registry kv nope;", id="in-group"),
+        pytest.param(["kv", "nope"], 1, 'There is no command "registry kv nope";', id="in-group"),
         pytest.param(["operator"], 1, "    raft          Show or change", id="group-of-groups"),
         pytest.param(["operator", "raft"], 1, "    list-peers         List", id="inner-group"),
         pytest.param(
-            ["operator", "raft", "x"], 1, "no command registry operator raft x;", id="in-inner"
+            ["operator", "raft", "x"], 1, 'no command "registry operator raft x";', id="in-inner"
         ),
-        pytest.param(["-nope"], 127, "There is no command registry -nope;", id="flag-first"),
+        pytest.param(["-nope"], 127, 'There is no command "registry -nope";', id="flag-first"),
         pytest.param(
             ["kv", "get", "-nope"], 1, "flag provided but not defined: -nope", id="bad-flag"
         ),
@@ -658,3 +660,9 @@ def test_main_reads_the_process_arguments(
     monkeypatch.setattr(sys, "argv", ["registry", "version"])
     assert main() == 0
     assert "Consul v" in capfd.readouterr().out
+
+
+def test_a_refused_connection_gets_a_hint(cli: RunCommand, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "agent running?" not in cli("members", "-http-addr=127.0.0.1:1").err
+    monkeypatch.setenv("REGISTRY_EXPLAIN", "1")
+    assert "agent running?" in cli("members", "-http-addr=127.0.0.1:1").err

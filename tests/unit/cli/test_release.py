@@ -144,7 +144,7 @@ def test_plan_apply_and_rollback(registry: RunCommand) -> None:
     assert done.status == 0, done.err
     first = json.loads(done.out)["Number"]
     same = registry("release", "plan", "config")
-    assert (same.status, same.out.endswith("No changes.\n"), "shop/prod.yaml: " in same.out) == (
+    assert (same.status, same.out.endswith("No changes.\n"), "shop/prod.yaml (" in same.out) == (
         0,
         True,
         True,
@@ -154,7 +154,7 @@ def test_plan_apply_and_rollback(registry: RunCommand) -> None:
     plan = registry("release", "plan", "config")
     assert plan.status == 2
     assert 'shop (prod)\n  ~ pool: 5 -> 6\n  ~ url: "db?pool=5" -> "db?pool=6"\n' in plan.out
-    base = re.findall(r"Base: (\w+)", plan.out)[0]
+    base = re.findall(r"-base=(\w+)", plan.out)[0]
     assert f"Success! Release {first + 1}" in registry("release", "apply", "-m=more", "config").out
     assert registry("release", "diff", str(first + 1)).out.startswith(
         "Files\n  ~ shop/default.yaml\nshop (default)\n  ~ pool: 5 -> 6\n"
@@ -236,7 +236,7 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
             wait_until(lambda: reported() == first + 2, "the report of the canary")
             wait_until(lambda: Path("pool").read_text() == "3\n", "the program with the canary")
             status = registry("release", "status", "tried").out
-            assert ("1 of 1 instances ready" in status, "tried (canary)" in status) == (True, True)
+            assert ("1 instance so far: w" in status, "tried (canary)" in status) == (True, True)
             assert registry("release", "pause", str(first + 2)).status == 0
             assert apply(3).status == 4
             assert registry("release", "abort", str(first + 2), "-m=too slow").status == 0

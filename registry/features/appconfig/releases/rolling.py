@@ -166,9 +166,9 @@ class RolloutPlanner:
         for number, own in grouped(again, lambda each: each[0]).items():
             names = [app for _, app in own if may_list(self.permissions, app)] or [SHARED]
             yield (
-                f"release {number} was rolled back, and the files still have its changes of "
-                f"{', '.join(names[:5])}: revert them, choose other applications with -app, "
-                "or try them again with -retry"
+                f"release {number} was rolled back, and the files repeat its changes to "
+                f"{', '.join(names[:5])}: if you have fixed the cause, use -retry; "
+                "otherwise revert them, or choose other applications with -app"
             )
 
     # Its own rollout

@@ -54,7 +54,7 @@
     {#if rollout.Held}<Notice kind="warn" title={t("held")}>{rollout.Held}</Notice>{/if}
     <p>
       {#if hasBegun}<strong>{t("step", { step: rollout.Step, steps: rollout.Steps })}</strong>{/if}
-      {#if rollout.Taken}{t("ready", { ready: rollout.Ready, n: rollout.Taken })}{/if}
+      {#if rollout.Taken && rollout.Phase !== "confirming"}{t("ready", { ready: rollout.Ready, n: rollout.Taken })}{/if}
       {t(`${phase}About`, { time: duration(leftS), apps: rollout.Unapproved.join(", ") })}
     </p>
     {#if !rollout.Steps}<Notice kind="warn" title={t("noSteps")} />{/if}
