@@ -62,9 +62,15 @@ class FindHints(Query, tag="find-hints", frozen=True, kw_only=True):
         finders = [each.prepare(asked, permissions, reader) for each in HINT_SOURCES if unexplained]
         found = {}
         for failure in unexplained:
-            hints = (hint for find in finders for hint in find(failure))
-            found[failure] = max(hints, key=lambda it: (it.time, it.release), default=None)
+            found[failure] = _likeliest([hint for find in finders for hint in find(failure)])
         return 0, list(map(found.get, self.failures))
+
+
+def _likeliest(hints: list[Hint]) -> Hint | None:
+    """The last one. But an instance that restarts with a release, or crashes, registers again."""
+    if any(each.release for each in hints):
+        hints = [each for each in hints if each.action != "registered"]
+    return max(hints, key=lambda it: (it.time, it.release), default=None)
 
 
 def _is_of_failed_node(reader: Reader, failure: Failure) -> bool:

@@ -98,7 +98,8 @@ class ServiceState(Fact, frozen=True):
 class Triage(Fact, frozen=True):
     """The services and nodes to look at. A node is shown by the check that decides its status.
 
-    Failures are ordered by urgency, and recoveries by time, the latest first.
+    Failures are ordered by urgency, and recoveries by time, the latest first. A recovered node
+    stands for its services, except those that had an outage.
     """
 
     failing_services: list[ServiceState]
@@ -164,8 +165,9 @@ def instance_state(
             ),
         )
     status, since = (checks[0].status, checks[0].since) if checks else (PASSING, None)
-    if status == PASSING:  # it passes since its last check does
-        since = max((each.since for each in checks), key=seconds_of, default=None)
+    if status == PASSING:  # it passes since its last check does, but its node may be older
+        is_known = any(each.recovered or not each.is_of_node for each in checks)
+        since = max((each.since for each in checks if is_known), key=seconds_of, default=None)
     return InstanceState(service, service_id, node, address, status, since, checks)
 
 
@@ -196,6 +198,11 @@ def service_state(
     )
 
 
+def is_severe(healthy: int, instances: int) -> bool:
+    """Whether a service with a failure is shown in red."""
+    return 2 * healthy < instances
+
+
 def ranked(services: Iterable[ServiceState]) -> list[ServiceState]:
     """Failures by the share and then the number of lost instances, maintenance, the rest."""
     return sorted(
@@ -219,7 +226,7 @@ def triage(services: Iterable[ServiceState], nodes: Iterable[CheckState]) -> Tri
         failing_services=[each for each in services if each.is_failing],
         failing_nodes=[each for each in nodes if each.is_notable and each.status != MAINTENANCE],
         recovered_services=sorted(
-            (each for each in others if each.recovery),
+            (each for each in others if _has_recovered(each)),
             key=lambda each: -seconds_of(each.recovery.since if each.recovery else None),
         ),
         recovered_nodes=sorted(
@@ -229,6 +236,11 @@ def triage(services: Iterable[ServiceState], nodes: Iterable[CheckState]) -> Tri
         services_in_maintenance=[each for each in others if each.maintenance],
         nodes_in_maintenance=[each for each in nodes if each.status == MAINTENANCE],
     )
+
+
+def _has_recovered(service: ServiceState) -> bool:
+    had_outage = service.availability is not None and service.availability < 1
+    return service.recovery is not None and (had_outage or not service.recovery.is_of_node)
 
 
 def seconds_of(time: datetime | None) -> float:

@@ -121,7 +121,12 @@ def test_a_service_that_always_had_a_healthy_instance_is_available_and_not_red(
     )
     page.goto("services")
     expect(page.get_by_role("link").filter(has_text="1 of 4")).to_contain_text("100%")
-    page.goto("services/search")
+    for name, badge in ("cart", "Warning"), ("search", "Critical"):
+        page.goto("services")
+        link = page.get_by_role("link").filter(has_text=name)
+        expect(link).to_contain_text(re.compile(rf"{badge}\s*for 40 minutes"))
+        link.click()
+        expect(page.get_by_role("main").locator("header").first).to_contain_text(badge)
     expect(page.get_by_role("main").locator(".facts")).to_contain_text("100% available")
 
 

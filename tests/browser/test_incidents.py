@@ -33,7 +33,7 @@ CHANGES = {
     "release": r"release {0}\b",
     "deployment": r"instance {0} ",
     "key": r"key {0} ",
-    "override": r"override .{0}. was set",
+    "override": r"^{0} was drained",
 }
 
 

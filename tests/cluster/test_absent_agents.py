@@ -93,7 +93,7 @@ def test_an_agent_that_stays_away_is_removed(
         wait_until(lambda: all(status_of(c, server) == LEFT for c in cluster.clients), "leaves")
         tagged = [m["Name"] for m in read(server, "agent/members") if "restart" in m["Tags"]]
         assert sorted(tagged) == [late.name, forced.name]
-        assert "left to return" in server.run("status")
+        assert "unless it returns" in server.run("status")
         assert read(server, f"session/info/{session['ID']}")
         server.run("force-leave", forced.name)
         wait_until(lambda: nodes() == [server.name], "a forced leave")
@@ -144,7 +144,7 @@ def test_half_of_the_nodes_are_lost(tmp_path: Path, make: type[AgentCluster], at
         for agent in cluster.clients[:half]:
             agent.kill()
         if make is AgentCluster:
-            wait_until(lambda: "fault is theirs" in degraded(server), "doubt", seconds=90)
+            wait_until(lambda: "seems to be down" in degraded(server), "doubt", seconds=90)
         wait_until(lambda: over_dns(server) == half, "only the living", seconds=120)
         took_s = time.monotonic() - began
         print(f"{make.__name__}: {half} of {2 * half} nodes have left DNS after {took_s:.1f} s")

@@ -41,7 +41,8 @@ def check_text(check: CheckState) -> str:
     if is_drain_id(check.check_id) or not check.check_id:  # the output names the override
         return screen.excerpt(check.output)
     flapping = " (flapping)" if check.flapping else ""
-    return f"{check_title(check)}{flapping}: {screen.excerpt(check.output)}".removesuffix(": ")
+    output = screen.excerpt(check.output) or ("" if check.status == MAINTENANCE else check.status)
+    return f"{check_title(check)}{flapping}: {output}".removesuffix(": ")
 
 
 def capacity_text(service: ServiceState) -> str:
@@ -53,7 +54,9 @@ def capacity_text(service: ServiceState) -> str:
 def service_row(service: ServiceState) -> tuple[str, list[str]]:
     style = STYLES[service.status]
     if service.is_failing:
-        style = screen.YELLOW if service.healthy else screen.RED
+        style = (
+            screen.RED if capacity.is_severe(service.healthy, service.instances) else screen.YELLOW
+        )
     cause = f"{service.cause.node}: {check_text(service.cause)}" if service.cause else ""
     return style, [service.name, capacity_text(service), screen.since(service.since), cause]
 

@@ -9,18 +9,22 @@ import msgspec
 from registry.cli.on_call import screen
 from registry.cli.on_call.capacity import STYLES, check_text
 from registry.cli.on_call.reading import Reader
-from registry.values.causes import Cause, Diagnosis, Hint
+from registry.values.capacity import MAINTENANCE
+from registry.values.causes import Cause, Diagnosis, Harm, Hint
+from registry.values.leases import lease_check_id
 from registry.values.quote import first_few
 
-#: The services that are named below a cause, unless all are asked for.
-_SERVICES_MAX = 3
+#: The nodes that a row names, and its services unless all are asked for.
+_NAMES_MAX = 3
 
 _SUBJECTS = {
     "service": "instance {}",
-    "override": 'override "{}"',
+    "override": "the override of {}",
+    "rollback": "release {}",
     "maintenance": "maintenance of {}",
 }
-_RELEASE_STATES = {"running": " (still rolling out)", "aborted": " (since rolled back)"}
+_ACTIONS = {"aborted": "rolled back", "expired": "removed"}
+_RELEASE_STATES = {"running": " (still rolling out)", "aborted": " (now rolled back)"}
 
 
 def read_diagnosis(reader: Reader, service: str = "") -> Diagnosis | None:
@@ -34,25 +38,42 @@ def hint_text(hint: Hint) -> str:
     if hint.release:
         return f"after {hint.name} of {hint.app} at {at}{_RELEASE_STATES.get(hint.action, '')}"
     subject = _SUBJECTS.get(hint.kind, hint.kind + " {}").format(hint.name)
-    action = {"drained": "set", "undrained": "lifted"}.get(hint.action, hint.action)
-    return f"after {subject} was {action} at {at}"
+    if hint.action in ("drained", "undrained"):
+        subject = hint.name
+    return f"after {subject} was {_ACTIONS.get(hint.action, hint.action)} at {at}"
 
 
-def print_causes(causes: Sequence[Cause], rows_max: int | None = None) -> None:
-    screen.say_section("Causes", [_row(each, rows_max) for each in causes], rows_max)
+def print_causes(
+    causes: Sequence[Cause], rows_max: int | None = None, *, names_all: bool = False
+) -> None:
+    screen.say_section("Causes", [_row(each, names_all=names_all) for each in causes], rows_max)
 
 
-def _row(cause: Cause, rows_max: int | None) -> tuple[str, list[str]]:
+def _row(cause: Cause, *, names_all: bool) -> tuple[str, list[str]]:
     title = cause.name if cause.kind == "release" else f"{cause.kind} {cause.name}"
-    facts = [("" if cause.kind == "node" else f"{cause.check.node}: ") + check_text(cause.check)]
-    if cause.kind == "zone":
-        facts = [f"{cause.node_count} nodes are down"]
+    facts = [("" if cause.kind == "node" else f"{_place(cause)}: ") + check_text(cause.check)]
     if cause.kind == "service":
         harm = f"{cause.services[0].healthy} of {cause.services[0].instances} healthy"
+        if (planned := cause.services[0].maintenance) and cause.check.status != MAINTENANCE:
+            facts.append(f"{planned} in maintenance")
     else:
         harm = f"affects {screen.counted(len(cause.services), 'service')}"
-        names = [f"{it.name} ({it.healthy} of {it.instances} healthy)" for it in cause.services]
-        facts.append(first_few(names, _SERVICES_MAX if rows_max else len(names)))
+        names = list(map(_harm_text, cause.services))
+        facts.append(first_few(names, len(names) if names_all else _NAMES_MAX))
     facts.append(hint_text(cause.hint) if cause.hint else "")
     cells = [title, harm, screen.since(cause.since), "; ".join(filter(None, facts))]
     return STYLES[cause.severity], cells
+
+
+def _place(cause: Cause) -> str:
+    if cause.kind == "zone":
+        names = ", ".join(cause.nodes[:_NAMES_MAX]) + ", …" * (cause.node_count > _NAMES_MAX)
+        return f"{screen.counted(cause.node_count, 'node')} ({names})"
+    if cause.check.check_id == lease_check_id(cause.instance):  # its node is no machine
+        return cause.instance
+    is_named = cause.instance not in ("", cause.name)
+    return f"{cause.instance} on {cause.check.node}" if is_named else cause.check.node
+
+
+def _harm_text(harm: Harm) -> str:
+    return f"{harm.name} ({harm.healthy} of {harm.instances} healthy)" if harm.lost else harm.name

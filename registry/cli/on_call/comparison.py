@@ -80,9 +80,9 @@ def print_comparison(report: Any) -> None:
     servers = report["Servers"]
     equal = sum(each["Status"] == "equal" for each in servers)
     if len(servers) == 1:
-        screen.say("State: one server, so nothing to compare")
+        screen.say("State: not compared (single server)")
     elif not report["Time"]:
-        screen.say("State: not compared yet; `registry operator compare` does it", screen.YELLOW)
+        screen.say("State: not compared yet; run `registry operator compare`", screen.YELLOW)
     else:
         style = "" if equal == len(servers) else screen.YELLOW
         screen.say(f"State: {equal} of {len(servers)} servers equal {_when(report)}", style)

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from registry.cli.command import FORMAT, Invocation, command, fails_as
-from registry.cli.on_call import blocked, capacity, overrides, screen
+from registry.cli.on_call import absences, blocked, capacity, overrides, screen
 from registry.cli.on_call.capacity import Histories, check_text, check_title, service_row
 from registry.cli.on_call.causes import print_causes, read_diagnosis
 from registry.cli.on_call.comparison import has_difference, print_comparison, read_comparison
@@ -17,7 +17,8 @@ from registry.cli.on_call.health import exit_status, no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.cli.on_call.servers import UNHEALTHY, UNKNOWN, ServerState, read_servers
 from registry.client import ApiError
-from registry.values.capacity import CheckState, Fact, ServiceState, deciding_first, triage
+from registry.values.capacity import CheckState, ServiceState, deciding_first, triage
+from registry.values.catalog import CRITICAL, WARNING
 from registry.values.causes import Diagnosis
 from registry.values.findings import SERVERS, Finding
 from registry.values.goflags import switch
@@ -35,22 +36,6 @@ _NOT_RUN = Finding(
 )
 
 
-class Absence(Fact, frozen=True):
-    """A node that is healthy in the catalog although gossip misses it."""
-
-    node: str
-    reason: str
-    seconds_left: int
-
-
-_ABSENCES = {
-    "restarting": "its agent has stopped, and has {} s left to return",
-    "no-gossip": "answers the servers, but not by gossip: open the gossip port for UDP and TCP",
-    "doubted": "seems to be down; the servers wait at least {} s in case the fault is theirs",
-    "unknown": "has not found the leader yet, and will be removed in {} s",
-}
-
-
 class Report(Diagnosis, frozen=True):
     """`leader` is a name or an address, and "" if there is none. `problems` are those of the
     servers, with the next step. `services` is the number of all; None if they cannot be read.
@@ -62,7 +47,7 @@ class Report(Diagnosis, frozen=True):
     problems: list[str]
     services: int | None
     findings: list[Finding]
-    absent_nodes: list[Absence]
+    absent_nodes: list[absences.Absence]
     not_synced: list[blocked.Blocked]
     overrides: list[Any]
     comparison: Any
@@ -124,8 +109,8 @@ def _read_report(reader: Reader) -> Report:
         reader.find_leader()
     servers = read_servers(reader, histories)
     comparison, comparison_error = read_comparison(reader)
-    absences = _read_absences(reader)
-    answering = {each.node for each in absences if each.reason == "no-gossip"}
+    absent = absences.read_absences(reader)
+    answering = {each.node for each in absent if each.reason == "no-gossip"}
     return Report(
         **{"causes": [], **msgspec.structs.asdict(found)},
         leader=next((each.title for each in servers if each.leader), reader.leader),
@@ -133,7 +118,7 @@ def _read_report(reader: Reader) -> Report:
         problems=_server_problems(reader, [each for each in servers if each.name not in answering]),
         services=None if services is None else len(services),
         findings=_read_findings(reader),
-        absent_nodes=absences,
+        absent_nodes=absent,
         not_synced=blocked.read_blocked(reader),
         overrides=overrides.read_overrides(reader),
         comparison=comparison,
@@ -172,11 +157,6 @@ def _read_findings(reader: Reader) -> list[Finding]:
     return [_NOT_RUN] if found is None else msgspec.convert(found, list[Finding])
 
 
-def _read_absences(reader: Reader) -> list[Absence]:
-    found = reader.part("absent nodes", "/v1/internal/ui/absent-nodes", needs_leader=True)
-    return msgspec.convert(found or [], list[Absence])
-
-
 def _server_problems(reader: Reader, servers: Sequence[ServerState]) -> list[str]:
     problems = [f"No server answers this agent: {reader.failure}."] if reader.failure else []
     if missing := ", ".join(each.title for each in servers if each.is_missing):
@@ -209,22 +189,24 @@ def _print_report(report: Report, rows_max: int | None) -> None:
     if report.services is None:
         screen.say("Services: unknown", screen.YELLOW)
     else:
-        failing = len(report.failing_services)
-        screen.say(f"Services: {report.services} registered, {failing or 'none'} failing")
+        failing = sum(each.status in (CRITICAL, WARNING) for each in report.failing_services)
+        flapping = len(report.failing_services) - failing
+        text = f"Services: {report.services} registered, {failing or 'none'} failing"
+        screen.say(f"{text}, {flapping} flapping" if flapping else text)
     _print_findings(report.findings, rows_max)
-    print_causes(report.causes, rows_max)
+    print_causes(report.causes, rows_max, names_all=rows_max is None)
     if not report.causes:  # the agent cannot tell them
         screen.say_section(
             "Failing services", list(map(service_row, report.failing_services)), rows_max
         )
         screen.say_section("Failing nodes", list(map(_node_row, report.failing_nodes)), rows_max)
-    recovered = [_recovery_row(each.node, each) for each in report.recovered_nodes] + [
-        _recovery_row(each.name, each.recovery)
+    recovered = [
+        _recovery_row(f"service {each.name}", each.recovery)
         for each in report.recovered_services
         if each.recovery
-    ]
+    ] + [_recovery_row(f"node {each.node}", each) for each in report.recovered_nodes]
     for title, rows in (
-        ("Absent nodes that count as healthy", list(map(_absence_row, report.absent_nodes))),
+        (absences.TITLE, [(screen.YELLOW, each.cells()) for each in report.absent_nodes]),
         (blocked.TITLE, [(screen.YELLOW, each.cells()) for each in report.not_synced]),
         (overrides.TITLE, list(map(overrides.row, report.overrides))),
         ("Nodes in maintenance", list(map(_node_row, report.nodes_in_maintenance))),
@@ -255,7 +237,7 @@ def _print_findings(findings: Sequence[Finding], rows_max: int | None) -> None:
 
 def _print_servers(servers: Sequence[ServerState]) -> None:
     if hidden := sum(each.status == UNKNOWN for each in servers):
-        screen.say(f"Servers: {len(servers)}, with {hidden} hidden from this token")
+        screen.say(f"Servers: {len(servers)} (this token cannot see the health of {hidden})")
     elif servers:
         alive = sum(not each.is_missing for each in servers)
         screen.say(f"Servers: {alive} of {len(servers)} alive")
@@ -274,10 +256,6 @@ def _node_row(check: CheckState) -> _Row:
     return capacity.STYLES[check.status], cells
 
 
-def _absence_row(absence: Absence) -> _Row:
-    return screen.YELLOW, [absence.node, _ABSENCES[absence.reason].format(absence.seconds_left)]
-
-
 def _recovery_row(name: str, check: CheckState) -> _Row:
-    downtime = f"was critical for {screen.span(check.downtime_s)} in the last day"
+    downtime = f"passes again (24-hour downtime: {screen.span(check.downtime_s)})"
     return "", [name, screen.since(check.since), f"{check.node}: {check_title(check)} {downtime}"]

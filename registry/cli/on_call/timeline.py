@@ -44,7 +44,7 @@ _STYLES = {
 #: What follows the name of a release. Any other action follows "was".
 _OF_RELEASES = {
     "running": "began its rollout",
-    "step": "moved on",
+    "step": "advanced",
     "held": "is held",
     "aborted": "was rolled back",
 }
@@ -179,14 +179,20 @@ def _print_json_line(entry: Any) -> None:
 def _print_entry(entry: Any) -> None:
     when = screen.clock(datetime.fromisoformat(entry["Time"]))
     start = f"{when}  {entry['Kind']:<11}  "
-    screen.say(start + describe(entry), _STYLES.get(entry.get("Action"), ""), len(start))
+    screen.say(start + describe(entry), _STYLES.get(_action(entry), ""), len(start))
+
+
+def _action(entry: Any) -> str:
+    action: str = entry.get("Action", "")
+    is_new = action == "critical" and not (entry.get("Previous") or entry.get("Output"))
+    return "added (critical until its first result)" if is_new else action
 
 
 def describe(entry: Any) -> str:
     """Return what happened and who did it. It goes by the fields, so it also fits new kinds."""
     if entry.get("Kind") == "release":
         return _describe_release(entry)
-    text = " ".join(filter(None, (_subject(entry), entry.get("Action"))))
+    text = " ".join(filter(None, (_subject(entry), _action(entry))))
     if previous := entry.get("Previous"):
         text += f" (was {previous})"
     if entry.get("Count", 1) > 1:
@@ -227,7 +233,7 @@ def _subject(entry: Any) -> str:
 def author_text(author: Any) -> str:
     accessor = author.get("AccessorID", "")[:8]  # `acl token read` accepts a prefix
     token = f'"{author["Description"]}"' if author.get("Description") else ""
-    address = " on ".join(filter(None, (author.get("Address"), author.get("Node"))))
+    address = " via ".join(filter(None, (author.get("Address"), author.get("Node"))))
     parts = [token, accessor and f"token {accessor}", address]
     first, *others = [each for each in parts if each] or [""]
     return f"{first} ({', '.join(others)})" if others else first

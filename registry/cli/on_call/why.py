@@ -9,7 +9,15 @@ from urllib.parse import quote
 import msgspec
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
-from registry.cli.on_call import blocked, capacity, external_checks, leases, overrides, screen
+from registry.cli.on_call import (
+    absences,
+    blocked,
+    capacity,
+    external_checks,
+    leases,
+    overrides,
+    screen,
+)
 from registry.cli.on_call.capacity import Histories, check_text
 from registry.cli.on_call.causes import print_causes, read_diagnosis
 from registry.cli.on_call.health import no_instances_text
@@ -94,6 +102,8 @@ def why(call: Invocation) -> int:
         rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
         overdue = leases.doubts_of(reader, service, entries)
         steered = overrides.concerning(overrides.read_overrides(reader, service), entries)
+        nodes = {each.instance.node.lower() for each in rows}
+        absent = [each for each in absences.read_absences(reader) if each.node.lower() in nodes]
         is_troubled = any(check.is_notable for each in rows for check in each.instance.checks)
         diagnosis = read_diagnosis(reader, rows[0].instance.service) if is_troubled else None
     causes = diagnosis.causes if diagnosis else []
@@ -113,6 +123,7 @@ def why(call: Invocation) -> int:
                 "Instances": rows,
                 "Causes": causes,
                 "Overrides": steered,
+                "AbsentNodes": absent,
                 "NotSynced": not_synced,
                 "OverdueLeases": overdue,
                 "ExternalChecks": external,
@@ -122,6 +133,7 @@ def why(call: Invocation) -> int:
         _print(rows, dns, query)
         print_causes(causes)
         screen.say_section(overrides.TITLE, list(map(overrides.row, steered)))
+        _print_section(absences.TITLE, [each.cells() for each in absent])
         _print_section(blocked.TITLE, [each.cells() for each in not_synced])
         _print_section(leases.TITLE, [each.cells() for each in overdue])
         _print_section(external_checks.TITLE, [each.cells() for each in external])

@@ -1,4 +1,4 @@
-"""The entries that concern a failure: its keys, its registration, its node, and overrides."""
+"""The entries that concern a failure: its keys, its registration, maintenance and overrides."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
-from itertools import takewhile
+from itertools import product, takewhile
 from typing import Final
 
 from registry.acl.permissions import Permissions
@@ -20,12 +20,16 @@ from registry.values.causes import WINDOW_MS, Failure, Hint
 from registry.values.times import time_of
 from registry.values.traffic import locality_of
 
-_KINDS: Final = ("key", "service", "node", "maintenance", "override")
+_KINDS: Final = ("key", "service", "maintenance", "override")
 
-#: The service of a key, as in `web/…`, `config/web/…` and `config/web.yml`.
+#: The service of a key, as in `web/…`, `config/web/…`, `config/web,prod/…` and `config/web.yml`.
 _OWNER: Final = re.compile(
-    r"(?:(?:configs?|configuration|services?|apps?)/)?([^/]*?)(?:/|(?:\.(?:ya?ml|json|properties))?$)"
+    r"(?:(?:configs?|configuration|services?|apps?)/)?([^/]*?)(?:[/,]|(?:\.(?:ya?ml|json|properties))?$)"
 )
+
+#: So many changes of one thing within this time are routine, such as a heartbeat.
+_ROUTINE_CHANGES: Final = 5
+_ROUTINE_MS: Final = 4 * WINDOW_MS
 
 #: The service, instance, node and zone to which a change is limited, in lower case.
 _Scope = tuple[str, str, str, str]
@@ -47,17 +51,17 @@ def failure_in(entry: Entry) -> Failure | None:
 def recent_entries(query: FindHints, permissions: Permissions, reader: Reader) -> Finder:
     scopes = {each: _scopes_of(reader, each) for each in query.failures}
     wanted = {scope for each in scopes.values() for scope in each}
-    since_ms = min(each.time_ms for each in scopes) - WINDOW_MS
+    since_ms = min(each.time_ms for each in scopes) - WINDOW_MS - _ROUTINE_MS
     found = defaultdict[_Scope, list[Entry]](list)
     for run in runs(reader, _KINDS.__contains__, FIRST, LAST, reverse=True):
         for entry in takewhile(lambda each: each.time_ms >= since_ms, run):
-            if not _is_suspect(entry) or (scope := _scope_of(entry)) not in wanted:
+            if entry.kind not in _KINDS or (scope := _scope_of(entry)) not in wanted:
                 continue
             is_listed = not query.only_listable or may_list(permissions, entry)
             if is_listed and shown_entry(permissions, entry):
                 found[scope].append(entry)
-    for entries in found.values():
-        entries.sort(key=_moment)
+    for scope, entries in found.items():
+        found[scope] = sorted(_without_routine(entries), key=_moment)
 
     def find(failure: Failure) -> Iterator[Hint]:
         last = [
@@ -67,7 +71,7 @@ def recent_entries(query: FindHints, permissions: Permissions, reader: Reader) -
         ]
         if last and (entry := max(last, key=_moment)).time_ms >= failure.time_ms - WINDOW_MS:
             key = entry.key.decode("utf-8", "replace")
-            name = key or entry.name or entry.service_id or entry.node or entry.service
+            name = key + "*" * entry.is_prefix or _name_of(entry)
             yield Hint(entry.kind, entry.action, name, time_of(entry.time_ms), key)
 
     return find
@@ -77,29 +81,49 @@ def _moment(event: Entry | Failure) -> tuple[int, int]:
     return event.time_ms, event.index
 
 
-def _is_suspect(entry: Entry) -> bool:
-    """What changes all the time explains nothing, and neither does that a node exists."""
-    is_new_node = entry.kind == "node" and entry.action != "changed"
-    return entry.kind in _KINDS and entry.count <= 1 and not is_new_node
+def _without_routine(entries: list[Entry]) -> Iterator[Entry]:
+    """What changes all the time explains nothing. The entries are of one scope."""
+    by_subject = defaultdict[tuple[str, bytes], list[Entry]](list)
+    for entry in sorted(entries, key=_moment):
+        by_subject[entry.kind, entry.key] += [entry] * min(entry.count or 1, _ROUTINE_CHANGES)
+    for changes in by_subject.values():
+        routine_until = 0
+        for at, entry in enumerate(changes):
+            end = at + _ROUTINE_CHANGES
+            if end <= len(changes) and changes[end - 1].time_ms - entry.time_ms <= _ROUTINE_MS:
+                routine_until = end
+            if at >= routine_until and entry.count <= 1:
+                yield entry
+
+
+def _zone_of(entry: Entry) -> str:
+    """Such as "zone a", for an override that is limited to it."""
+    is_limited = entry.kind == "override" and entry.name.startswith("zone ")
+    return entry.name.partition(", ")[0] if is_limited else ""
+
+
+def _name_of(entry: Entry) -> str:
+    place = entry.node or _zone_of(entry)
+    if entry.service and place and not entry.service_id:
+        return f"{entry.service} ({place})"
+    return entry.service_id or entry.service or place
 
 
 def _scope_of(entry: Entry) -> _Scope:
     if entry.kind == "key":
         owner = _OWNER.match(entry.key.decode("utf-8", "replace"))
         return fold(owner[1]) if owner else "", "", "", ""
-    if entry.kind == "override" and entry.service:  # it also moves traffic to the other instances
-        return fold(entry.service), "", "", ""
-    if entry.kind == "override" and not entry.node:
-        return "", "", "", fold(entry.name.partition(", ")[0])
-    return fold(entry.service), fold(entry.service_id), fold(entry.node), ""
+    return fold(entry.service), fold(entry.service_id), fold(entry.node), fold(_zone_of(entry))
 
 
 def _scopes_of(reader: Reader, failure: Failure) -> list[_Scope]:
-    service, node = fold(failure.service), fold(failure.node)
-    scopes = [("", "", node, "")] if node else []
-    if service:
-        scopes += [(service, "", "", ""), (service, fold(failure.service_id), node, "")]
-        host, instance = get_node(reader, node), get_service(reader, node, failure.service_id)
-        if host and instance and fold(instance.name) == service:
-            scopes.append(("", "", "", fold(f"zone {locality_of(host, instance).zone}")))
-    return scopes
+    """All scopes that include what has failed."""
+    service, node, zone = fold(failure.service), fold(failure.node), ""
+    scopes: list[_Scope] = []
+    host, instance = get_node(reader, node), get_service(reader, node, failure.service_id)
+    if host and instance and fold(instance.name) == service:
+        zone = fold(f"zone {locality_of(host, instance).zone}")
+        if "secure" in (instance.meta or ()):  # Spring Cloud sets it, and also reads these keys
+            scopes.append(("application", "", "", ""))
+    scopes += product({service, ""}, {fold(failure.service_id), ""}, {node, ""}, {zone, ""})
+    return sorted(filter(any, scopes))

@@ -76,6 +76,9 @@ def stage(seed: int, client: Client, go_back: Callable[[int], None]) -> Incident
         partial(fleet.release, victim, "staging"),
         partial(fleet.deploy, other, own),
         partial(fleet.override, rng.choice(similar), Weight=5),
+        partial(fleet.override, victim, ServiceID="another", Weight=5),
+        partial(fleet.write, "config/application/pool"),  # no service here uses Spring
+        *[partial(fleet.write, f"service/{victim}/heartbeat")] * 6,
     ]
     if kind in ("node", "zone"):  # no change of a service takes a machine down
         unrelated.append(rng.choice(of_victim))

@@ -28,7 +28,7 @@ def test_a_prefix_is_listed_compared_and_rolled_back(
     kv("put", "tour/b", "\x1b[2J")
     newest, second, first = json.loads(kv("history", "-format=json", "tour/").out)
     line = kv("history", "tour/a", "-since=1h").out.splitlines()[1]
-    assert re.split(r"\s{2,}", line)[2:] == ['"one\\nthree"', "127.0.0.1 on cli-node", "better"]
+    assert re.split(r"\s{2,}", line)[2:] == ['"one\\nthree"', "127.0.0.1 via cli-node", "better"]
     assert "\x1b" not in kv("history", "tour/").out
     assert "raise -limit" in kv("history", "-limit=2", "tour/").err
     old = str(first["Index"])

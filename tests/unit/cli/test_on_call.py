@@ -17,7 +17,7 @@ import dns.message
 import dns.query
 import pytest
 
-from registry.cli.on_call import screen, timeline
+from registry.cli.on_call import absences, screen, timeline
 from registry.cli.on_call.servers import read_servers
 from registry.client import Client, Settings
 from registry.errors import ServerTooOld
@@ -149,6 +149,7 @@ def test_status_ranks_causes_by_harm_and_keeps_maintenance_apart(run: RunCommand
         ["mail", "1 of 2 healthy, 1 in maintenance"],
     ]
     assert "node maintenance: new kernel" in done.out
+    assert "refused; 1 in maintenance" in done.out
     facts = json.loads(run("status", "-format=json").out)
     assert [(each["Name"], each["Leader"]) for each in facts["Servers"]] == [
         (facts["Leader"], True)
@@ -231,6 +232,7 @@ def test_checks_without_a_name_of_their_own_are_shown_by_id(run: RunCommand, sit
         for words in ("health", "twice"), ("timeline", "-service=twice"):
             out = run(*words).out
             assert ('"service:twice:1"' in out, '"named"' in out) == (True, True)
+        assert '"named" added (critical until its first result)' in out
         # That this agent has an instance does not explain what other names lack.
         assert "no Connect proxy" in run("why", "twice.connect.consul").err
     finally:
@@ -307,6 +309,14 @@ def test_status_says_why_a_part_is_not_checked(
     assert cli("status").status == status
 
 
+def test_why_names_the_absent_nodes_of_its_instances(
+    run: RunCommand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    absent = [absences.Absence(each, "restarting", 18) for each in ("n1", "n2")]
+    monkeypatch.setattr(absences, "read_absences", lambda _: absent)
+    assert re.findall(r"(\w+) +its agent has stopped", run("why", "cache").out) == ["n1"]
+
+
 def test_maintenance_is_a_failure_only_if_nothing_is_left(run: RunCommand) -> None:
     for command in ("health", "why"):
         assert (run(command, "mail").status, run(command, "batch").status) == (0, 2)
@@ -315,7 +325,7 @@ def test_maintenance_is_a_failure_only_if_nothing_is_left(run: RunCommand) -> No
 def test_a_narrow_token_is_told_that_it_sees_a_part(run: RunCommand, site: Site) -> None:
     done = run("status", f"-token={site.narrow_token}")
     assert ["Services: 1 registered, none failing"] in cells(done.out)
-    assert "1 hidden from this token" in done.out
+    assert "cannot see the health of 1" in done.out
     assert (done.status, "ACLs hide results" in done.err) == (0, True)
     for command in ("health", "why"):
         done = run(command, "web", f"-token={site.narrow_token}")
@@ -447,7 +457,7 @@ def test_timeline_pages_back_to_its_limit_and_names_the_author(
     for name in "abcd":
         Client(Settings(site.address, token)).put(f"/v1/kv/db/{name}", {"reason": "tuning"})
     done = run("timeline", "-since=10m", "-prefix=db/", "-limit=3")
-    form = r'key +db/(.) written, by "deployer" \(token \w{8}, [\d.]+ on \S+\), reason "tuning"\n'
+    form = r'key +db/(.) written, by "deployer" \(token \w{8}, [\d.]+ via \S+\), reason "tuning"\n'
     assert re.findall(form, done.out) == ["b", "c", "d"]
     assert "Only the newest 3 entries" in done.err
     assert len(json.loads(run("timeline", "-prefix=db/", "-format=json").out)["Entries"]) == 4
@@ -531,7 +541,7 @@ def comparison(*statuses: str, has_majority: bool = True, **more: Any) -> dict[s
     ("report", "statuses", "text"),
     [
         (comparison("equal", "equal"), (0, 0), "State: 2 of 2 servers equal at index 7, "),
-        (comparison("not-compared"), (0, 0), "State: one server, so nothing to compare"),
+        (comparison("not-compared"), (0, 0), "State: not compared (single server)"),
         (comparison(*["not-compared"] * 2, Time=None), (3, 0), "State: not compared yet"),
         (comparison("equal", "equal", "not-compared"), (3, 0), "Not compared: s3 does not answer."),
         (comparison("equal", "equal", "different"), (2, 3), "Replace the data of s3: see"),

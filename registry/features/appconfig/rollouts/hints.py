@@ -50,13 +50,19 @@ class _Releases:
         for app, report in self._reports(failure):
             earlier = (each for each in self._changing(app) if each.time_ms <= failure.time_ms)
             for release in islice(earlier, _SUSPECTS_MAX):
-                at_ms = self._received_ms(release, app, report, failure)
-                if at_ms and self._changes(release, app, report):
-                    name, key = f"release {release.number}", folder_of(app).decode()
-                    yield Hint(
-                        "release", release.state, name, time_of(at_ms), key, app, release.number
-                    )
+                if hint := self._hint(release, app, report, failure):
+                    yield hint
                     break
+
+    def _hint(self, release: Release, app: str, report: Report, failure: Failure) -> Hint | None:
+        received_ms = self._received_ms(release, app, report, failure)
+        at_ms = received_ms or self._rolled_back_ms(release, app, report, failure)
+        if not at_ms or not (owner := self._changed_owner(release, app, report)):
+            return None
+        number, time, key = release.number, time_of(at_ms), folder_of(app).decode()
+        if received_ms:
+            return Hint("release", release.state, f"release {number}", time, key, owner, number)
+        return Hint("rollback", release.state, str(number), time, key)
 
     def _reports(self, failure: Failure) -> Iterator[tuple[str, Report]]:
         """An instance that reports nothing belongs to the application with its service's name."""
@@ -89,21 +95,36 @@ class _Releases:
         trial = self._trials(release.number).get((app, (fold(report.node), fold(report.instance))))
         return began_ms if _was_served(release, rollout, trial, report, failure) else 0
 
-    def _changes(self, release: Release, app: str, report: Report) -> bool:
-        """Whether it has changed this instance's configuration. A first release changes none."""
+    def _rolled_back_ms(self, release: Release, app: str, report: Report, failure: Failure) -> int:
+        """When the instance lost the release again; 0 unless shortly before the failure."""
+        if release.state != ABORTED or not (rollout := self._rollout(release.number)):
+            return 0
+        # The time of a person's abort is not stored, but the instance has reported its return.
+        has_returned = (
+            report.release < release.number and 0 <= report.time_ms - rollout.phase_ms <= WINDOW_MS
+        )
+        at_ms = release.failed_ms or (report.time_ms if has_returned else rollout.phase_ms)
+        if not 0 <= failure.time_ms - at_ms <= WINDOW_MS:
+            return 0
+        place = fold(report.node), fold(report.instance)
+        had_it = rollout.is_open or (app, place) in self._trials(release.number)
+        return at_ms if had_it and report.follows else 0
+
+    def _changed_owner(self, release: Release, app: str, report: Report) -> str:
+        """Whose files have changed for this instance, or "". A first release changes none."""
         rollout = self._rollout(release.number)
         for target in rollout.targets if rollout else ():
             if target.app == app and variant_of(report, target.overridden) in target.unchanged:
-                return False
-        for owner in {app, SHARED}.intersection(release.changed):
+                return ""
+        for owner in (each for each in (app, SHARED) if each in release.changed):
             earlier = (it for it in self._newest_first if it.number < release.number)
             before = next((it for it in earlier if it.is_published and owner in it.changed), None)
             is_stored = before and not (before.is_purged or release.is_purged)
             if before and is_stored and may_list(self._permissions, owner):
                 old, new = (self._revision(each.revisions[owner]) for each in (before, release))
                 if old.content.files and _inputs(old, report) != _inputs(new, report):
-                    return True
-        return False
+                    return owner
+        return ""
 
 
 def _was_served(

@@ -36,7 +36,9 @@ from registry.values.causes import (
 routes = Routes(is_namespaced=True)
 
 _SERVICE: Final = Parameter("service", "Only this service.")
-_HARMED: Final = Parameter("service", "Only the causes that harm this service.")
+_HARMED: Final = Parameter(
+    "service", "Only the causes that harm this service. Each lists it first."
+)
 
 
 async def _read(request: ApiRequest, query: Query) -> ReadResult:
@@ -117,6 +119,8 @@ async def triage_of_all(request: ApiRequest) -> ApiResponse:
         causes = find_causes(throttle.through(failing.values()), found.failing_nodes, zones, hints)
         if harmed:
             causes = [it for it in causes if any(fold(each.name) == harmed for each in it.services)]
+            for cause in causes:
+                cause.services.sort(key=lambda each: fold(each.name) != harmed)
         lists = (*msgspec.structs.astuple(found), causes)
         return {
             name: [msgspec.Raw(encode_json(row)) for row in throttle.through(rows)]

@@ -22,3 +22,9 @@ export function worst(healths: Iterable<string>): Health {
   }
   return found;
 }
+
+/** A service is critical only if a failure leaves less than half of its instances, or if none is left. */
+export function ofService(worstInstance: Health, healthy: number, total: number): Health {
+  if (!healthy) return "critical";
+  return worstInstance === "critical" && 2 * healthy >= total ? "warning" : worstInstance;
+}

@@ -10,6 +10,7 @@ from registry.features.console.state.health import NodeStates, NodeZones, Servic
 from registry.state.catalog.commands import Register
 from registry.state.hints import FindHints
 from registry.state.txn import KvOperation, Txn
+from registry.values.capacity import triage
 from registry.values.catalog import Check, Locality, Service
 from registry.values.causes import WINDOW_MS, Cause, Failure, find_causes, samples
 from support.agents.state import newest_replica
@@ -26,8 +27,8 @@ class Site:
             self.report(service, *NODES, status="passing")
         self.replica.now_ms += 2 * WINDOW_MS
 
-    def report(self, service: str, *nodes: str, status: str = "critical") -> None:
-        check = Check(check_id=service or "ping", name="c", service_id=service, status=status)
+    def report(self, service: str, *nodes: str, status: str = "critical", name: str = "c") -> None:
+        check = Check(check_id=service or "ping", name=name, service_id=service, status=status)
         instance = Service(id=service, name=service) if service else None
         for node in nodes:
             place = Locality(zone=node[0])
@@ -38,7 +39,8 @@ class Site:
             )
 
     def write(self, key: str) -> None:
-        self.replica.apply(Txn(operations=(KvOperation(verb="set", key=key.encode()),)))
+        change = KvOperation(verb="set", key=key.encode(), value=b"%d" % self.replica.now_ms)
+        self.replica.apply(Txn(operations=(change,)))
 
     def causes(self) -> list[Cause]:
         ask, now_ms = self.replica.ask, self.replica.now_ms
@@ -50,6 +52,9 @@ class Site:
 
     def rows(self) -> list[str]:
         return [f"{each.kind} {each.name} {each.severity}" for each in self.causes()]
+
+    def hints(self) -> list[str]:
+        return [each.hint.name for each in self.causes() if each.hint]
 
     def failure(self) -> FindHints:
         return FindHints(failures=(Failure(self.replica.now_ms, 10**6, "a1", "orders", "orders"),))
@@ -83,7 +88,9 @@ def test_nodes_that_fail_far_apart_are_no_zone(site: Site) -> None:
     assert site.rows() == ["node a1 warning", "node a2 warning"]
 
 
-@pytest.mark.parametrize("own", ["config/orders/pool", "orders/pool", "config/Orders.yml"])
+@pytest.mark.parametrize(
+    "own", ["config/orders/pool", "orders/pool", "config/Orders.yml", "config/orders,prod/db"]
+)
 @pytest.mark.parametrize("age_ms", [0, WINDOW_MS + 1])
 def test_a_hint_is_a_recent_earlier_key_of_the_service(site: Site, own: str, age_ms: int) -> None:
     site.write(own)
@@ -115,3 +122,97 @@ def test_a_hint_needs_each_permission(site: Site, hidden: str) -> None:
     asker = Permissions(parse_rules("\n".join(rules), "p")), site.replica.machine.reader
     assert (site.failure().run_as(*asker)[1] == [None]) == bool(hidden)
     assert site.failure().under_key_list_policy().run_as(*asker)[1] == [None]
+
+
+@pytest.mark.parametrize(("beats", "pause_ms"), [(6, 500), (11, 500), (40, 500), (9, 240_000)])
+def test_a_heartbeat_key_is_no_hint_and_hides_none(site: Site, beats: int, pause_ms: int) -> None:
+    for left in range(beats, 0, -1):
+        if left == 1:
+            site.write("config/orders/db")
+        site.replica.now_ms += pause_ms
+        site.write("service/orders/heartbeat")
+    site.report("orders", "a1")
+    assert site.hints() == ["config/orders/db"]
+
+
+@pytest.mark.parametrize("better", ["passing", "warning"])
+def test_the_change_that_has_helped_is_no_hint(site: Site, better: str) -> None:
+    for status in "critical", "passing", "critical":
+        site.report("orders", "a1", status=status)
+        site.replica.now_ms += 1000
+    site.write("config/orders/fix")
+    site.report("orders", "a1", status=better)
+    assert (site.rows(), site.hints()) == (["service orders warning"], [])
+
+
+def test_a_row_has_the_hint_of_most_failures_and_begins_after_it(site: Site) -> None:
+    site.report("orders", "a1")
+    site.replica.now_ms += 2 * WINDOW_MS
+    site.write("config/orders/db")
+    site.report("orders", "a2")
+    assert site.hints() == []
+    site.report("orders", "a3")
+    (cause,) = site.causes()
+    assert cause.hint
+    assert (cause.check.node, cause.since) == ("a2", cause.hint.time)
+
+
+def test_the_shared_keys_of_spring_concern_only_its_services(site: Site) -> None:
+    spring = Service(id="cart", name="cart", meta={"secure": "false"})
+    site.replica.apply(Register(node="c1", address="10.0.0.1", service=spring))
+    site.write("config/application/db")
+    site.report("orders", "a1")
+    check = Check(check_id="c", name="c", service_id="cart", status="critical")
+    site.replica.apply(Register(node="c1", address="10.0.0.1", checks=(check,)))
+    assert site.hints() == ["config/application/db"]
+
+
+def test_nodes_that_fail_in_different_ways_are_no_zone(site: Site) -> None:
+    site.report("", "a1", name="disk")
+    site.report("", "a2", name="ntp")
+    assert site.rows() == ["node a1 warning", "node a2 warning"]
+
+
+def test_a_recovered_node_stands_for_the_services_that_stayed_up(site: Site) -> None:
+    site.report("lonely", "a1", status="passing")
+    for status in "critical", "passing":
+        site.replica.now_ms += 10_000
+        site.report("", "a1", status=status)
+    ask, now_ms = site.replica.ask, site.replica.now_ms
+    found = triage(ask(ServiceStates(now_ms=now_ms)), ask(NodeStates(now_ms=now_ms)))
+    assert [each.name for each in found.recovered_services] == ["lonely"]
+    assert [each.node for each in found.recovered_nodes] == ["a1"]
+
+
+def test_a_service_without_a_check_has_not_the_age_of_its_node(site: Site) -> None:
+    site.replica.apply(Register(node="a1", address="10.0.0.1", service=Service(id="x", name="x")))
+    assert site.replica.ask(ServiceStates(now_ms=site.replica.now_ms, name="x"))[0].since is None
+
+
+def test_replacements_during_a_failure_are_no_hint(site: Site) -> None:
+    site.report("orders", "a1")
+    site.replica.now_ms += 1000
+    site.report("orders", "c1", "c2")
+    assert site.hints() == []
+
+
+def test_that_an_agent_has_synced_its_node_is_no_hint(site: Site) -> None:
+    site.replica.apply(Register(node="a1", address="10.0.0.2"))
+    site.report("orders", "a1")
+    assert site.hints() == []
+
+
+def test_services_that_fail_together_and_only_on_one_node_blame_it(site: Site) -> None:
+    site.report("cart", *NODES, status="passing")
+    site.replica.now_ms += 2 * WINDOW_MS
+    for service in "cart", "orders", "web":
+        site.report(service, "a1")
+    assert site.rows() == ["node a1 warning"]
+    site.report("web", "b1")
+    assert {each.kind for each in site.causes()} == {"service"}
+
+
+def test_of_two_outages_the_larger_comes_first(site: Site) -> None:
+    site.report("cart", "a1")
+    site.report("web", *NODES)
+    assert site.rows() == ["service web critical", "service cart critical"]

@@ -1,5 +1,6 @@
 <script lang="ts">
   import type { Triage } from "../../lib/capacity";
+  import { ofService, worst } from "../../lib/health";
   import { router } from "../../lib/router.svelte";
   import { language } from "../../lib/words";
   import Icon from "../../parts/Icon.svelte";
@@ -9,8 +10,8 @@
   /** The totals, with the share of failing services and nodes. */
   const { summary, triage }: { summary: Summary; triage: Triage | undefined } = $props();
 
-  /** For each failing service and node, whether it is down. */
-  const services = $derived(triage?.FailingServices.map((each) => !each.Healthy));
+  /** For each failing service and node, whether it is critical. */
+  const services = $derived(triage?.FailingServices.map((each) => ofService(worst([each.Status]), each.Healthy, each.Instances) === "critical"));
   const nodes = $derived(triage?.FailingNodes.map((each) => each.Status === "critical"));
 
   const counts = $derived([
@@ -25,7 +26,7 @@
   {#each counts as { page, icon, name, count, failing } (name)}
     <li>
       <a class="card" href={router.to(page)}>
-        <span class="label"><Icon name={icon} size={16} />{t(name, { n: count })}</span>
+        <span class="label"><Icon name={icon} size={16} />{t(name)}</span>
         <strong>{count.toLocaleString(language)}{name === "keys" && summary.HasMoreKeys ? "+" : ""}</strong>
         <svg class="bar" viewBox="0 0 100 1" preserveAspectRatio="none" aria-hidden="true">
           {#if failing && count}

@@ -60,24 +60,29 @@ export function causesOf({ Causes, FailingServices }: Triage): Trouble[] {
 }
 
 function describe(cause: Cause, service: ServiceState | undefined): Omit<Trouble, "id" | "tone"> {
-  const { Kind, Name, Check, Hint, Services } = cause;
-  const harm = Services.map((each) => ({ id: `service:${each.Name}`, name: each.Name, text: capacity(each) }));
+  const { Kind, Name, Check, Hint, Instance, Services } = cause;
+  const harm = Services.map((each) => ({ id: `service:${each.Name}`, name: each.Name, text: each.Lost || Kind === "service" ? capacity(each) : "" }));
   const notes = harm.length ? [t("affected", { n: harm.length })] : [];
   if (Kind === "zone") {
-    const address = router.to("nodes", "", { health: "critical" });
-    return { icon: "nodes", title: t("zone", { name: Name }), about: t("nodesDown", { n: cause.NodeCount }), address, notes, lines: harm };
+    const isDrained = Check.Status === "maintenance";
+    const address = router.to("nodes", "", isDrained ? {} : { health: "critical" });
+    const about = isDrained ? t("drained") : t("nodesDown", { n: cause.NodeCount });
+    const nodes = { id: "", name: Check.Name, text: cause.Nodes.join(", ") + (cause.NodeCount > cause.Nodes.length ? ", …" : "") };
+    return { icon: "nodes", title: t("zone", { name: Name }), about, address, notes, lines: [nodes, ...harm] };
   }
   if (Kind === "node") {
     const node = ofNode(Check);
     return { ...node, notes: [...(node.notes ?? []), ...notes], lines: [...node.lines, ...harm] };
   }
+  const place = Check.CheckID === `lease:${Instance}` ? [Instance] : [Instance !== Name && Instance, Check.Node];
+  const example = { ...line(Check), name: place.filter(Boolean).join(" · ") };
   if (Kind === "release" && Hint) {
     const release = String(Hint.Release);
     const address = router.to("applications", Hint.App, { tab: "releases", release });
-    return { icon: "applications", title: t("release", { release }), about: notes.join(), address, lines: [line(Check), ...harm] };
+    return { icon: "applications", title: t("release", { release }), about: notes.join(), address, lines: [example, ...harm] };
   }
   const address = router.to("services", Name);
-  return { icon: "services", title: Name, about: harm[0]?.text ?? "", address, notes: service ? notesOf(service) : [], lines: [line(Check)] };
+  return { icon: "services", title: Name, about: harm[0]?.text ?? "", address, notes: service ? notesOf(service) : [], lines: [example] };
 }
 
 const capacity = ({ Healthy, Instances }: Pick<ServiceState, "Healthy" | "Instances">) => catalogText("capacity", { healthy: Healthy, n: Instances });
@@ -98,8 +103,8 @@ export function recovered({ RecoveredNodes, RecoveredServices }: Triage): Troubl
     lines: [{ id: "", name: trouble.icon === "nodes" ? check.Name : check.Node, text: catalogText("downtime", { time: duration(check.DowntimeS ?? 0) }) }],
   });
   return [
-    ...RecoveredNodes.map((each) => withRecovery(ofNode(each), each)),
     ...RecoveredServices.map((each) => withRecovery(ofService(each), each.Recovery!)),
+    ...RecoveredNodes.map((each) => withRecovery(ofNode(each), each)),
   ];
 }
 
@@ -157,7 +162,7 @@ function ofNode(check: CheckState): Trouble {
     tone: check.Status as Trouble["tone"],
     icon: "nodes",
     title: check.Node,
-    about: isGone(check) ? t("gone") : isFailing ? t("failingNode") : t(check.Status === "maintenance" ? "plannedNode" : "node"),
+    about: isGone(check) ? t("gone") : isFailing ? t(check.IsOfNode ? "failingNode" : "failingHere") : t(check.Status === "maintenance" ? "plannedNode" : "node"),
     notes: check.Flapping ? [catalogText("flapping")] : [],
     since: check.Since,
     address: router.to("nodes", check.Node),
@@ -181,7 +186,7 @@ function ofService(service: ServiceState): Trouble {
 
 function line(check: CheckState): Trouble["lines"][number] {
   const first = check.Output.split("\n").find((text) => text.trim());
-  return { id: "", name: check.Node, text: isGone(check) ? t("gone") : (first?.trim() ?? t("noOutput")) };
+  return { id: "", name: check.Node, text: isGone(check) ? t("gone") : (first?.trim() ?? (check.IsOfNode ? t("noOutput") : `${check.Name}: ${t("noOutput")}`)) };
 }
 
 /** The page must not look calm only because it cannot read the checks. */

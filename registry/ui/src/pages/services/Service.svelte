@@ -7,7 +7,7 @@
   import { isOfServers, type Instance } from "../../lib/catalog";
   import { copy } from "../../lib/clipboard";
   import { textFilter } from "../../lib/filter";
-  import { HEALTHS, worst } from "../../lib/health";
+  import { HEALTHS, ofService, worst } from "../../lib/health";
   import { Marks } from "../../lib/marks";
   import { Reloaded } from "../../lib/reloaded.svelte";
   import { router } from "../../lib/router.svelte";
@@ -115,7 +115,7 @@
 
 <div class="head">
   <h1>{name}</h1>
-  {#if rows.length}<HealthBadge health={healthy ? worst(rows.map((row) => row.health)) : "critical"} />{/if}
+  {#if rows.length}<HealthBadge health={ofService(worst(rows.map((row) => row.health)), healthy, rows.length)} />{/if}
   <Kind kind={first?.Kind} proxied={first?.Proxy?.DestinationServiceName as string | undefined} />
   <Favourite address={router.to("services", name)} title={name} />
   {#if hasApplication}<a class="button bare" href={router.to("applications", name)}><Icon name="applications" size={16} />{t("configuration")}</a>{/if}

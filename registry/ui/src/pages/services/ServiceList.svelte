@@ -18,7 +18,7 @@
   import Notice from "../../parts/Notice.svelte";
   import SortButton from "../../parts/SortButton.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
-  import { healthOf, type Summary } from "./summary";
+  import { healthOf, worstOf, type Summary } from "./summary";
   import { t } from "./words";
 
   interface Row {
@@ -82,7 +82,7 @@
       <LongList items={shown} id={(each) => each.service.Name} label={t("title")}>
         {#snippet row({ service, state, health })}
           <a class={["line", services.changed.has(service.Name.toLowerCase()) && "changed"]} href={router.to("services", service.Name)}>
-            <span class="health"><HealthBadge {health} />{#if state?.Status === health}<span class="wide faint small"><Since past={state} /></span>{/if}</span>
+            <span class="health"><HealthBadge {health} />{#if state?.Status === worstOf(service, state)}<span class="wide faint small"><Since past={state} /></span>{/if}</span>
             <span class="name"><strong class="cut">{service.Name}</strong><Kind kind={service.Kind} proxied={service.ProxyFor?.[0]} /><Flapping past={state} /></span>
             <span class="tags cut">{(service.Tags ?? []).join(" · ")}</span>
             <span class="wide number"><Availability share={state?.Availability} /></span>

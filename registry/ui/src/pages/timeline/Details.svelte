@@ -33,7 +33,7 @@
     {#if Description}<span>{t("by")} <b>{Description}</b></span>{/if}
     {#if AccessorID && !(isBrief && Description)}<span title={AccessorID}>{t("token", { id: AccessorID.slice(0, 8) })}</span>{/if}
     {#if place && !(isBrief && (Description || AccessorID))}<span>{t("from", { address: place })}</span>{/if}
-    {#if entry.Reason}<q>{entry.Reason}</q>{/if}
+    {#if entry.Reason && entry.Author}<q>{entry.Reason}</q>{:else if entry.Reason}<span>{entry.Reason}</span>{/if}
   </p>
 {/if}
 

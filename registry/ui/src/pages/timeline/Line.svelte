@@ -41,7 +41,7 @@
         <summary>
           <b>{namesOf(row.entries)}</b>
           {summaryOf(row.entries)}
-          <span class="faint small">{t("within", { time: duration(lastMs - firstMs) })}{#if author}, {t("by")} <b>{author}</b>{/if}</span>
+          <span class="faint small">{t("within", { time: duration(Math.max(1000, lastMs - firstMs)) })}{#if author}, {t("by")} <b>{author}</b>{/if}</span>
         </summary>
         {#if isOpen}
           {#each row.entries.toReversed() as entry (entry.ID)}

@@ -10,14 +10,14 @@
   import Sign from "./Sign.svelte";
   import { t } from "./words";
 
-  /** The latest entries, for the overview. Keys have their own places, so other changes cannot push them out. */
+  /** The latest entries, for the overview. Keys and releases have their own places, so other changes cannot push them out. */
   const ROWS_MAX = 4;
 
-  const keys = new Feed(() => ({ rangeMs: DAY_MS, kind: "key" }), { limit: 200 });
+  const edits = new Feed(() => ({ rangeMs: DAY_MS, kind: "key,release" }), { limit: 200 });
   const all = new Feed(() => ({ rangeMs: DAY_MS }), { limit: 200 });
 
   const rows = $derived(
-    [keys.entries, all.entries.filter((entry) => entry.Kind !== "key")]
+    [edits.entries.filter((entry) => entry.Action !== "step"), all.entries.filter((entry) => entry.Kind !== "key" && entry.Kind !== "release")]
       .flatMap((entries) => rowsOf(entries).slice(-ROWS_MAX))
       .sort((a, b) => a.last.Index - b.last.Index)
       .reverse(),

@@ -65,9 +65,11 @@ export function toneOf(entry: Entry): Tone {
 
 export const strongest = (tones: Tone[]): Tone => TONES.find((tone) => tones.includes(tone)) ?? "plain";
 
+export const isDrain = ({ Action }: { Action: string }): boolean => Action === "drained" || Action === "undrained";
+
 /** "Key written". */
 export const actionOf = (entry: Entry): string =>
-  t("action", { kind: translated(entry.Kind), action: translated(isNewCheck(entry) ? "registered" : entry.Action) });
+  isDrain(entry) ? translated(entry.Action) : t("action", { kind: translated(entry.Kind), action: translated(isNewCheck(entry) ? "registered" : entry.Action) });
 
 /** The name of what has changed, and the address of its page if it has one. */
 export function subjectOf(entry: Entry): { name: string; address?: string } {
