@@ -126,7 +126,7 @@ def test_a_service_that_always_had_a_healthy_instance_is_available_and_not_red(
         link = page.get_by_role("link").filter(has_text=name)
         expect(link).to_contain_text(re.compile(rf"{badge}\s*for 40 minutes"))
         link.click()
-        expect(page.get_by_role("main").locator("header").first).to_contain_text(badge)
+        expect(page.get_by_role("heading", level=1, name=name).locator("..")).to_contain_text(badge)
     expect(page.get_by_role("main").locator(".facts")).to_contain_text("100% available")
 
 
@@ -165,8 +165,8 @@ def test_the_overview_ranks_causes_by_harm_and_keeps_maintenance_apart(
             "billing 0 of 2 healthy 1 in maintenance",
             "dead Node check failing 1 service affected",
             "payments 0 of 2 healthy",
-            "cart 1 of 2 healthy",
             "search 2 of 4 healthy",
+            "cart 1 of 2 healthy",
             "api 3 of 4 healthy",
             "mail 1 of 1 healthy Flapping",
         ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -106,7 +107,8 @@ def test_the_last_zone_is_drained_only_after_a_question(
     page.goto("nodes/node-b")
     expect(listed(page)).to_contain_text("Zone b")
     page.goto("overview")
-    expect(page.get_by_role("region", name="Most urgent")).to_contain_text("web 0 of 2 healthy")
+    causes = page.get_by_role("region", name="Most urgent").get_by_role("listitem")
+    expect(causes).to_contain_text([re.compile(f"Zone {it} Drained.*web.*0 of 2") for it in "ab"])
     problems[:] = [each for each in problems if "status of 409" not in each]
 
 

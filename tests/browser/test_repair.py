@@ -37,7 +37,7 @@ def _exists(client: Client, service: str) -> bool:
 def test_the_url_contains_the_order_of_a_list(page: Page) -> None:
     page.goto("services")
     services = page.get_by_role("list", name="Services").get_by_role("link")
-    expect(services.first).to_contain_text("Critical")
+    expect(services.first).to_contain_text("3 of 4")
 
     page.get_by_role("button", name="Sort by: Name").click()
     expect(services.first).to_contain_text("api-gateway")

@@ -50,9 +50,7 @@ def test_filters_survive_going_back_and_reloading(page: Page) -> None:
     text = page.get_by_role("searchbox", name="Filter")
     text.fill("pay")
     expect(services).to_have_count(1)
-    page.get_by_role("group", name="Filter by health").get_by_role(
-        "button", name="Critical"
-    ).click()
+    page.get_by_role("group", name="Filter by health").get_by_role("button", name="Warning").click()
 
     services.get_by_role("link", name="payments").click()
     expect(page.get_by_role("heading", name="payments")).to_be_visible()
@@ -61,9 +59,7 @@ def test_filters_survive_going_back_and_reloading(page: Page) -> None:
     for _ in "as it was", "loaded again":
         expect(text).to_have_value("pay")
         expect(services).to_have_count(1)
-        expect(page.get_by_role("button", name="Critical")).to_have_attribute(
-            "aria-pressed", "true"
-        )
+        expect(page.get_by_role("button", name="Warning")).to_have_attribute("aria-pressed", "true")
         page.reload()
     page.go_forward()
     expect(page.get_by_role("heading", name="payments")).to_be_visible()
