@@ -163,7 +163,8 @@ class _Case(NamedTuple):
     @property
     def suspect(self) -> tuple[str, str] | None:
         """Equal for the instances of one deployment or release."""
-        return self.hint and (self.hint.kind, "" if self.hint.release else self.hint.key)
+        hint = self.hint
+        return (hint.kind, "" if hint.release else hint.key) if hint else None
 
 
 @dataclass(slots=True)
