@@ -67,9 +67,9 @@ class FindHints(Query, tag="find-hints", frozen=True, kw_only=True):
 
 
 def _likeliest(hints: list[Hint]) -> Hint | None:
-    """The last one. But an instance that restarts with a release, or crashes, registers again."""
+    """The last one. But a release outranks keys, and the registrations that restarts bring."""
     if any(each.release for each in hints):
-        hints = [each for each in hints if each.action != "registered"]
+        hints = [each for each in hints if each.kind != "key" and each.action != "registered"]
     return max(hints, key=lambda it: (it.time, it.release), default=None)
 
 

@@ -7,7 +7,7 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import product, takewhile
-from typing import Final
+from typing import Final, NamedTuple
 
 from registry.acl.permissions import Permissions
 from registry.features.timeline.queries import FIRST, LAST, may_list, shown_entry
@@ -35,6 +35,15 @@ _ROUTINE_MS: Final = 4 * WINDOW_MS
 _Scope = tuple[str, str, str, str]
 
 
+class _Verdict(NamedTuple):
+    """What the entries of a scope up to `moment` suggest. Later ones never change it."""
+
+    moment: tuple[int, int]
+    suspect: Entry | None  # the last change that is not routine
+    #: When a key last began to change often. That may be the cause, so nothing older is a hint.
+    burst_ms: int
+
+
 def failure_in(entry: Entry) -> Failure | None:
     """None unless the entry says that something got worse. A check without a result has not."""
     if entry.kind == "check" and entry.action == CRITICAL:
@@ -60,16 +69,17 @@ def recent_entries(query: FindHints, permissions: Permissions, reader: Reader) -
             is_listed = not query.only_listable or may_list(permissions, entry)
             if is_listed and shown_entry(permissions, entry):
                 found[scope].append(entry)
-    for scope, entries in found.items():
-        found[scope] = sorted(_without_routine(entries), key=_moment)
+    verdicts = {scope: list(_verdicts(found[scope])) for scope in wanted}
 
     def find(failure: Failure) -> Iterator[Hint]:
         last = [
-            found[scope][at - 1]
+            verdicts[scope][at - 1]
             for scope in scopes[failure]
-            if (at := bisect_right(found[scope], _moment(failure), key=_moment))
+            if (at := bisect_right(verdicts[scope], _moment(failure), key=lambda it: it.moment))
         ]
-        if last and (entry := max(last, key=_moment)).time_ms >= failure.time_ms - WINDOW_MS:
+        entry = max((each.suspect for each in last if each.suspect), key=_moment, default=None)
+        oldest_ms = max([failure.time_ms - WINDOW_MS, *(each.burst_ms for each in last)])
+        if entry and entry.time_ms >= oldest_ms:
             key = entry.key.decode("utf-8", "replace")
             name = key + "*" * entry.is_prefix or _name_of(entry)
             yield Hint(entry.kind, entry.action, name, time_of(entry.time_ms), key)
@@ -81,19 +91,23 @@ def _moment(event: Entry | Failure) -> tuple[int, int]:
     return event.time_ms, event.index
 
 
-def _without_routine(entries: list[Entry]) -> Iterator[Entry]:
-    """What changes all the time explains nothing. The entries are of one scope."""
-    by_subject = defaultdict[tuple[str, bytes], list[Entry]](list)
+def _verdicts(entries: list[Entry]) -> Iterator[_Verdict]:
+    """One after each entry of a scope. What changes all the time explains nothing."""
+    changes_ms = defaultdict[tuple[str, bytes], list[int]](list)
+    suspects, burst_ms = dict[tuple[str, bytes], Entry](), 0
     for entry in sorted(entries, key=_moment):
-        by_subject[entry.kind, entry.key] += [entry] * min(entry.count or 1, _ROUTINE_CHANGES)
-    for changes in by_subject.values():
-        routine_until = 0
-        for at, entry in enumerate(changes):
-            end = at + _ROUTINE_CHANGES
-            if end <= len(changes) and changes[end - 1].time_ms - entry.time_ms <= _ROUTINE_MS:
-                routine_until = end
-            if at >= routine_until and entry.count <= 1:
-                yield entry
+        subject, since_ms = (entry.kind, entry.key), entry.time_ms - _ROUTINE_MS
+        times = changes_ms[subject]
+        if times and times[-1] < since_ms:
+            times.clear()
+        times += [entry.first_ms or entry.time_ms] * min(entry.count or 1, _ROUTINE_CHANGES)
+        is_routine = len(times) >= _ROUTINE_CHANGES and times[-_ROUTINE_CHANGES] >= since_ms
+        suspects.pop(subject, None)
+        if entry.count <= 1 and not is_routine:
+            suspects[subject] = entry
+        elif entry.kind == "key":
+            burst_ms = max(burst_ms, times[0])
+        yield _Verdict(_moment(entry), next(reversed(suspects.values()), None), burst_ms)
 
 
 def _zone_of(entry: Entry) -> str:

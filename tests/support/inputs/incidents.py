@@ -86,6 +86,7 @@ def stage(seed: int, client: Client, go_back: Callable[[int], None]) -> Incident
     steps: list[tuple[int, Callable[[], object]]] = [
         *((rng.randint(2 * HOUR_S, 3 * HOUR_S), each) for each in of_victim),
         *((failure_s + rng.randint(1, 90), each) for each in unrelated),
+        (failure_s + 100, partial(fleet.write, f"service/{victim}/heartbeat")),  # it is not new
         (failure_s - 30, partial(fleet.write, f"config/{bystander}/log-level")),
         (failure_s - 60, rng.choice(of_victim[:2])),
     ]

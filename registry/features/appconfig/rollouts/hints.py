@@ -60,6 +60,11 @@ class _Releases:
         if not at_ms or not (owner := self._changed_owner(release, app, report)):
             return None
         number, time, key = release.number, time_of(at_ms), folder_of(app).decode()
+        if release.rollback_of and (undone := self._previous(release, owner)):
+            # Until the instance reports the rollback, the suspect is the release that it undoes.
+            if report.release < number or report.time_ms > failure.time_ms:
+                return None
+            return Hint("rollback", ABORTED, str(undone.number), time, key)
         if received_ms:
             return Hint("release", release.state, f"release {number}", time, key, owner, number)
         return Hint("rollback", release.state, str(number), time, key)
@@ -110,6 +115,10 @@ class _Releases:
         had_it = rollout.is_open or (app, place) in self._trials(release.number)
         return at_ms if had_it and report.follows else 0
 
+    def _previous(self, release: Release, owner: str) -> Release | None:
+        earlier = (it for it in self._newest_first if it.number < release.number)
+        return next((it for it in earlier if it.is_published and owner in it.changed), None)
+
     def _changed_owner(self, release: Release, app: str, report: Report) -> str:
         """Whose files have changed for this instance, or "". A first release changes none."""
         rollout = self._rollout(release.number)
@@ -117,8 +126,7 @@ class _Releases:
             if target.app == app and variant_of(report, target.overridden) in target.unchanged:
                 return ""
         for owner in (each for each in (app, SHARED) if each in release.changed):
-            earlier = (it for it in self._newest_first if it.number < release.number)
-            before = next((it for it in earlier if it.is_published and owner in it.changed), None)
+            before = self._previous(release, owner)
             is_stored = before and not (before.is_purged or release.is_purged)
             if before and is_stored and may_list(self._permissions, owner):
                 old, new = (self._revision(each.revisions[owner]) for each in (before, release))

@@ -216,3 +216,24 @@ def test_of_two_outages_the_larger_comes_first(site: Site) -> None:
     site.report("cart", "a1")
     site.report("web", *NODES)
     assert site.rows() == ["service web critical", "service cart critical"]
+
+
+@pytest.mark.parametrize("attempts", [4, 40])
+def test_attempts_after_a_failure_leave_its_hint(site: Site, attempts: int) -> None:
+    site.write("config/orders/pool")
+    site.report("orders", "a1")
+    for _ in range(attempts):
+        site.replica.now_ms += 300
+        site.write("config/orders/pool")
+    assert site.hints() == ["config/orders/pool"]
+
+
+@pytest.mark.parametrize("writes", [5, 40])
+def test_a_burst_of_writes_does_not_pass_the_blame_back(site: Site, writes: int) -> None:
+    site.report("orders", "c1", status="passing")
+    site.write("config/orders/innocent")
+    for _ in range(writes):
+        site.replica.now_ms += 300
+        site.write("config/orders/pool")
+    site.report("orders", "c1")
+    assert site.hints() == []

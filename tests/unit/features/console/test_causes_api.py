@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
+from registry.runtime.wall_clock import now_ms
 from support.access.guarded import Guarded, guarded_agent
 from support.agents.programs import LASTING, fleet_of
 from support.timing.waiting import until
@@ -56,3 +59,43 @@ async def test_a_drained_node_or_zone_is_one_cause() -> None:
             (cause,) = (await agent.ok("GET internal/ui/health/triage?service=b"))["Causes"]
             assert cause["Services"][0]["Name"] == "b"
             await agent.ok("PUT overrides", body={kind.title(): name, "Drained": False})
+
+
+@pytest.mark.parametrize(
+    ("steps", "hint"),
+    [
+        ("key fail", ("release", "release 2")),
+        ("rollback fail", ("release", "release 2")),
+        ("runs-2 rollback fail", ("release", "release 2")),
+        ("runs-2 rollback runs-3 fail", ("rollback", "2")),
+        ("drain", ("override", "web")),
+    ],
+)
+async def test_what_follows_a_bad_release(steps: str, hint: tuple[str, str]) -> None:
+    instance = {"Node": "n1", "Address": "10.0.0.1", "Service": {"Service": "web"}}
+    check = {"Name": "c", "ServiceID": "web", "Status": "critical"}
+    report = {"Node": "n1", "Instance": "web"}
+    requests: dict[str, tuple[str, Any]] = {
+        "start": ("catalog/register", instance),
+        "good": ("release/apply", {"Files": {"web/default.yaml": "a: 1"}, "Now": True}),
+        "bad": ("release/apply", {"Files": {"web/default.yaml": "a: 2"}, "Now": True}),
+        "key": ("kv/config/web/log-level", {}),
+        "rollback": ("release/apply", {"Rollback": 1}),
+        "runs-2": ("appconfig/web/running", report | {"Release": 2}),
+        "runs-3": ("appconfig/web/running", report | {"Release": 3}),
+        "drain": ("overrides?force", {"Service": "web", "Drained": True}),
+        "fail": ("catalog/register", instance | {"Check": check}),
+    }
+    async with guarded_agent() as agent:
+        for step in "start", "good", "bad", *steps.split():
+            path, body = requests[step]
+            await agent.ok(f"PUT {path}", body=body)
+            await next_millisecond()
+        found = (await only_cause(agent))["Hint"]
+        assert (found["Kind"], found["Name"]) == hint
+
+
+async def next_millisecond() -> None:
+    """Hints are ordered by their times."""
+    began_ms = now_ms()
+    await until(lambda: now_ms() > began_ms)
