@@ -246,7 +246,6 @@ def test_rollouts_are_followed_paused_aborted_and_promoted(
     expect(verdict.get_by_role("group", name="Step 1")).to_contain_text("too many connections")
     page.set_viewport_size(WIDE)
     inspect_page(page, "verdict", take_picture)
-    expect(main.get_by_text("Roll back to release")).to_be_hidden()
     assert pool_of(admin, "payments") == 10
 
     admin.put(f"/v1/agent/check/pass/service:{canary}")
@@ -352,6 +351,23 @@ def test_a_rollback_asks_about_other_applications_and_secrets(page: Page, admin:
     press(dialog, "Roll back")
     expect(dialog).to_be_hidden()
     assert admin.get("/v1/appconfig/east").json()["pw"] == "good"
+
+
+def test_a_rollback_is_always_offered_and_says_if_it_waits(page: Page, admin: Client) -> None:
+    policy = "rollout: {approval: true}"
+    good = release(admin, "loans", "First release", 10)
+    release(admin, "loans", "Shrink the pool", 1, policy)
+    main, dialog = open_as(page, "applications/loans"), page.get_by_role("dialog")
+    button = f"Roll back to release {good}"
+    press(main, button)
+    expect(dialog).to_contain_text("until somebody other than its author approves")
+    press(dialog, "Roll back")
+    expect(page.get_by_text(f"The rollback to release {good} needs approval")).to_be_visible()
+    expect(main).to_contain_text(f"Rollout of release {good + 2}")
+    expect(main.get_by_role("button", name=button)).to_be_visible()
+    press(main, "Abort")
+    expect(main.get_by_role("region", name="Last rollout")).to_be_visible()
+    expect(main.get_by_role("button", name=button)).to_be_visible()
 
 
 def test_an_instance_with_another_digest_does_not_run_the_values(page: Page, admin: Client) -> None:

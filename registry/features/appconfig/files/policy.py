@@ -82,6 +82,13 @@ def is_looser(approval: Collection[str], than: Collection[str]) -> bool:
     return EACH_PROFILE not in approval and not set(than) <= set(approval)
 
 
+def strictest(approval: tuple[str, ...], other: tuple[str, ...]) -> tuple[str, ...]:
+    """The policy that guards what either does."""
+    if not is_looser(approval, other):
+        return approval
+    return tuple(sorted({*approval, *other})) if is_looser(other, approval) else other
+
+
 def _milliseconds(name: str, text: str) -> int:
     try:
         return (parse_duration(text) // MILLISECOND or 1) if text else 0

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import SHARED, Content
+from registry.features.appconfig.files.policy import strictest
 from registry.features.appconfig.releases.applying import Prepared
 from registry.features.appconfig.releases.comparing import Case, needed_objects
 from registry.features.appconfig.releases.editing import restored
@@ -29,6 +30,7 @@ from registry.features.appconfig.store.releases import (
     RELEASES,
     current_release,
     current_revision,
+    get_release,
     released,
 )
 from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, Scope
@@ -85,8 +87,9 @@ class Draft:
             if not restores_secrets and old != EMPTY:
                 same = (it for it in overrides if not it.secret or it.target in secrets)
                 overrides = tuple(({it.target: it for it in same} | secrets).values())
+            approval = strictest(old.content.approval, former.content.approval)
             self.new[app] = Revision(
-                replace(former.content, approval=old.content.approval),
+                replace(former.content, approval=approval),
                 overrides,
                 restored(old, former),
             )
@@ -250,6 +253,15 @@ def file_changes(
                     "added" if path not in old else "changed" if path in new else "removed"
                 )
     return [FileChange(path, actions[path], meanings.get(path, "")) for path in sorted(actions)]
+
+
+def current_until(number: int, apps: set[str], reader: Reader) -> int:
+    """The last release after which these applications are known to have been as in `number`."""
+    while (later := get_release(reader, number + 1)) is not None:
+        if later.is_published and not apps.isdisjoint(later.changed):
+            break
+        number += 1
+    return number
 
 
 def served_at(number: int, reader: Reader) -> dict[str, str]:

@@ -7,16 +7,15 @@ from __future__ import annotations
 
 import zlib
 from collections import Counter
-from collections.abc import Iterator
-from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.files.content import Content
+from registry.features.appconfig.documents.sources import Source
+from registry.features.appconfig.files.content import Content, Layer
 from registry.features.appconfig.releases.uploads import Parsed, parse_files, unpack
-from registry.features.appconfig.store.revisions import Edited, Revision
+from registry.features.appconfig.store.revisions import Edited, Revision, sources_of
 
 
 class Job(msgspec.Struct, frozen=True):
@@ -69,36 +68,79 @@ def remaining(old: Revision, content: Content, directory: Content) -> tuple[Edit
 
 
 def restored(old: Revision, former: Revision) -> tuple[Edited, ...]:
-    """The edits that a rollback brings back. The directory may have changed since."""
-    directory, new = old.directory_digests, former.content.digests
-    paths = (path for path, _ in former.edits if directory.get(path) != new.get(path))
-    return tuple(Edited(path, directory.get(path, "")) for path in paths)
+    """The edits that a rollback brings back: not those whose file the directory has changed."""
+    directory = old.directory_digests
+    return tuple(each for each in former.edits if directory.get(each.path, "") == each.original)
 
 
-class Replaced(NamedTuple):
-    """An edited file that a directory replaces."""
-
-    path: str
-    digests: tuple[str, str, str]  # before the edit, after it, and in the directory; "" for none
-
-
-def replaced(old: Revision, content: Content) -> Iterator[Replaced]:
+def replaced(old: Revision, content: Content) -> set[str]:
+    """The edited files that `content` has in another version."""
     served, new = old.content.digests, content.digests
-    for path, original in old.edits:
-        if new.get(path) != served.get(path):
-            yield Replaced(path, (original, served.get(path, ""), new.get(path, "")))
+    return {path for path, _ in old.edits if new.get(path) != served.get(path)}
 
 
-def undone(files: list[Replaced], objects: dict[str, bytes]) -> list[str]:
-    """The files that do not add and remove each line that their edit did. Runs in the sandbox."""
+def undone(app: str, old: Revision, new: Content, packed: dict[str, bytes]) -> list[str]:
+    """The files of `new` that lack their edit. Runs in the sandbox.
+
+    Lines count only if an edit has changed no value, as in a file that is served whole.
+    """
+    objects = {digest: zlib.decompress(each) for digest, each in packed.items()}
+    versions = old.directory_digests, old.content.digests, new.digests
+    try:
+        by_values = _kept_values(app, old, new, objects)
+    except InvalidInput:
+        by_values = {}
 
     def lines(digest: str) -> Counter[bytes]:
-        return Counter(zlib.decompress(objects[digest]).splitlines() if digest else ())
+        return Counter(objects[digest].splitlines() if digest else ())
 
-    def has_edit(original: str, served: str, new: str) -> bool:
-        if not (served and new) or (original and original not in objects):
+    def has_edit(path: str) -> bool:
+        if path in by_values:
+            return by_values[path]
+        original, served, wanted = (each.get(path, "") for each in versions)
+        if not (served and wanted) or (original and original not in objects):
             return False
-        base, ours, theirs = map(lines, (original, served, new))
+        base, ours, theirs = map(lines, (original, served, wanted))
         return ours != base and ours - base <= theirs - base and base - ours <= base - theirs
 
-    return sorted({each.path for each in files if not has_edit(*each.digests)})
+    return sorted(path for path in replaced(old, new) if not has_edit(path))
+
+
+def _kept_values(
+    app: str, old: Revision, new: Content, objects: dict[str, bytes]
+) -> dict[str, bool]:
+    """For each file with edited values, whether `new` has them. Raises `InvalidInput`."""
+    from registry.features.appconfig.files.directory import Known, read_directory
+
+    files = {path: objects[it] for path, it in old.directory_digests.items() if it in objects}
+    directory = read_directory(files, known=Known((app,), old.content))
+    paths = replaced(old, new) - (old.directory_digests.keys() - files.keys())
+    objects, kept = objects | directory.documents, dict[str, bool]()
+    versions = [_sections(it, objects) for it in (directory.contents[app], old.content, new)]
+    plain = replace(old, overrides=tuple(it for it in old.overrides if not it.secret))
+    for section in (it for it in versions[0] | versions[1] if it.path in paths):
+        base, ours, theirs = (_values(each.get(section, [])) for each in versions)
+        # The patch has the value of an override in place of the edited one.
+        profiles = list(filter(None, (section.profile, *section.needs)))
+        sources = sources_of({app: plain}, profiles, "", objects.__getitem__)
+        served = ours | _values([each for _, each in sources])
+        for name, _ in base.items() ^ ours.items():
+            has_value = theirs.get(name) in (ours.get(name), served.get(name))
+            kept[section.path] = has_value and kept.get(section.path, True)
+    return kept
+
+
+def _sections(content: Content, objects: dict[str, bytes]) -> dict[Layer, list[Source]]:
+    """The documents, by their file and the profiles to which they apply."""
+    found: dict[Layer, list[Source]] = {}
+    for each in content.layers:
+        source = Source(origin=each.path, document=objects[each.digest])
+        found.setdefault(replace(each, digest="", rank=0), []).append(source)
+    return found
+
+
+def _values(sources: list[Source]) -> dict[str, bytes]:
+    from registry.features.appconfig.documents.merging import merge
+
+    merged = merge([replace(each, has_references=False) for each in sources])
+    return {name: each.identity for name, each in merged.settings().items()}

@@ -36,6 +36,7 @@ from registry.features.appconfig.releases.applying import (
 )
 from registry.features.appconfig.releases.drafts import (
     Draft,
+    current_until,
     neighbours,
     served_at,
     shared_paths,
@@ -237,29 +238,28 @@ class _Planner:
         draft.objects = {digest: Stored(packed) for digest, packed in parsed.objects.items()}
         draft.meanings, self._plan.warnings = parsed.meanings, parsed.warnings
         contents = await in_background(lambda _: self._contents(parsed.contents))
-        replaced = set[editing.Replaced]()
         for app, content in contents.items():
             old = draft.old[app]
             kept = tuple(each for each in old.overrides if each.secret or not drops)
             edits = editing.remaining(old, content, parsed.contents[app])
             draft.new[app] = Revision(content, kept, edits)
-            replaced.update(editing.replaced(old, content))
         await self._settle_files()
-        if replaced:
-            await self._protect_edits(sorted(replaced))
+        for app, content in contents.items():
+            if editing.replaced(draft.old[app], content):
+                await self._protect_edits(app, draft.old[app], content)
 
-    async def _protect_edits(self, files: list[editing.Replaced]) -> None:
-        digests = {digest for each in files for digest in each.digests if digest}
-        objects = await self._read(self._draft.packed, digests)
-        if not (paths := await in_sandbox(self._team, editing.undone, files, objects)):
+    async def _protect_edits(self, app: str, old: Revision, new: Content) -> None:
+        parts = (part for each in (old.content, new) for part in Revision(each).parts)
+        objects = await self._read(self._draft.packed, {*parts, *old.directory_digests.values()})
+        if not (paths := await in_sandbox(self._team, editing.undone, app, old, new, objects)):
             return
         edit = f"an edit of {first_few(paths, _NAMED_MAX)} that was made in the web UI"
         if self._proposal.drops_overrides:
-            self._plan.warnings.append(f"this undoes {edit}")
+            self._plan.warnings.append(f"this undoes {edit} for {app}")
         else:
             self._plan.errors.append(
-                f"this would undo {edit}: commit the patch from the application's Files tab, "
-                "or discard all edits and overrides with -drop-overrides"
+                f"this would undo {edit}: commit the patch from the Files tab of {app}, "
+                f"or discard its edits and overrides with -drop-overrides -app={app}"
             )
 
     async def _take_edit(self, edit: Edit) -> None:
@@ -354,7 +354,7 @@ class _Planner:
         return found
 
     def _roll_back(self, reader: Reader) -> None:
-        """The policy of approval stays. So do secrets, by default: old ones may be revoked."""
+        """Approval is never loosened. Secrets stay, by default: old ones may be revoked."""
         number, only, draft = self._proposal.rollback, self._proposal.only, self._draft
         release = get_release(reader, number)
         if release is None or not (shown := shown_release(self._permissions, release).revisions):
@@ -368,7 +368,7 @@ class _Planner:
         if not (release.is_published or self._proposal.is_retry):
             raise InvalidInput(f"release {number} was never promoted: use -retry to try it again")
         draft.load(apps, reader)
-        draft.former_ids = served_at(number, reader)
+        draft.former_ids = served_at(current_until(number, set(apps), reader), reader)
         formers = {app: get_revision(reader, release.revisions[app]) for app in apps}
         if kept := draft.return_to(formers, restores_secrets=self._proposal.restores_secrets):
             text = f"the secrets of {kept[0]} were different in release {number}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import permutations
 from typing import Final
 
 from msgspec.structs import replace
@@ -13,6 +14,7 @@ from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, EACH_PROFILE, Terms, is_looser
 from registry.features.appconfig.releases.comparing import Case, Comparison
 from registry.features.appconfig.releases.drafts import Draft
+from registry.features.appconfig.releases.editing import replaced
 from registry.features.appconfig.releases.proposals import Plan, PlannedStep, Proposal
 from registry.features.appconfig.rollouts.choosing import grouped, groups_of
 from registry.features.appconfig.rollouts.commands import validate_stopper
@@ -36,6 +38,8 @@ from registry.storage.store import Reader
 
 #: The reported variants of one application that are merged. Others count as changed.
 _VARIANTS_MAX: Final = 64
+#: The profiles with approval that are also merged in pairs.
+_PAIRED_MAX: Final = 4
 #: The instances that a plan names for each step.
 _NAMED_MAX: Final = 5
 
@@ -83,6 +87,8 @@ class RolloutPlanner:
             elif self.proposal.edit or self._is_beside(rollout, common):
                 if draft.changed:
                     plan.errors.append(_wait_text(rollout))
+            elif any(self._discards_edit(app, reader) for app in common):
+                plan.errors.append(f"this would undo an edit in the web UI; {_wait_text(rollout)}")
             else:
                 validate_stopper(writer, rollout)
                 plan.aborts.append(rollout.number)
@@ -105,6 +111,14 @@ class RolloutPlanner:
         only_files = proposal.upload and not (proposal.assignments or proposal.drops_overrides)
         return running.content == wanted.content if only_files else running == wanted
 
+    def _discards_edit(self, app: str, reader: Reader) -> bool:
+        """Whether a directory replaces a file whose edit is still being rolled out."""
+        if not self.proposal.upload or self.proposal.drops_overrides:
+            return False
+        running = get_revision(reader, current_release(reader, app).rollout_revision)
+        old, new = self.draft.old[app].content, self.draft.new[app].content
+        return bool(replaced(running, old) & replaced(running, new))
+
     def _is_beside(self, rollout: Rollout, apps: list[str]) -> bool:
         """Whether the proposal is limited to profiles that the rollout does not change."""
         profiles = self.proposal.profiles
@@ -119,7 +133,11 @@ class RolloutPlanner:
         overridden = set(case.overridden)
         found = sorted({variant_of(each, overridden) for each in REPORTS.scan(reader, app)})
         # A guarded profile needs neither a file nor an instance that reports it.
-        guarded = [Variant((it,)) for it in case.old[app].content.approval if it != EACH_PROFILE]
+        policy = case.old[app].content.approval
+        guarded = [Variant((it,)) for it in policy if it != EACH_PROFILE]
+        paired = case.old[app].profiles if EACH_PROFILE in policy else policy
+        if not case.former:  # a pair that nobody reports must not hold up a rollback
+            guarded += map(Variant, permutations(paired[:_PAIRED_MAX], 2))
         return replace(
             case, variants=found[:_VARIANTS_MAX] + guarded, withdrawn=self._withdrawn.get(app, {})
         )
@@ -146,10 +164,13 @@ class RolloutPlanner:
     def _needs_approval(self, case: Case, found: Comparison) -> bool:
         """The policy that is in force decides. A rollback to what it has approved is free."""
         old, new = (set(each[case.app].content.approval) for each in (case.old, case.new))
+        if case.former:
+            if _guards(old, found.uncovered):
+                return True
+            # What is left to judge are the profiles that needed no approval then.
+            old = {it for it in old if is_looser(case.former[case.app].content.approval, [it])}
         if not old:
             return False
-        if case.former and not is_looser(case.former[case.app].content.approval, old):
-            return _guards(old, found.uncovered)
         if is_looser(new, old):
             return True
         # A new secret counts also if an override covers it: a rollback would keep only the secret.

@@ -96,9 +96,10 @@ async def test_a_directory_has_to_contain_an_edit_or_drop_it(agent: Guarded) -> 
     for text, status in ("pool: 1\n", 409), ("pool: 1\nb: 1\n", 409), ("pool: 2\nb: 1\n", 200):
         body = {"Files": FILES | {"web.yml": text}}
         assert await agent.status("PUT release/apply", body=body) == status
-    await agent.ok("PUT release/apply", body={"Rollback": 2})
-    patch = b64decode((await agent.ok("GET release/patch/web"))["Patch"])
-    assert patch.endswith(b" pool: 2\n-b: 1\n")
+    await release(agent, Rollback=2)  # the edit was committed, so it is no drift again
+    fixed = FILES | {"web.yml": "pool: 4\nb: 1\n"}
+    await release(agent, Files=fixed, Retry=True)
+    await release(agent, **edit({"web.yml": "pool: 5\n"}, fixed))
     await agent.ok("PUT release/apply", body={"Files": FILES, "DropOverrides": True})
     assert (await agent.ok("GET appconfig/web"))["pool"] == 1
 
@@ -163,3 +164,70 @@ async def test_a_rollback_past_approved_changes_of_others_needs_no_approval(agen
     await agent.ok("PUT release/approve/3", await agent.token(key="config/:write"))
     await agent.ok("PUT release/apply", body={"Rollback": 2})
     assert (await agent.ok("GET appconfig/pay"))["url"] == "xsz"
+
+
+def pay(prod: str, approval: str = "") -> dict[str, str]:
+    return {"registry.yaml": f"rollout: {{approval: [{approval}]}}", "pay/prod.yaml": prod}
+
+
+async def release(agent: Guarded, **body: Any) -> bool:
+    """Returns whether it needed approval, which it then gets."""
+    made = await agent.ok("PUT release/apply", body=body)
+    if waits := bool(made["State"] == "running"):
+        other = await agent.token(key="config/:write")
+        await agent.ok(f"PUT release/approve/{made['Number']}", other)
+    return waits
+
+
+async def test_a_rollback_brings_back_a_stricter_policy(agent: Guarded) -> None:
+    await release(agent, Files=pay("a: 1", "prod"))
+    for loosening in {"Remove": ["pay"]}, {"Files": pay("a: 1", "eu")}:
+        assert await release(agent, **loosening)
+        assert not await release(agent, Rollback=2)
+        assert await release(agent, Files=pay("a: 2", "prod, eu"), Retry=True)
+
+
+@pytest.mark.parametrize(("shared", "policy"), [("b: 1", "prod"), ("a: 0", "prod, eu")])
+async def test_undoing_the_last_release_needs_no_approval(
+    agent: Guarded, shared: str, policy: str
+) -> None:
+    await release(agent, Files=pay("a: 1", "prod"))
+    await release(agent, Files={"_shared/default.yaml": shared})
+    assert await release(agent, Files=pay("a: 1\nb: bad", policy))
+    assert not await release(agent, Rollback=2)
+
+
+async def test_two_listed_profiles_are_guarded_together(agent: Guarded) -> None:
+    files = pay("tls: true", "prod, eu") | {"pay/default.yaml": "tls: false"}
+    await release(agent, Files=files)
+    assert await release(agent, Files=files | {"pay/eu.yaml": "tls: false"})
+
+
+async def test_a_directory_does_not_abort_an_edit(agent: Guarded) -> None:
+    files = pay("a: 1", "prod")
+    await release(agent, Files=files)
+    await agent.ok("PUT release/apply", body=edit({"pay/prod.yaml": "a: 2"}, files, "pay"))
+    refused = await agent.send("PUT release/apply", body={"Files": files})
+    assert "release 3 is being rolled out" in refused.text
+    for body in {"Files": files, "DropOverrides": True}, {"Rollback": 2}:
+        assert (await agent.ok("PUT release/plan", body=body))["Aborts"] == [3]
+
+
+async def test_an_edit_is_found_by_its_values(agent: Guarded) -> None:
+    files = pay("a:\n  x: 1\ndebug: true\n") | {"pay/x.conf": "one\n"}
+    edited = {"pay/prod.yaml": "a:\n  x: 2\n  tls: true\n", "pay/x.conf": "two\n"}
+    await release(agent, Files=files)
+    await release(agent, **edit({**edited}, files, "pay"))
+    await release(agent, Set=[{"Application": "pay", "Name": "a.x", "Value": "3"}])
+    for name, text, has_edit in [
+        ("prod.yaml", "a: {tls: true, x: 2} # why\nb:\n  x: 1\n", True),
+        ("prod.yaml", "a:\n  x: 3\n  tls: true\n", True),  # as in the patch
+        ("prod.yaml", "a:\n  x: 4\n  tls: true\n", False),
+        ("prod.yaml", "a:\n  x: 2\nb:\n  tls: true\n", False),
+        ("prod.yaml", "a:\n  x: 2\n  tls: true\ndebug: true # why\n", False),
+        ("x.conf", "two\nmore\n", True),
+        ("x.conf", "one\nmore\n", False),
+    ]:
+        body = {"Files": files | edited | {f"pay/{name}": text}}
+        errors = (await agent.ok("PUT release/plan", body=body))["Errors"]
+        assert errors == [] if has_edit else "-drop-overrides -app=pay" in errors[0], text

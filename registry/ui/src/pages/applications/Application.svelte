@@ -67,7 +67,7 @@
   const current = $derived(releases.value?.find((each) => each.Number === served));
   /** What undoes the current release. After a rollback, that would be the bad one again, or undo a good one. */
   const previous = $derived.by((): Target | undefined => {
-    if (!current || current.RollbackOf || rollout || newest?.State === "aborted") return undefined;
+    if (!current || current.RollbackOf) return undefined;
     const owner = ownerOf(current, name);
     const release = releases.value?.find((each) => each.Number < served && each.State !== "aborted" && each.Changed.includes(owner));
     return release && isRestorable(release) ? { release, app: owner, undone: current } : undefined;
@@ -78,7 +78,8 @@
   async function undo(wanted: Target): Promise<void> {
     const number = String(wanted.release.Number);
     const plan = await planRollback(wanted);
-    if (wanted.undone?.Changed.length !== 1 || wanted.app === SHARED || !plan.Changed.length || [plan.Errors, plan.Warnings, plan.Aborts].some((each) => each.length)) {
+    const isPlain = wanted.undone?.Number === newest?.Number && wanted.undone?.Changed.length === 1 && wanted.app !== SHARED;
+    if (!isPlain || !plan.Changed.length || [plan.Errors, plan.Warnings, plan.Aborts, plan.Unapproved].some((each) => each.length)) {
       target = wanted;
       return;
     }

@@ -36,7 +36,7 @@
     isRunning = true;
     try {
       await rollBack(asked, plan, reason || t("rollBackTo", { number }));
-      say(t("rolledBack", { number }));
+      say(t(plan.Unapproved.length ? "rollbackWaits" : "rolledBack", { number }));
       close();
     } catch (problem) {
       refusal = (problem as Error).message;
@@ -61,6 +61,7 @@
     {:then plan}
       {#if plan.Changed.includes(SHARED)}<Notice kind="warn" title={t("sharedWarning")} />{/if}
       {#if plan.Errors.length}<Notice kind="bad" title={t("wouldRefuse")}>{#each plan.Errors as error}<p>{withoutFlags(error)}</p>{/each}</Notice>{/if}
+      {#if plan.Unapproved.length}<Notice kind="warn" title={t("approval")}>{t("approvalAbout", { apps: plan.Unapproved.join(", ") })}</Notice>{/if}
       {#each plan.Aborts as each}<Notice kind="warn" title={t("wouldAbort", { number: String(each) })} />{/each}
       {#each plan.Warnings as warning}<Notice kind="warn" title={withoutFlags(warning)} />{/each}
       <Changes difference={plan} />
