@@ -231,3 +231,14 @@ def test_a_draft_keeps_other_bytes_and_the_work_of_others(
     expect(page.get_by_role("main")).to_contain_text("other application that reads application.yml")
     subprocess.run(["git", "apply", download.value.path()], cwd=tmp_path, check=True)
     assert {each.name: each.read_bytes() for each in tmp_path.iterdir()} == stored
+
+
+def test_a_profile_without_a_file_is_not_called_unchanged(
+    person: Callable[[str, str], Page], admin: Client
+) -> None:
+    apply(admin, Files={"plain/default.yaml": "size: 1\n"})
+    zoe = person("Zoe", "applications/plain?tab=files&profile=prod")
+    rewrite(zoe, "plain/default.yaml", "size: 2\n")
+    press(zoe, "Review and release")
+    expect(row(zoe.get_by_role("dialog"), "size")).to_contain_text("1 → 2")
+    expect(zoe.get_by_role("dialog")).not_to_contain_text("Nothing changes")

@@ -15,7 +15,7 @@
   import Comparison from "./Comparison.svelte";
   import Configuration from "./Configuration.svelte";
   import Files from "./editing/Files.svelte";
-  import { profilesOf } from "./fleet";
+  import { NO_PROFILE, profilesOf } from "./fleet";
   import Healthy from "./Healthy.svelte";
   import Instances from "./Instances.svelte";
   import Overrides from "./Overrides.svelte";
@@ -44,6 +44,8 @@
   const served = $derived(status.value?.value.Release ?? app?.Release ?? 0);
   const reports = $derived(status.value?.value.Instances ?? []);
   const profile = $derived(router.place.query.get("profile") || (app && [...profilesOf(app, reports).keys()][0]) || "");
+  /** A profile without files gets the defaults, although no plan lists it. */
+  const filed = $derived(profile.split(",").filter((each) => app?.Profiles.includes(each)).join(",") || NO_PROFILE);
   const countOf = (health: string) => reports.filter((each) => each.Health === health).length;
   const rollout = $derived(status.value?.value.Rollout);
   const version = $derived(`${served} ${rollout?.Release}`);
@@ -124,7 +126,7 @@
   {:else if app && tab === "overrides"}
     {#if !isReadable}<Denied reason={t("overridesDenied", { name })} />{:else if overrides.problem}<Notice kind="bad" title={t("failed")}>{overrides.problem}</Notice>{:else if overrides.value}<Overrides app={name} overrides={overrides.value} />{/if}
   {:else if app && tab === "files"}
-    {#if releases.value}<Files app={name} {profile} releases={releases.value} {version} />{/if}
+    {#if releases.value}<Files app={name} profile={filed} releases={releases.value} {version} />{/if}
   {:else if app && tab === "comparison"}
     <Comparison {app} {reports} {version} />
   {:else if app}

@@ -51,7 +51,7 @@
     <p>{t("rollBackAbout", { number })} {#if target.release.Message}<q>{target.release.Message}</q>{/if}</p>
     <label class="field">{t("reason")}<input bind:value={reason} maxlength="1024" placeholder={t("rollBackTo", { number })} /></label>
     {#if target.app && target.release.Applications.length > 1}
-      <label class="choice"><input type="checkbox" bind:checked={takesAll} />{t("takeAll", { n: target.release.Applications.length })}</label>
+      <label class="choice"><input type="checkbox" bind:checked={takesAll} onchange={() => (restoresSecrets = false)} />{t("takeAll", { n: target.release.Applications.length })}</label>
     {/if}
     {#if hasOtherSecrets}<label class="choice"><input type="checkbox" bind:checked={restoresSecrets} />{t("restoreSecrets", { number })}</label>{/if}
     {#if left.length}<Notice kind="warn" title={t("partly", { number: String(target.undone?.Number), apps: left.join(", ") })} />{/if}
