@@ -333,11 +333,13 @@ async def _open(connection: Connection, bind_ip: str, timeout_s: float) -> Conne
     host = host.strip("[]")
     source = source_address(bind_ip, host)
     loop = asyncio.get_running_loop()
+    is_handed_out = False  # a cancellation or the timeout can arrive together with the Hello
     try:
         async with asyncio.timeout(timeout_s):
             await loop.create_connection(lambda: connection, host, int(port), local_addr=source)
             await connection.opened
-            return connection
+        is_handed_out = connection.is_open
+        return connection
     except TimeoutError as error:
         raise Unreachable(address, f"no answer within {timeout_s:g} s") from error
     except (OSError, ValueError, OverflowError) as error:
@@ -345,5 +347,5 @@ async def _open(connection: Connection, bind_ip: str, timeout_s: float) -> Conne
         refused = isinstance(error, ConnectionRefusedError)
         raise Unreachable(address, reason or str(error), refused=refused) from error
     finally:
-        if not connection.is_open:
+        if not is_handed_out:
             connection.close()

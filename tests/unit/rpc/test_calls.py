@@ -753,6 +753,27 @@ async def test_calls_wait_until_the_pool_runs_and_fail_once_it_has_ended(address
         await pool.connect(address)
 
 
+@pytest.mark.parametrize("is_cancelled_first", [True, False])
+async def test_a_dial_that_is_cancelled_as_the_hello_arrives_closes_its_connection(
+    address: str, monkeypatch: pytest.MonkeyPatch, is_cancelled_first: bool
+) -> None:
+    greeted: list[Connection] = []
+    data_received = Connection.data_received
+
+    def receive_and_cancel(connection: Connection, data: bytes) -> None:
+        steps: list[Any] = [partial(data_received, connection, data), dialling.cancel]
+        for step in reversed(steps) if is_cancelled_first else steps:
+            step()
+        greeted.append(connection)
+
+    monkeypatch.setattr(Connection, "data_received", receive_and_cancel)
+    async with asyncio.TaskGroup() as group:
+        dialling = group.create_task(dial(address, CLIENT))
+    with closing(greeted[0]) as connection:
+        assert dialling.cancelled()
+        assert connection.has_ended
+
+
 async def test_a_stopping_pool_dials_no_peer() -> None:
     """Not even while its last tasks are ending."""
     begun, refused = asyncio.Event(), 0
