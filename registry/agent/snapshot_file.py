@@ -7,6 +7,7 @@ meanwhile.
 
 from __future__ import annotations
 
+import asyncio
 import gzip
 import hashlib
 import io
@@ -14,7 +15,8 @@ import json
 import tarfile
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator
+import weakref
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from itertools import zip_longest
@@ -28,7 +30,7 @@ from registry.calls.cluster import FactsCall
 from registry.calls.dumps import DumpCall
 from registry.errors import Corrupt, ServerTooOld
 from registry.plugin_api import SnapshotInfo
-from registry.runtime.background import Throttle, file_in_background
+from registry.runtime.background import Throttle, close_in_thread, file_in_background
 from registry.runtime.tar_files import TAR_ERRORS, open_tar
 from registry.runtime.wall_clock import now_ms
 from registry.server.secrets.calls import KeyReportCall, NeededKey
@@ -51,6 +53,9 @@ _TEXT_BYTES_MAX = 1 << 20
 _SPOOL_BYTES_MAX = 8 << 20
 
 _PIECE_BYTES = 256 << 10
+
+#: How much of a finished file is read from disk at a time.
+_PART_BYTES = 1 << 20
 
 _STATE, _META, _SUMS = "state.bin", "meta.json", "SHA256SUMS"
 
@@ -87,8 +92,11 @@ def spool() -> IO[bytes]:
 
 async def save_archive(
     backend: Backend, writer: WriteArchive | None = None, *, is_urgent: bool = False
-) -> tuple[IO[bytes], int]:
-    """Return the rewound snapshot file of the leader's state, and the index of that state."""
+) -> tuple[AsyncGenerator[bytes, None], int]:
+    """Return the parts of a snapshot file of the leader's state, and the index of that state.
+
+    The parts can be read on any event loop, or be dropped unread.
+    """
     servers = (await backend.ask(FactsCall())).configuration
     dump = await backend.ask(DumpCall())
     unclaimed = [dump]  # of the thread and the caller, only one gets the dump and closes it
@@ -97,10 +105,24 @@ async def save_archive(
         return (writer or write_archive)(unclaimed.pop(), servers, throttle)
 
     try:
-        return await file_in_background(write, is_urgent=is_urgent), dump.index
+        return _parts_of(await file_in_background(write, is_urgent=is_urgent)), dump.index
     finally:
         with suppress(IndexError):  # the thread never starts if the caller is cancelled first
             unclaimed.pop().close()
+
+
+def _parts_of(file: IO[bytes]) -> AsyncGenerator[bytes, None]:
+    async def read() -> AsyncGenerator[bytes, None]:
+        if_unread.detach()
+        try:
+            while part := await asyncio.to_thread(file.read, _PART_BYTES):
+                yield part
+        finally:
+            await close_in_thread(file)
+
+    # A generator that is never started does not run its `finally`.
+    if_unread = weakref.finalize(parts := read(), file.close)
+    return parts
 
 
 def write_archive(

@@ -11,6 +11,7 @@ import math
 import time
 from contextlib import aclosing, suppress
 from pathlib import Path
+from typing import BinaryIO
 
 import msgspec
 from msgspec.structs import replace
@@ -157,7 +158,7 @@ class Schedule:
         context, partial = self.context, directory.partial_path(term)
         time_ms, began_s, size_bytes = _now_ms(), time.monotonic(), 0
         try:
-            with await asyncio.to_thread(directory.create_partial, term) as file:
+            with await _create_partial(directory, term) as file:
                 async with aclosing(context.api.snapshots.save()) as parts:
                     async for part in parts:
                         size_bytes += await asyncio.to_thread(file.write, part)
@@ -209,6 +210,18 @@ class Schedule:
         gauge = self.context.metrics.gauge
         gauge("last_success_timestamp_s", last.time_ms / 1000 if last else math.nan)
         gauge("last_size_bytes", last.size_bytes if last else math.nan)
+
+
+async def _create_partial(directory: Directory, term: int) -> BinaryIO:
+    """A thread cannot be cancelled, so a cancelled caller waits for the file and closes it."""
+    creating = asyncio.get_running_loop().run_in_executor(None, directory.create_partial, term)
+    try:
+        await asyncio.wait([creating])
+    except asyncio.CancelledError:
+        with suppress(OSError):
+            (await creating).close()
+        raise
+    return creating.result()
 
 
 def _now_ms() -> int:

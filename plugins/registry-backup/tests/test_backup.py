@@ -12,7 +12,7 @@ import time
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -120,6 +120,23 @@ async def test_backups_are_private_can_be_restored_and_old_ones_go(
         (await agent.http.put("/v1/snapshot", content=third.read_bytes())).raise_for_status()
         assert (await agent.http.get("/v1/kv/a?raw")).text == "saved"
         assert agent.report("backup")["Errors"] == []
+
+
+async def test_a_backup_that_is_cancelled_while_its_file_is_created_leaves_nothing(
+    tmp_path: Path,
+) -> None:
+    loop, partial, files = asyncio.get_running_loop(), tmp_path / "partial", []
+
+    def create(term: int) -> Any:
+        loop.call_soon_threadsafe(saving.cancel)
+        files.append(partial.open("wb"))
+        return files[0]
+
+    directory = Mock(create_partial=create, partial_path=lambda term: partial)
+    async with asyncio.TaskGroup() as group:
+        saving = group.create_task(schedule.Schedule(Mock())._save(directory, 1, is_extra=False))
+    assert files[0].closed
+    assert not partial.exists()
 
 
 async def test_a_damaged_snapshot_does_not_count_and_deletes_nothing(

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator
+from contextlib import aclosing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -12,11 +12,9 @@ from registry.agent.snapshot_file import inspect_archive, keys_error, save_archi
 from registry.calls.base import decode
 from registry.errors import Corrupt
 from registry.plugin_api import SnapshotInfo
-from registry.runtime.background import close_in_thread, in_background
+from registry.runtime.background import in_background
 from registry.server.secrets.calls import NeededKey
 from registry.state.backup.rows import BadRow
-
-_PART_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,12 +26,10 @@ class AgentSnapshots:
     async def save(self) -> AsyncGenerator[bytes, None]:
         self._actor.reaches("path", "/v1/snapshot")
         self._actor.require("acl", "", "write")
-        file, _ = await self._actor.run(lambda: save_archive(self._actor.target().backend))
-        try:
-            while part := await asyncio.to_thread(file.read, _PART_BYTES):
+        parts, _ = await self._actor.run(lambda: save_archive(self._actor.target().backend))
+        async with aclosing(parts):
+            async for part in parts:
                 yield part
-        finally:
-            await close_in_thread(file)
 
     async def verify(self, path: Path, *, restore: bool = False) -> SnapshotInfo:
         try:

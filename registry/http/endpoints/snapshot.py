@@ -72,7 +72,7 @@ _FILE = Body(BYTES, "The snapshot file.", CONTENT_TYPE, errors=(BODY_TOO_LARGE,)
 _SKIPPED = "X-Registry-Skipped"
 _RESTORED = SuccessResponse(NOTHING, "Restored", headers=(_SKIPPED,))
 
-#: How much of a response is read from disk at a time, and how much of a request is written.
+#: How much of a request is written to disk at a time.
 _BUFFER_BYTES = 1 << 20
 
 
@@ -82,18 +82,10 @@ async def save(request: ApiRequest) -> ApiResponse:
     return file_response(*await save_archive(request.agent.backend))
 
 
-def file_response(file: IO[bytes], index: int) -> ApiResponse:
-    """The response that sends a snapshot file, and closes it."""
+def file_response(parts: AsyncIterator[bytes], index: int) -> ApiResponse:
+    """The response that sends a snapshot file."""
     headers = index_headers(ReadResult(index=index, value=None))
-    return ApiResponse(200, content_type=CONTENT_TYPE, headers=headers, stream=_read_parts(file))
-
-
-async def _read_parts(file: IO[bytes]) -> AsyncIterator[bytes]:
-    try:
-        while piece := await asyncio.to_thread(file.read, _BUFFER_BYTES):
-            yield piece
-    finally:
-        await close_in_thread(file)
+    return ApiResponse(200, content_type=CONTENT_TYPE, headers=headers, stream=parts)
 
 
 @routes.put(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import threading
 from unittest.mock import Mock
 
@@ -26,3 +27,11 @@ async def test_the_dump_is_closed_if_the_caller_is_cancelled_before_a_thread_is_
         await asyncio.wait([saving])
         may_end.set()
     close.assert_called_once()
+
+
+async def test_a_file_that_nobody_begins_to_read_is_closed() -> None:
+    """As when a client disconnects, or a plugin is cancelled while the result changes threads."""
+    backend, file = InstantBackend(), io.BytesIO(b"archive")
+    backend.answers[DumpCall] = Mock(return_value=StateDump(1, 1, iter(()), Mock()))
+    await save_archive(backend, lambda *_: file)
+    assert file.closed
