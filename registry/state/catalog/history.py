@@ -19,7 +19,7 @@ from registry.state.catalog.records import fold
 from registry.state.level import HISTORY_LEVEL, RELEASE_LEVEL, has_level
 from registry.state.tables import Table
 from registry.storage.store import Reader
-from registry.values.capacity import CheckPast, CheckState
+from registry.values.capacity import CheckPast
 from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node
 from registry.values.times import time_of
 
@@ -115,7 +115,7 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
 _HISTORIES: Final = Table("catalog.check-history", CheckHistory)
 
 
-def history_of(reader: Reader, check: Check | CheckState) -> CheckHistory | None:
+def history_of(reader: Reader, check: Check) -> CheckHistory | None:
     return _HISTORIES.get(reader, fold(check.node), fold(check.check_id))
 
 

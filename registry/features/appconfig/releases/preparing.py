@@ -57,6 +57,7 @@ from registry.features.appconfig.store.releases import (
 from registry.features.appconfig.store.revisions import EMPTY, Override, Revision
 from registry.features.appconfig.store.rights import (
     ROOT,
+    folder_of,
     may_read,
     prefix_of,
     secret_key,
@@ -287,7 +288,7 @@ class _Planner:
             await self._settle_files()
         except PermissionDenied as error:
             text = f"Permission denied: the token lacks write on {error.name}"
-            if not error.name.startswith(f"config/{app}/"):
+            if not error.name.startswith(folder_of(app).decode()):
                 text += f", which shares an edited file: change only {app}"
             raise PermissionDenied(text, error.decision) from error
 

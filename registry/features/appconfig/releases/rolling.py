@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
-from registry.features.appconfig.files.content import SHARED
+from registry.features.appconfig.files.content import DEFAULT, SHARED
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, EACH_PROFILE, Terms, is_looser
 from registry.features.appconfig.releases.comparing import Case, Comparison
 from registry.features.appconfig.releases.drafts import Draft
@@ -282,7 +282,7 @@ class RolloutPlanner:
 
 def _guards(policy: set[str], variants: list[Variant]) -> bool:
     return any(
-        it.instance or policy & {EACH_PROFILE, *(it.profiles or ["default"])} for it in variants
+        it.instance or policy & {EACH_PROFILE, *(it.profiles or [DEFAULT])} for it in variants
     )
 
 

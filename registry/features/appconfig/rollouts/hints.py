@@ -84,6 +84,9 @@ class _Releases:
         trials = result.trials if result else trials_of(self._reader, rollout) if rollout else ()
         return {(each.instance.app, each.instance.place): each for each in trials}
 
+    def _trial(self, release: Release, app: str, report: Report) -> Trial | None:
+        return self._trials(release.number).get((app, (fold(report.node), fold(report.instance))))
+
     def _received_ms(self, release: Release, app: str, report: Report, failure: Failure) -> int:
         """When the instance got the release; 0 unless that was shortly before the failure."""
         rollout = self._rollout(release.number)
@@ -97,7 +100,7 @@ class _Releases:
             return 0
         if report.release == release.number and report.time_ms <= failure.time_ms:
             return max(began_ms, report.time_ms)
-        trial = self._trials(release.number).get((app, (fold(report.node), fold(report.instance))))
+        trial = self._trial(release, app, report)
         return began_ms if _was_served(release, rollout, trial, report, failure) else 0
 
     def _rolled_back_ms(self, release: Release, app: str, report: Report, failure: Failure) -> int:
@@ -111,8 +114,7 @@ class _Releases:
         at_ms = release.failed_ms or (report.time_ms if has_returned else rollout.phase_ms)
         if not 0 <= failure.time_ms - at_ms <= WINDOW_MS:
             return 0
-        place = fold(report.node), fold(report.instance)
-        had_it = rollout.is_open or (app, place) in self._trials(release.number)
+        had_it = rollout.is_open or self._trial(release, app, report) is not None
         return at_ms if had_it and report.follows else 0
 
     def _previous(self, release: Release, owner: str) -> Release | None:
