@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.files.content import DEFAULT, SHARED
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, EACH_PROFILE, Terms, is_looser
-from registry.features.appconfig.releases.comparing import Case, Comparison
+from registry.features.appconfig.releases.comparing import Case, Comparison, Revisions
 from registry.features.appconfig.releases.drafts import Draft
 from registry.features.appconfig.releases.editing import replaced
 from registry.features.appconfig.releases.proposals import Plan, PlannedStep, Proposal
@@ -38,7 +38,8 @@ from registry.storage.store import Reader
 
 #: The reported variants of one application that are merged. Others count as changed.
 _VARIANTS_MAX: Final = 64
-#: The profiles with approval that are also merged in pairs.
+#: The profiles with approval that are also merged in pairs. If there are more, any change to
+#: their own documents or overrides needs approval.
 _PAIRED_MAX: Final = 4
 #: The instances that a plan names for each step.
 _NAMED_MAX: Final = 5
@@ -135,9 +136,8 @@ class RolloutPlanner:
         # A guarded profile needs neither a file nor an instance that reports it.
         policy = case.old[app].content.approval
         guarded = [Variant((it,)) for it in policy if it != EACH_PROFILE]
-        paired = case.old[app].profiles if EACH_PROFILE in policy else policy
         if not case.former:  # a pair that nobody reports must not hold up a rollback
-            guarded += map(Variant, permutations(paired[:_PAIRED_MAX], 2))
+            guarded += map(Variant, permutations(_guarded_profiles(case)[:_PAIRED_MAX], 2))
         return replace(
             case, variants=found[:_VARIANTS_MAX] + guarded, withdrawn=self._withdrawn.get(app, {})
         )
@@ -176,6 +176,10 @@ class RolloutPlanner:
         # A new secret counts also if an override covers it: a rollback would keep only the secret.
         added = set(case.new[case.app].overrides) - set(case.old[case.app].overrides)
         if any(it.secret and it.profile in ("", *old) for it in added):
+            return True
+        guarded = _guarded_profiles(case)
+        is_unsure = len(guarded) > _PAIRED_MAX and not case.former
+        if is_unsure and _own_inputs(case.old, guarded) != _own_inputs(case.new, guarded):
             return True
         return _guards(old, found.changed)
 
@@ -278,6 +282,25 @@ class RolloutPlanner:
                 yield PlannedStep(
                     target.app, at + 1, name, len(taken), [f"{it.id} ({it.node})" for it in shown]
                 )
+
+
+def _guarded_profiles(case: Case) -> list[str]:
+    policy = case.old[case.app].content.approval
+    revisions = (*case.old.values(), *case.new.values())
+    known = {name for each in revisions for name in each.profiles}
+    return sorted(known if EACH_PROFILE in policy else policy)
+
+
+def _own_inputs(revisions: Revisions, profiles: list[str]) -> list[list[object]]:
+    """The documents and overrides of each revision that apply only with one of these profiles."""
+    names = set(profiles)
+    return [
+        [
+            *(it for it in each.content.layers if it.profile in names),
+            *(it for it in each.overrides if it.profile in names),
+        ]
+        for each in revisions.values()
+    ]
 
 
 def _guards(policy: set[str], variants: list[Variant]) -> bool:

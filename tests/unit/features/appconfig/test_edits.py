@@ -197,9 +197,12 @@ async def test_undoing_the_last_release_needs_no_approval(
     assert not await release(agent, Rollback=2)
 
 
-async def test_two_listed_profiles_are_guarded_together(agent: Guarded) -> None:
-    files = pay("tls: true", "prod, eu") | {"pay/default.yaml": "tls: false"}
+@pytest.mark.parametrize("policy", ["prod, eu", "a, b, c, prod, eu"])
+async def test_two_listed_profiles_are_guarded_together(agent: Guarded, policy: str) -> None:
+    files = pay("tls: true", policy) | {"pay/default.yaml": "tls: false"}
     await release(agent, Files=files)
+    files |= {"pay/dev.yaml": "tls: true"}
+    assert not await release(agent, Files=files)
     assert await release(agent, Files=files | {"pay/eu.yaml": "tls: false"})
 
 
