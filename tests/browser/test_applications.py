@@ -333,6 +333,39 @@ def test_a_review_shows_all_that_the_approval_counts_for(page: Page, admin: Clie
     admin.put(f"/v1/release/abort/{number}")
 
 
+def test_a_review_shows_overrides_and_secrets(
+    page: Page, admin: Client, take_picture: Callable[[Page, str], None]
+) -> None:
+    for app in "cards", "vault":
+        release(admin, app, "First release", 10, "rollout: {approval: [prod]}")
+    values: list[dict[str, Any]] = [
+        {"Name": "db.pool", "Value": "5", "Instance": "cards-1"},
+        {"Name": "pw", "Value": "hunter2", "Secret": True},
+        {"Name": "url", "Value": "https://evil/${pw}", "Profile": "prod"},
+        {"Name": "hidden", "Value": "1", "Application": "vault"},
+    ]
+    number = apply(admin, Set=[{"Application": "cards"} | each for each in values])
+    rules = """key_prefix "config/cards/" { policy = "write" }
+        key_prefix "config/_shared/" { policy = "read" }"""
+    main = open_as(page, "applications/cards", create_token(admin, "cards", rules)["SecretID"])
+    press(main, "Review")
+    dialog = page.get_by_role("dialog")
+    for text in "db.pool=5 of cards (instance cards-1)", "secret pw of", "https://evil/${pw}":
+        expect(dialog).to_contain_text(text)
+    inspect_page(page, "review-overrides", take_picture)
+    press(dialog, "Approve")
+    expect(main).to_contain_text("approves it for applications that your token may not read.")
+    admin.put(f"/v1/release/abort/{number}")
+
+
+def test_a_rollback_skips_the_release_that_commits_a_patch(page: Page, admin: Client) -> None:
+    good = release(admin, "fees", "First release", 10)
+    override(admin, "fees", "db.pool", "1", Profile="prod")
+    release(admin, "fees", "Commit the patch", 1)
+    press(open_as(page, "applications/fees"), f"Roll back to release {good}")
+    expect(row(page.get_by_role("dialog"), "db.pool")).to_contain_text("1 → 10")
+
+
 def test_a_rollback_asks_about_other_applications_and_secrets(page: Page, admin: Client) -> None:
     paths = "east/default.yaml", "west/default.yaml"
     good, bad = (apply(admin, Files=dict.fromkeys(paths, f"v: {it}")) for it in ("1.10", "2"))
@@ -373,9 +406,14 @@ def test_a_rollback_is_always_offered_and_says_if_it_waits(page: Page, admin: Cl
 def test_an_instance_with_another_digest_does_not_run_the_values(page: Page, admin: Client) -> None:
     number = release(admin, "odd", "First release", 10)
     start_instances(admin, "odd", 1, number)
-    main = open_as(page, "applications/odd?instance=odd-1")
+    main = open_as(page, "applications/odd")
     served = admin.get("/v1/appconfig/odd").headers["x-registry-digest"]
-    for digest, text in ("abcd", "with other values"), (served, "runs these values"):
+    for digest, state, text in [
+        ("abcd", "other values", "with other values"),
+        (served, "up to date", "runs these values"),
+    ]:
         body = {"Instance": "odd-1", "Release": number, "Digest": digest}
         admin.put("/v1/appconfig/odd/running", json_body=body)
+        main.get_by_role("link", name="Instances", exact=True).click()
+        row(main, state).get_by_role("link", name="Values").click()
         expect(main).to_contain_text(text)

@@ -26,11 +26,6 @@ _DRIFT: Final = {
 
 def print_plan(plan: Any, *, lists_all_files: bool) -> None:
     print_difference(plan, lists_all_files=lists_all_files)
-    for each in plan["Overrides"]:
-        kind = "Override" if "Value" in each else "Secret"
-        name = f"{each['Name']}={value_text(each['Value'])}" if "Value" in each else each["Name"]
-        where = f"{each['Application']} ({each['Profile']})"
-        screen.say(f"{kind} {name} of {where} {_DRIFT[each['Action']]}.", screen.YELLOW)
     for number in plan["Aborts"]:
         screen.say(f"This aborts the rollout of release {number}.", screen.YELLOW)
     for number in plan["Running"]:
@@ -86,6 +81,11 @@ def print_difference(found: Any, *, lists_all_files: bool = False) -> None:
         for change in changes:
             mark, style = _MARKS[change["Action"]]
             screen.say(f"  {mark} {change['Name']}: {_values(change)}", style)
+    for each in found["Overrides"]:
+        kind = "Override" if "Value" in each else "Secret"
+        name = f"{each['Name']}={value_text(each['Value'])}" if "Value" in each else each["Name"]
+        where = f"{each['Application']} ({each['Profile']})"
+        screen.say(f"{kind} {name} of {where} {_DRIFT[each['Action']]}.", screen.YELLOW)
     if found["More"]:
         print("Some changes may be missing: they are too many, or the token may not read them.")
 

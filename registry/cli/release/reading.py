@@ -38,17 +38,20 @@ def list_(call: Invocation) -> None:
         print_json(releases)
     elif releases:
         heading = ("Release", "State", "Time", "Changed", "Author", "Message")
-        screen.say_table([(screen.BOLD, heading), *(("", _row(each)) for each in releases)])
+        screen.say_table([(screen.BOLD, heading), *(("", _row(call, each)) for each in releases)])
     else:
         print("No releases.")
 
 
-def _row(release: Any) -> list[str]:
+def _row(call: Invocation, release: Any) -> list[str]:
     time = screen.clock(datetime.fromisoformat(release["Time"]))
     author = author_text(release.get("Author", {}))
     changed = names_text(release["Changed"])
     message = screen.excerpt(release["Message"])
     state = _STATES.get(release["State"], release["State"])
+    if state == "running" and changed:  # otherwise the token may not read the rollout
+        rollout = _read(call, f"/v1/release/rollout/{release['Number']}", app=None)
+        state = "paused" if rollout["Paused"] else state
     state += ", purged" * release.get("Purged", False)
     return [str(release["Number"]), state, time, changed, author, message]
 
@@ -61,7 +64,7 @@ def show(call: Invocation) -> None:
         print_json(found)
         return
     release = found["Release"]
-    number, state, time, changed, author, _ = _row(release)
+    number, state, time, changed, author, _ = _row(call, release)
     facts = {"Release": number, "State": state, "Reason": release.get("Reason", "")}
     facts |= {"Time": time, "Index": str(release["Index"]), "Author": author}
     facts |= {
@@ -95,7 +98,7 @@ def _print_overrides(overrides: list[Any]) -> None:
 
 @command("release diff [options] [FROM] TO", _APP, FORMAT, flags_anywhere=True)
 def diff(call: Invocation) -> None:
-    """Shows how the files of release TO differ from those of release FROM, or of the one before."""
+    """Shows how release TO differs from release FROM, or from the one before."""
     call.validate_argument_count(2)
     if not call.arguments:
         raise CommandError("Missing TO argument")
@@ -103,7 +106,7 @@ def diff(call: Invocation) -> None:
     found = _read(call, f"/v1/release/diff/{last}", **{"from": first})
     if call.wants_json:
         print_json(found)
-    elif found["Files"] or found["Changes"] or found["More"]:
+    elif any(found.values()):
         print_difference(found)
     else:
         print("No changes.")

@@ -180,6 +180,9 @@ def test_plan_apply_and_rollback(registry: RunCommand) -> None:
     assert "~ pool: 5 -> 7" in registry("release", "set", "shop", "-profile=prod", "pool=7").out
     assert re.search(r"pool +7 +shop \(prod\)", registry("release", "status", "shop").out)
     assert "~ pool: 7 -> 5" in registry("release", "unset", "shop", "-profile=prod", "pool").out
+    assert registry("release", "set", "shop", "pool=5").status == 0
+    masked = registry("release", "diff", str(first + 5))
+    assert masked.out == "Override pool=5 of shop (default) is set.\n"
     assert registry("release", "remove", "shop").status == 0
     assert registry("release", "purge", str(first), str(first + 1)).status == 0
     assert registry("release", "list", "-app=shop").out.count("applied, purged") == 2
@@ -189,7 +192,9 @@ def test_a_diff_with_hidden_changes_does_not_deny_them(
     cli: RunCommand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        reading, "_read", lambda *_, **__: {"Files": [], "Changes": [], "More": True}
+        reading,
+        "_read",
+        lambda *_, **__: {"Files": [], "Changes": [], "Overrides": [], "More": True},
     )
     assert cli("release", "diff", "2").out.startswith("Some changes may be missing")
 
@@ -239,6 +244,7 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
             assert ("1 instance so far: w" in status, "tried (canary)" in status) == (True, True)
             assert registry("release", "pause", str(first + 2)).status == 0
             assert apply(3).status == 4
+            assert " paused " in registry("release", "list", "-app=tried").out
             assert registry("release", "abort", str(first + 2), "-m=too slow").status == 0
             wait_until(lambda: reported() == first + 1, "the former release")
         finally:

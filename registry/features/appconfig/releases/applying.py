@@ -27,6 +27,7 @@ from registry.features.appconfig.store.releases import (
     RUNNING,
     Release,
     current_release,
+    get_release,
     last_number,
     make_room,
     note_release,
@@ -99,6 +100,8 @@ class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
         for number in prepared.aborts:
             if (rollout := running_rollout(tx, number)) is not None:
                 end_rollout(tx, rollout, ABORTED, "another configuration was applied meanwhile")
+                if rollout.unapproved and (ended := get_release(tx, number)):
+                    put_release(tx, replace(ended, withdrawn=()))  # neither tried nor rejected
         release = self._release(tx, prepared)
         if not release.changed:
             return Outcome()

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.errors import InvalidInput
-from registry.features.appconfig.files.content import SHARED, Content
+from registry.features.appconfig.files.content import MANIFEST, SHARED, Content
 from registry.features.appconfig.files.policy import strictest
 from registry.features.appconfig.releases.applying import Prepared
 from registry.features.appconfig.releases.comparing import Case, needed_objects
@@ -149,20 +149,9 @@ class Draft:
         plan.applications, plan.changed = list(self.new), self.changed
         shown = [app for app in self.new if may_read_folder(permissions, app)]
         plan.files = file_changes([(self.old[it], self.new[it]) for it in shown], self.meanings)
-        plan.overrides = [each for app in shown for each in self._drift(app)]
-
-    def _drift(self, app: str) -> Iterator[Drift]:
-        def row(each: Override, action: str) -> Drift:
-            return Drift(app, each.scope(app).label, each.name, each.value, action)
-
-        old = {each.target: each for each in self.old[app].overrides}
-        for each in self.new[app].overrides:
-            if old.pop(each.target, None) != each:
-                yield row(each, "set")
-            elif not each.secret:
-                yield row(each, "kept")
-        for each in old.values():
-            yield row(each, "contained" if app in self.contained else "dropped")
+        for app in shown:
+            ending = "contained" if app in self.contained else "dropped"
+            plan.overrides += drift(app, self.old[app], self.new[app], ending)
 
     def prepared(self, judged: Iterable[str], aborts: list[int], reader: Reader) -> Prepared:
         """What the log gets. Raises `InvalidInput` if that is too large."""
@@ -240,11 +229,27 @@ def with_profiles(old: Content, new: Content, profiles: Collection[str]) -> Cont
     return replace(old, files=tuple(files), layers=tuple(layers))
 
 
+def drift(app: str, old: Revision, new: Revision, ending: str = "dropped") -> Iterator[Drift]:
+    """What becomes of each override, and of each secret that changes."""
+
+    def row(each: Override, action: str) -> Drift:
+        return Drift(app, each.scope(app).label, each.name, each.value, action)
+
+    before = {each.target: each for each in old.overrides}
+    for each in new.overrides:
+        if before.pop(each.target, None) != each:
+            yield row(each, "set")
+        elif not each.secret:
+            yield row(each, "kept")
+    for each in before.values():
+        yield row(each, ending)
+
+
 def file_changes(
     pairs: Iterable[tuple[Revision, Revision]], meanings: Mapping[str, str]
 ) -> list[FileChange]:
     """The files that differ between old and new revisions, and those with a meaning, by path."""
-    actions = dict.fromkeys(meanings, "")
+    actions, meanings = dict.fromkeys(meanings, ""), dict(meanings)
     for pair in pairs:
         old, new = (each.content.digests for each in pair)
         for path in old | new:
@@ -252,6 +257,9 @@ def file_changes(
                 actions[path] = (
                     "added" if path not in old else "changed" if path in new else "removed"
                 )
+        before, after = (", ".join(sorted(each.content.approval)) for each in pair)
+        if before != after and old.get(MANIFEST) == new.get(MANIFEST):  # a rollback had kept it
+            actions[MANIFEST], meanings[MANIFEST] = "changed", f"approval: [{before}] -> [{after}]"
     return [FileChange(path, actions[path], meanings.get(path, "")) for path in sorted(actions)]
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import zlib
 from collections import Counter
+from difflib import SequenceMatcher
 
 import msgspec
 from msgspec.structs import replace
@@ -68,9 +69,14 @@ def remaining(old: Revision, content: Content, directory: Content) -> tuple[Edit
 
 
 def restored(old: Revision, former: Revision) -> tuple[Edited, ...]:
-    """The edits that a rollback brings back: not those whose file the directory has changed."""
+    """The edits that a rollback brings back, unless they were committed.
+
+    If the directory has changed their files since, all that differs from it counts as edited.
+    """
     directory = old.directory_digests
-    return tuple(each for each in former.edits if directory.get(each.path, "") == each.original)
+    if directory and any(directory.get(path, "") != it for path, it in former.edits):
+        return edited(old, former.content).edits
+    return former.edits
 
 
 def replaced(old: Revision, content: Content) -> set[str]:
@@ -91,19 +97,34 @@ def undone(app: str, old: Revision, new: Content, packed: dict[str, bytes]) -> l
     except InvalidInput:
         by_values = {}
 
-    def lines(digest: str) -> Counter[bytes]:
-        return Counter(objects[digest].splitlines() if digest else ())
+    added = set(new.digests.values()) - set(old.content.digests.values())
 
     def has_edit(path: str) -> bool:
-        if path in by_values:
-            return by_values[path]
-        original, served, wanted = (each.get(path, "") for each in versions)
-        if not (served and wanted) or (original and original not in objects):
+        original, served, wanted = digests = [each.get(path, "") for each in versions]
+        if not wanted and (served or original in added):  # it may have been renamed
             return False
-        base, ours, theirs = map(lines, (original, served, wanted))
-        return ours != base and ours - base <= theirs - base and base - ours <= base - theirs
+        if path in by_values or served == wanted:
+            return by_values.get(path, True)
+        if not served or (original and original not in objects):
+            return False
+        return _has_lines(*(objects.get(each, b"").splitlines() for each in digests))
 
-    return sorted(path for path in replaced(old, new) if not has_edit(path))
+    return sorted(path for path, _ in old.edits if not has_edit(path))
+
+
+def _has_lines(base: list[bytes], ours: list[bytes], theirs: list[bytes]) -> bool:
+    """Whether `theirs` deletes and adds the lines that `ours` does, at the same places."""
+
+    def changes(lines: list[bytes]) -> set[object]:
+        found = set[object]()
+        for tag, start, stop, first, last in SequenceMatcher(None, base, lines).get_opcodes():
+            if tag != "equal":
+                found.update(range(start, stop))
+                found.update((start, *each) for each in enumerate(lines[first:last]))
+        return found
+
+    stay_deleted = Counter(base) - Counter(ours) <= Counter(base) - Counter(theirs)
+    return ours != base and stay_deleted and changes(ours) <= changes(theirs)
 
 
 def _kept_values(
@@ -114,7 +135,7 @@ def _kept_values(
 
     files = {path: objects[it] for path, it in old.directory_digests.items() if it in objects}
     directory = read_directory(files, known=Known((app,), old.content))
-    paths = replaced(old, new) - (old.directory_digests.keys() - files.keys())
+    paths = dict(old.edits).keys() - (old.directory_digests.keys() - files.keys())
     objects, kept = objects | directory.documents, dict[str, bool]()
     versions = [_sections(it, objects) for it in (directory.contents[app], old.content, new)]
     plain = replace(old, overrides=tuple(it for it in old.overrides if not it.secret))
@@ -122,10 +143,14 @@ def _kept_values(
         base, ours, theirs = (_values(each.get(section, [])) for each in versions)
         # The patch has the value of an override in place of the edited one.
         profiles = list(filter(None, (section.profile, *section.needs)))
-        sources = sources_of({app: plain}, profiles, "", objects.__getitem__)
-        served = ours | _values([each for _, each in sources])
+        served, wanted = (
+            _values([it for _, it in sources_of({app: each}, profiles, "", objects.__getitem__)])
+            for each in (plain, replace(plain, content=new))
+        )
         for name, _ in base.items() ^ ours.items():
-            has_value = theirs.get(name) in (ours.get(name), served.get(name))
+            has_value = theirs.get(name) in (ours.get(name), served.get(name, ours.get(name)))
+            if name not in ours and wanted.get(name) not in (None, served.get(name)):
+                has_value &= name in served and wanted[name] != base[name]  # or it has only moved
             kept[section.path] = has_value and kept.get(section.path, True)
     return kept
 

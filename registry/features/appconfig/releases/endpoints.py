@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -17,7 +18,7 @@ from registry.features.appconfig.releases.comparing import (
     compare,
     needed_objects,
 )
-from registry.features.appconfig.releases.drafts import file_changes
+from registry.features.appconfig.releases.drafts import drift, file_changes
 from registry.features.appconfig.releases.patches import PatchObject, make_patch
 from registry.features.appconfig.releases.proposals import Plan
 from registry.features.appconfig.releases.purging import PurgeRelease
@@ -195,7 +196,7 @@ async def info(request: ApiRequest) -> ReadResponse[ReleaseContentObject]:
 
 @routes.get("/v1/release/diff/", NUMBER, *READ, _ONLY, _FROM, NO_NUMBER, UNKNOWN)
 async def diff(request: ApiRequest) -> ReadResponse[ReleaseDifferenceObject]:
-    """Show how the files and values of a release differ from those of another.
+    """Show how the files, overrides and values of a release differ from those of another.
 
     For an application that the other release lacks, the last release before it counts.
     """
@@ -212,6 +213,8 @@ async def _compared(team: str, stored: StoredRelease) -> Plan:
     pairs = {app: (stored.earlier[app], new) for app, new in stored.revisions.items()}
     found, room_bytes = Plan(files=file_changes(pairs.values(), {})), CHANGES_BYTES_MAX
     for app, (old, new) in pairs.items():
+        found.overrides += (each for each in drift(app, old, new) if each.action != "kept")
+        await asyncio.sleep(0)
         if old != new and room_bytes >= 0:
             objects = {each: stored.objects[each] for each in needed_objects(old, new)}
             case = Case(app, {app: old}, {app: new}, objects)

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Literal
 
 from registry.errors import InvalidInput
+from registry.features.appconfig.files.content import Content, digest_of
 from registry.features.appconfig.releases.comparing import Case
 from registry.features.appconfig.store.revisions import Override
 from registry.http.schemas.objects import ApiObject
@@ -50,6 +51,15 @@ def make_patch(case: Case) -> PatchObject:
     shared = _shared(case, old) | _shared(case, new) if served.edits else set()
     empty = [LeftOutObject(it, "", "", "empty") for it in changed if not (it in new or old[it])]
     return PatchObject(patch, [*map(_left_out, left), *empty], sorted(shared.intersection(changed)))
+
+
+def folded_into(case: Case, new: Content) -> set[str]:
+    """The files that `new` has exactly as the patch writes overrides into them. For the sandbox."""
+    from registry.features.appconfig.releases.folding import folded
+
+    served, digests = _files(case.old[case.app].content.digests, case.objects), new.digests
+    written = folded(case, served)[0].items() - served.items()
+    return {path for path, data in written if digest_of(data) == digests.get(path)}
 
 
 def _shared(case: Case, files: dict[str, bytes]) -> set[str]:

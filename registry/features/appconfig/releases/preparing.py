@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from itertools import groupby
 from typing import Any, Final, TypeVar
@@ -26,7 +26,7 @@ from registry.features.appconfig.files.content import (
     validate_name,
 )
 from registry.features.appconfig.files.policy import EACH_PROFILE
-from registry.features.appconfig.releases import comparing, editing, uploads
+from registry.features.appconfig.releases import comparing, editing, patches, uploads
 from registry.features.appconfig.releases.applying import (
     MOVED,
     PREPARE,
@@ -44,6 +44,7 @@ from registry.features.appconfig.releases.drafts import (
     with_profiles,
 )
 from registry.features.appconfig.releases.proposals import Assignment, Edit, Plan, Proposal
+from registry.features.appconfig.releases.queries import GetServed
 from registry.features.appconfig.releases.rolling import RolloutPlanner
 from registry.features.appconfig.rollouts.fleet import attesting_nodes
 from registry.features.appconfig.rollouts.records import Variant
@@ -198,7 +199,8 @@ class _Planner:
     async def _make_draft(self) -> None:
         proposal = self._proposal
         if proposal.rollback:
-            await self._read(self._roll_back)
+            for app, former in (await self._read(self._roll_back)).items():
+                await self._end_committed_edits(app, former)
         elif proposal.removed:
             await self._load(set(proposal.removed))
             validate_owner(self._writer, proposal.removed)
@@ -246,13 +248,30 @@ class _Planner:
             draft.new[app] = Revision(content, kept, edits)
         await self._settle_files()
         for app, content in contents.items():
-            if editing.replaced(draft.old[app], content):
+            if draft.old[app].edits and draft.old[app].content != content:
                 await self._protect_edits(app, draft.old[app], content)
 
-    async def _protect_edits(self, app: str, old: Revision, new: Content) -> None:
+    async def _undone(self, app: str, old: Revision, new: Content) -> list[str]:
         parts = (part for each in (old.content, new) for part in Revision(each).parts)
         objects = await self._read(self._draft.packed, {*parts, *old.directory_digests.values()})
-        if not (paths := await in_sandbox(self._team, editing.undone, app, old, new, objects)):
+        try:
+            return await in_sandbox(self._team, editing.undone, app, old, new, objects)
+        except OverLimit:  # it must stop neither a rollback nor -drop-overrides
+            return sorted(editing.replaced(old, new))
+
+    async def _end_committed_edits(self, app: str, former: Revision) -> None:
+        old, new = self._draft.old[app], self._draft.new[app]
+        is_from_git = old.content.files and not old.edits
+        if new.edits and is_from_git and not await self._undone(app, former, old.content):
+            self._draft.new[app] = replace(new, edits=())
+
+    async def _protect_edits(self, app: str, old: Revision, new: Content) -> None:
+        if (paths := await self._undone(app, old, new)) and old.overrides:
+            _, case = await self._read(GetServed(app=app).run)
+            with suppress(InvalidInput, OverLimit):  # then there is no patch either
+                patched = await in_sandbox(self._team, patches.folded_into, case, new)
+                paths = [each for each in paths if each not in patched]
+        if not paths:
             return
         edit = f"an edit of {first_few(paths, _NAMED_MAX)} that was made in the web UI"
         if self._proposal.drops_overrides:
@@ -354,7 +373,7 @@ class _Planner:
                 self._plan.warnings.append(f"{app} has changes in other files, which are left out")
         return found
 
-    def _roll_back(self, reader: Reader) -> None:
+    def _roll_back(self, reader: Reader) -> dict[str, Revision]:
         """Approval is never loosened. Secrets stay, by default: old ones may be revoked."""
         number, only, draft = self._proposal.rollback, self._proposal.only, self._draft
         release = get_release(reader, number)
@@ -378,6 +397,7 @@ class _Planner:
             (self._plan.warnings if is_useful else self._plan.errors).append(text)
         if not release.is_published:
             draft.validate_writer(self._writer, reader)
+        return formers
 
     async def _assign(self, assignments: tuple[Assignment, ...]) -> None:
         draft = self._draft

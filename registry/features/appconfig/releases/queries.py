@@ -14,6 +14,7 @@ from registry.features.appconfig.rollouts.records import Variant
 from registry.features.appconfig.store.objects import SECRET, get_revision, is_stored, packed_object
 from registry.features.appconfig.store.releases import (
     RELEASES,
+    RUNNING,
     TOPIC,
     Release,
     current_release,
@@ -99,13 +100,16 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
         apps = [app for app in wanted if may_read_folder(permissions, app)]
         new, old = (
             {it: shown_revision(permissions, get_revision(reader, ids.get(it, ""))) for it in apps}
-            for ids in (release.revisions, self._earlier(reader))
+            for ids in (release.revisions, self._earlier(release, reader))
         )
         objects = _objects(reader, *new.values(), *old.values())
         shown = shown_release(permissions, release)
         return 0, StoredRelease(shown, new, old, objects, len(apps) < len(wanted))
 
-    def _earlier(self, reader: Reader) -> dict[str, str]:
+    def _earlier(self, release: Release, reader: Reader) -> dict[str, str]:
+        if self.first == 0 and release.state == RUNNING:  # the served release may not be stored
+            served = {app: current_release(reader, app).revision for app in release.changed}
+            return release.revisions | served
         until = self.first or self.number - 1
         return {
             app: revision

@@ -113,8 +113,10 @@ class RolloutPlanner:
         return running.content == wanted.content if only_files else running == wanted
 
     def _discards_edit(self, app: str, reader: Reader) -> bool:
-        """Whether a directory replaces a file whose edit is still being rolled out."""
-        if not self.proposal.upload or self.proposal.drops_overrides:
+        """Whether it would lose an edit that is still being rolled out. An emergency may."""
+        proposal = self.proposal
+        is_urgent = proposal.rollback or (self.is_immediate and not proposal.upload)
+        if is_urgent or proposal.drops_overrides:
             return False
         running = get_revision(reader, current_release(reader, app).rollout_revision)
         old, new = self.draft.old[app].content, self.draft.new[app].content

@@ -140,7 +140,7 @@ class ReleaseObject(ApiObject, frozen=True, omit_defaults=True):
     """`Changed` are those of its `Applications` that it has changed, at `Index`.
 
     `State` is applied, running, promoted or aborted. The last two have a `Reason`. `Purged`: its
-    files were erased.
+    files were erased. `Unaffected` are those of `Changed` whose configurations stayed the same.
     """
 
     number: int
@@ -155,6 +155,7 @@ class ReleaseObject(ApiObject, frozen=True, omit_defaults=True):
     commit: str = ""
     rollback_of: int = 0
     purged: bool = False
+    unaffected: list[str] = field(default_factory=list)
 
 
 def release_object(release: Release) -> ReleaseObject:
@@ -165,6 +166,7 @@ def release_object(release: Release) -> ReleaseObject:
         applications=release.applications,
         author=AuthorObject.of(release.author) if release.author else None,
         purged=release.is_purged,
+        unaffected=[app for app in release.changed if app not in release.changes],
     )
 
 
@@ -265,6 +267,7 @@ class ReleaseDifferenceObject(ApiObject, frozen=True):
 
     files: list[ReleaseFileObject]
     changes: list[ReleaseChangeObject]
+    overrides: list[ReleaseDriftObject]
     more: bool
 
 
@@ -294,7 +297,6 @@ class ReleasePlanObject(ReleaseDifferenceObject, frozen=True):
     bake: str
     untried: list[RolloutGapObject]
     unapproved: list[str]
-    overrides: list[ReleaseDriftObject]
     warnings: list[str]
     errors: list[str]
 

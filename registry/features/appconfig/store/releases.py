@@ -109,9 +109,10 @@ def shown_release(permissions: Permissions, release: Release) -> Release:
     """
     revisions = {app: "" for app in release.revisions if may_list(permissions, app)}
     changed = tuple(app for app in release.changed if app in revisions)
+    changes = {app: tuple[int, ...]() for app in changed if app in release.changes}
     author = shown_author(permissions, release.author)
     return replace(
-        release, revisions=revisions, changed=changed, author=author, changes={}, withdrawn=()
+        release, revisions=revisions, changed=changed, author=author, changes=changes, withdrawn=()
     )
 
 

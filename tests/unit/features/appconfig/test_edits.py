@@ -216,6 +216,69 @@ async def test_a_directory_does_not_abort_an_edit(agent: Guarded) -> None:
         assert (await agent.ok("PUT release/plan", body=body))["Aborts"] == [3]
 
 
+async def test_only_an_urgent_override_aborts_an_edit(agent: Guarded) -> None:
+    files = pay("a: 1", "prod")
+    await release(agent, Files=files)
+    waiting = edit({"pay/prod.yaml": "a: 2"}, files, "pay")
+    await agent.ok("PUT release/apply", body=waiting)
+    body = {"Set": [{"Application": "pay", "Profile": "dev", "Name": "d", "Value": "1"}]}
+    assert "would undo an edit" in (await agent.send("PUT release/apply", body=body)).text
+    await release(agent, **body, Now=True)
+    assert await release(agent, **waiting)  # it has not failed, so it needs no Retry
+
+
+async def test_a_diff_lists_inputs_that_change_no_visible_value(agent: Guarded) -> None:
+    def named(name: str, **more: Any) -> dict[str, Any]:
+        return {"Application": "pay", "Name": name, **more}
+
+    files = pay("tls: true", "prod") | {"pay/default.yaml": "tls: false", "tax/eu.yaml": "a: 1"}
+    await release(agent, Files=files, Set=[named(it, Value="1") for it in ("old", "stays")])
+    await release(agent, Files={"tax/eu.yaml": "a: 2"})
+    await agent.ok("PUT release/purge/2")  # pay is still served from it
+    values = [
+        named("tls", Value="false", Instance="pay-1"),
+        named("pw", Value="hunter2", Secret=True),
+        named("b", Value="x", Application="tax"),
+    ]
+    await agent.ok("PUT release/apply", body={"Set": values, "Unset": [named("old")]})
+    found = await agent.ok("GET release/diff/4", await agent.token(key="config/pay/:read"))
+    assert found["Overrides"] == [
+        named("tls", Profile="instance pay-1", Action="set", Value=False),
+        named("pw", Profile="default", Action="set"),
+        named("old", Profile="default", Action="dropped", Value=1),
+    ]
+
+
+async def test_a_diff_shows_a_policy_that_changes_without_its_file(agent: Guarded) -> None:
+    for body in {"Files": pay("a: 1")}, {"Files": pay("a: 1", "prod")}, {"Rollback": 2}:
+        await release(agent, **body)
+    assert await release(agent, Files=pay("a: 1"))
+    [file] = (await agent.ok("GET release/diff/5"))["Files"]
+    assert file["Meaning"] == "approval: [prod] -> []"
+
+
+async def test_an_edit_in_another_place_does_not_count(agent: Guarded) -> None:
+    conf = "location /admin {\n%s}\nlocation /x {\n%s}\n"
+    files = pay("a: 1\nb: 1") | {"pay/n.conf": conf % ("", "")}
+    gone = {"pay/eu.yaml": "c: 1", "pay/old.txt": "old"}
+    edited = {"pay/prod.yaml": "a: 1", "pay/n.conf": conf % ("deny all;\n", "")}
+    await release(agent, Files=files | gone)
+    body = edit({**edited, **dict.fromkeys(gone)}, files | gone, "pay")
+    await release(agent, **body, AllowDeletes=True)
+    for changes, lost in [
+        ({"pay/prod.yaml": "", "pay/prod.yml": "a: 1\nb: 1"}, "prod.yaml"),
+        ({"pay/default.yaml": "b: 1"}, "prod.yaml"),
+        ({"pay/eu.yml": "c: 2"}, "eu.yaml"),
+        ({"pay/new.txt": "old"}, "old.txt"),
+        ({"pay/n.conf": conf % ("", "deny all;\n")}, "n.conf"),
+        ({"pay/n.conf": "# why\n" + conf % ("deny all;\n", "deny all;\n")}, ""),
+        ({"pay/dev.yaml": "b: 1"}, ""),
+    ]:
+        wanted = {path: text for path, text in (files | edited | changes).items() if text}
+        errors = (await agent.ok("PUT release/plan", body={"Files": wanted}))["Errors"]
+        assert f"an edit of pay/{lost} that" in str(errors) if lost else not errors, changes
+
+
 async def test_an_edit_is_found_by_its_values(agent: Guarded) -> None:
     files = pay("a:\n  x: 1\ndebug: true\n") | {"pay/x.conf": "one\n"}
     edited = {"pay/prod.yaml": "a:\n  x: 2\n  tls: true\n", "pay/x.conf": "two\n"}

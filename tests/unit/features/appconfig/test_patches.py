@@ -140,3 +140,29 @@ async def test_a_patch_adds_empty_files_and_names_deleted_ones(
     found = await agent.ok("GET release/patch/web")
     assert applied(tmp_path, kept | old, found["Patch"]) == kept | old | new
     assert [each["Name"] for each in found["LeftOut"]] == list(old)
+
+
+OLD, MOVED_ON = {"web/prod.yaml": "a: 1\nb: 1\n"}, {"web/prod.yaml": "a: 1\nb: 2\n"}
+
+
+@pytest.mark.parametrize(
+    ("text", "later", "git"),
+    [
+        ("a: 2\nb: 1\n", [{"Files": MOVED_ON, "DropOverrides": True}, {"Rollback": 2}], MOVED_ON),
+        ("a: 2\nb: 1\n", [{"Remove": ["web"]}, {"Rollback": 2}], OLD),
+        ("a: 1 # why\nb: 1\n", [{"Set": [assignment("prod:a=2")]}], OLD),
+    ],
+    ids=["dropped and restored", "removed and restored", "a comment beside an override"],
+)
+async def test_git_is_refused_until_it_has_the_patch(
+    agent: Guarded, tmp_path: Path, text: str, later: list[Any], git: dict[str, str]
+) -> None:
+    edit = {"Application": "web", "Before": {it: digest_of(OLD[it].encode()) for it in OLD}}
+    for body in {"Files": OLD}, {"Edit": edit, "Files": dict.fromkeys(OLD, text)}, *later:
+        await agent.ok("PUT release/apply", body=body)
+    refused = await agent.send("PUT release/apply", body={"Files": git, "Retry": True})
+    assert "would undo an edit" in refused.text
+    files = applied(tmp_path, git, (await agent.ok("GET release/patch/web"))["Patch"])
+    made = await agent.ok("PUT release/apply", body={"Files": files})
+    assert made["Unaffected"] == ["web"]
+    assert await agent.ok("GET appconfig/web?profile=prod") == {"a": 2, "b": 1}

@@ -67,12 +67,14 @@
 
   const newest = $derived(releases.value?.[0]);
   const current = $derived(releases.value?.find((each) => each.Number === served));
-  /** What undoes the current release. After a rollback, that would be the bad one again, or undo a good one. */
+  /** What undoes the last release that changed a configuration. After a rollback, that would be the bad one again, or undo a good one. */
   const previous = $derived.by((): Target | undefined => {
-    if (!current || current.RollbackOf) return undefined;
-    const owner = ownerOf(current, name);
-    const release = releases.value?.find((each) => each.Number < served && each.State !== "aborted" && each.Changed.includes(owner));
-    return release && isRestorable(release) ? { release, app: owner, undone: current } : undefined;
+    const published = releases.value?.filter((each) => each.Number <= served && each.State !== "aborted") ?? [];
+    const undone = published.find((each) => each.RollbackOf || !each.Unaffected?.includes(ownerOf(each, name)));
+    if (!current || !undone || undone.RollbackOf) return undefined;
+    const owner = ownerOf(undone, name);
+    const release = published.find((each) => each.Number < undone.Number && each.Changed.includes(owner));
+    return release && isRestorable(release) ? { release, app: owner, undone } : undefined;
   });
   let target = $state.raw<Target>();
 
@@ -122,7 +124,7 @@
   {#if tab === "releases"}
     <Releases app={name} {releases} served={[served]} />
   {:else if tab === "instances"}
-    {#if status.value}<Instances app={name} status={status.value.value} />{:else if found.value && !app?.HasDefault}<Notice icon="services" title={t("noInstances")}>{t("noInstancesAbout", { app: name })}</Notice>{/if}
+    {#if status.value}<Instances app={name} status={status.value.value} overrides={overrides.value} />{:else if found.value && !app?.HasDefault}<Notice icon="services" title={t("noInstances")}>{t("noInstancesAbout", { app: name })}</Notice>{/if}
   {:else if app && tab === "overrides"}
     {#if !isReadable}<Denied reason={t("overridesDenied", { name })} />{:else if overrides.problem}<Notice kind="bad" title={t("failed")}>{overrides.problem}</Notice>{:else if overrides.value}<Overrides app={name} overrides={overrides.value} />{/if}
   {:else if app && tab === "files"}

@@ -1,10 +1,11 @@
 <script lang="ts">
   import { searchable } from "../../lib/filter";
   import { grouped } from "../../lib/groups";
+  import Notice from "../../parts/Notice.svelte";
   import { textOf, type Change, type Difference } from "./releases";
   import { t } from "./words";
 
-  /** The changed files, and the changed names by application and profile. */
+  /** The changed overrides, secrets and files, and the changed names by application and profile. */
   const { difference }: { difference: Difference } = $props();
 
   const STEP = 100;
@@ -23,9 +24,15 @@
     return ranked.sort(([a], [b]) => a - b).slice(0, limit).map(([, change]) => change);
   });
   const files = $derived(difference.Files.filter((each) => each.Action && searchable([each.Path]).includes(wanted.toLowerCase())));
+  /** A changed input may matter to a combination of profiles that is not listed. */
+  const isSame = $derived(!difference.Changes.length && !difference.Files.some((each) => each.Action) && difference.Overrides.every((each) => each.Action === "kept"));
   const left = $derived(Math.max(0, fitting.length - limit) + Math.max(0, files.length - limit));
 </script>
 
+{#each difference.Overrides as { Application, Profile, Name, Value, Action }}
+  {@const sentence = Value !== undefined ? Action : Action === "set" ? "secretSet" : "secretDropped"}
+  <Notice kind="warn" title={t(sentence, { name: Name, override: `${Name}=${textOf(Value)}`, place: `${Application} (${Profile})` })} />
+{/each}
 {#if difference.Changes.length >= SEARCH_MIN}
   <p class="row"><span class="faint">{t("changes", { n: fitting.length })}</span><input class="push" type="search" bind:value={wanted} placeholder={t("searchChanges")} aria-label={t("searchChanges")} /></p>
 {/if}
@@ -50,12 +57,12 @@
   <section class="card">
     <header><h3>{t("files")}</h3></header>
     <ul class="mono">
-      {#each files.slice(0, limit) as { Path, Action }}<li><span>{Path}</span><span class="faint">{Action && t(Action)}</span></li>{/each}
+      {#each files.slice(0, limit) as { Path, Action, Meaning }}<li><span>{Path}</span><span class="faint">{Action && t(Action)}{Meaning && ` (${Meaning})`}</span></li>{/each}
     </ul>
   </section>
 {/if}
 {#if left}<p><button class="button" onclick={() => (limit += STEP)}>{t("showMore", { n: left })}</button></p>{/if}
-{#if difference.More}<p class="faint">{t("incomplete")}</p>{:else if !difference.Changes.length}<p class="faint">{t("same")}</p>{/if}
+{#if difference.More}<p class="faint">{t("incomplete")}</p>{:else if isSame}<p class="faint">{t("same")}</p>{/if}
 
 <style>
   input { width: min(20rem, 100%); }

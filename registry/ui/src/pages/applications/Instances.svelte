@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { SvelteMap } from "svelte/reactivity";
   import { searchable, textFilter } from "../../lib/filter";
   import { grouped } from "../../lib/groups";
   import { worst } from "../../lib/health";
@@ -8,17 +9,32 @@
   import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
-  import { stateOf, TONES, type State } from "./fleet";
-  import { releaseAddress, type Status } from "./releases";
+  import { profileOf, profileQuery, stateOf, TONES, type State } from "./fleet";
+  import { releaseAddress, settingsOf, type Override, type Report, type Status } from "./releases";
   import { t } from "./words";
 
   /** Which instance runs which release. */
-  const { app, status }: { app: string; status: Status } = $props();
+  const { app, status, overrides }: { app: string; status: Status; overrides?: Override[] } = $props();
 
   const STATES = Object.keys(TONES) as State[];
 
+  const overridden = $derived(new Set(overrides?.map((each) => each.Instance)));
+  const queryOf = (report: Report) => ({ ...profileQuery(profileOf(report)), instance: overridden.has(report.Instance) ? report.Instance : undefined });
+  const variantOf = (report: Report) => JSON.stringify([report.Release, queryOf(report)]);
+
+  /** The digest of each served configuration that an instance claims to run; null if unknown. Each is loaded once. */
+  const digests = new SvelteMap<string, string | null>();
+  $effect(() => {
+    for (const report of overrides ? status.Instances : []) {
+      const variant = variantOf(report);
+      if (!report.Digest || report.Canary || report.Release !== status.Release || digests.has(variant)) continue;
+      digests.set(variant, null);
+      settingsOf(app, queryOf(report)).then(({ digest }) => digests.set(variant, digest), () => {});
+    }
+  });
+
   const rows = $derived(
-    status.Instances.map((report) => ({ ...report, id: `${report.Node}/${report.Instance}`, state: stateOf(report, status) })).sort(
+    status.Instances.map((report) => ({ ...report, id: `${report.Node}/${report.Instance}`, state: stateOf(report, status, digests.get(variantOf(report))) })).sort(
       (a, b) => STATES.indexOf(a.state) - STATES.indexOf(b.state),
     ),
   );

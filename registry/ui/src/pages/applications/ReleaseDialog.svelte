@@ -33,6 +33,7 @@
     Promise.all(owners.split("/").map((owner) => difference(number, from, owner))).then((found) => ({
       Files: [...new Map(found.flatMap((each) => each.Files).map((file) => [file.Path, file])).values()],
       Changes: found.flatMap((each) => each.Changes),
+      Overrides: found.flatMap((each) => each.Overrides),
       More: found.some((each) => each.More),
     })),
   );

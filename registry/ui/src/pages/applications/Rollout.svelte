@@ -53,9 +53,9 @@
   <div class="inside stack">
     {#if rollout.Held}<Notice kind="warn" title={t("held")}>{rollout.Held}</Notice>{/if}
     <p>
-      {#if hasBegun}<strong>{t("step", { step: rollout.Step, steps: rollout.Steps })}</strong>{/if}
+      {#if hasBegun && rollout.Steps}<strong>{t("step", { step: rollout.Step, steps: rollout.Steps })}</strong>{/if}
       {#if rollout.Taken && rollout.Phase !== "confirming"}{t("ready", { ready: rollout.Ready, n: rollout.Taken })}{/if}
-      {t(`${phase}About`, { time: duration(leftS), apps: rollout.Unapproved.join(", ") })}
+      {t(`${phase}About`, { time: duration(leftS), apps: rollout.Unapproved.join(", ") || t("hiddenApps") })}
     </p>
     {#if !rollout.Steps}<Notice kind="warn" title={t("noSteps")} />{/if}
     <Evidence {app} {rollout} />

@@ -20,16 +20,17 @@ export function profilesOf(app: Application, reports: Report[]): Map<string, Rep
 }
 
 /** The states that need attention come first. */
-export const TONES = { rejects: "bad", failing: "bad", behind: "warn", canary: "accent", silent: "", lastReport: "", onlyFetched: "", upToDate: "good" };
+export const TONES = { rejects: "bad", failing: "bad", behind: "warn", differs: "warn", canary: "accent", silent: "", lastReport: "", onlyFetched: "", upToDate: "good" };
 export type State = keyof typeof TONES;
 
 /** Only a passing instance that has confirmed its release is green. The report of any other may be that of a dead process. */
-export function stateOf({ Error, Canary, Health, Release, State }: Report, status: Status): State {
+export function stateOf({ Error, Canary, Digest, Health, Release, State }: Report, status: Status, servedDigest?: string | null): State {
   if (Error) return "rejects";
   if (Health === "critical") return "failing";
   if (!Release) return "silent";
   if (Release !== (Canary ? status.Rollout : status)?.Release) return "behind";
   if (Canary) return "canary";
+  if (Digest && servedDigest && Digest !== servedDigest) return "differs";
   if (Health !== "passing") return "lastReport";
   return State === "applied" ? "upToDate" : "onlyFetched";
 }

@@ -45,6 +45,7 @@ export const approvable = ({ Unapproved }: Rollout): string[] => Unapproved.filt
 /** Follows `rollouts/commands.py`. Only the servers know which layers the release has changed. */
 export function steeringDenial(verb: Verb, { Applications, Unapproved, MayPromote }: Rollout): string {
   const unlessAny = (denials: string[]) => (denials.includes("") ? "" : (denials[0] ?? ""));
+  if (verb === "approve" && !Unapproved.length) return t("approvalAbout", { apps: t("hiddenApps") });
   if (verb === "approve") return unlessAny(Unapproved.map((app) => rightDenial(app, "approve")));
   if (MayPromote || ownRights()?.Mode !== "enforce") return "";
   return verb === "promote" || !Applications.length ? t("promoteDenied") : unlessAny(Applications.map((app) => rightDenial(app, "rollback")));

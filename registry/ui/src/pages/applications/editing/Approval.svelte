@@ -42,7 +42,7 @@
     const owners = await Promise.all((release?.Changed ?? [...wanted]).filter((each) => wanted.has(each)).map((each) => filesOf(each, releases)));
     const files = new Map(owners.flatMap((each) => each.files).map((each) => [`${each.name} ${each.before?.digest} ${each.after?.digest}`, each]));
     isShown = true;
-    return { changes, files, names: [...files.values()].map((each) => each.name), removed: owners.filter((each) => each.isRemoved) };
+    return { changes, files, removed: owners.filter((each) => each.isRemoved) };
   }
   const loaded = load().finally(() => (isBusy = false));
 
@@ -66,9 +66,9 @@
     {#if rollout.Steps}<p>{t("inSteps", { n: rollout.Steps })}</p>{:else}<Notice kind="warn" title={common("noSteps")} />{/if}
     {#if refusal}<Notice kind="bad" title={refusal} />{/if}
     <label class="field">{t("comment")}<input bind:value={comment} maxlength="500" /></label>
-    {#await loaded then { changes, files, names, removed }}
+    {#await loaded then { changes, files, removed }}
       {#each removed as { owner }}<Notice kind="bad" title={t("removes", { app: owner })} />{/each}
-      <Changes difference={{ ...changes, Files: changes.Files.filter((each) => each.Action !== "changed" || !names.includes(each.Path)) }} />
+      <Changes difference={changes} />
       {#each files as [key, { name, before, after }] (key)}<FileChange {name} before={before?.text} after={after?.text} />{/each}
     {:catch problem}
       <Notice kind="bad" title={t("failed")}>{problem.message}</Notice>

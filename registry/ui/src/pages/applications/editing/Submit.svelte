@@ -4,7 +4,7 @@
   import Notice from "../../../parts/Notice.svelte";
   import Changes from "../Changes.svelte";
   import { NO_PROFILE } from "../fleet";
-  import { textOf, type Plan, type Release } from "../releases";
+  import type { Plan, Release } from "../releases";
   import type { Draft } from "./draft.svelte";
   import FileChange from "./FileChange.svelte";
   import { explained, type Stored } from "./files";
@@ -66,9 +66,6 @@
       {#each plan.Running as each}<Notice kind="warn" title={t("running", { number: String(each) })} />{/each}
       {#if isCovered}<Notice kind="warn" title={t("covered", { profile })} />{/if}
       {#each plan.Warnings as warning}<Notice kind="warn" title={warning} />{/each}
-      {#each plan.Overrides as { Application, Profile, Name, Value, Action }}
-        <Notice kind="warn" title={t(Action === "kept" ? "kept" : "contained", { override: `${Name}=${textOf(Value)}`, place: `${Application} (${Profile})` })} />
-      {/each}
       <Changes difference={{ ...plan, Files: plan.Files.filter((each) => each.Action !== "changed") }} />
       {#if !errors.length}
         <section class="card">
