@@ -65,7 +65,8 @@ async def test_a_document_for_two_profiles_needs_the_approval_of_each(agent: Gua
 async def test_a_covered_secret_needs_approval_since_a_rollback_uncovers_it(agent: Guarded) -> None:
     await state_of(agent, Files=POLICY | WEB)
     same = {"Application": "web", "Profile": "prod", "Name": "a", "Value": "3"}
-    assert await state_of(agent, Set=[same]) == "applied"
+    assert await state_of(agent, Set=[same]) == "running"
+    await agent.ok("PUT release/approve/2", await agent.token(key="config/:write"))
     for profile, state in (("dev", "applied"), ("", "running")):
         assert await state_of(agent, Set=[{**same, "Profile": profile, "Secret": True}]) == state
 

@@ -89,7 +89,7 @@ def progress_text(rollout: Any) -> str:
     number, phase = rollout["Release"], rollout["Phase"]
     if phase == "approval":
         return f"It needs approval: somebody else must run `registry release approve {number}`"
-    step = f"Step {rollout['Step']} of {rollout['Steps']}"
+    step = f"Step {rollout['Step']} of {rollout['Steps']}" if rollout["Steps"] else "It"
     if rollout["Paused"]:
         return f"{step} is paused until `registry release resume {number}`"
     if rollout["Held"]:
@@ -244,7 +244,7 @@ def resume(call: Invocation) -> None:
     flags_anywhere=True,
 )
 def approve(call: Invocation) -> None:
-    """Approves somebody else's release, which then begins. Review it with `release diff` first."""
+    """Approves somebody else's release. Review it with `release diff` first."""
     _steer(call, "approve", "approved", app=call["app"])
 
 
@@ -258,3 +258,5 @@ def _steer(call: Invocation, action: str, result: str, **parameters: Any) -> Non
         print_json(_read(call, number, 0, 0)[0])
     else:
         print(f"Success! Release {number} is {result}.")
+        if action == "approve" and _needs_person(rollout := _read(call, number, 0, 0)[0]):
+            screen.say(f"{progress_text(rollout)}.")

@@ -65,6 +65,7 @@ def _rollouts(scale: float) -> Iterator[str]:
     for depth, count in (("state", 2000), ("agents", 200)):
         last = math.ceil(count * scale) - 1
         yield f"simulation --fleet {depth} --seeds 0-{last} --keep-going --counts"
+    yield from _tests("tests/unit/features/appconfig/test_approval.py")(scale)
 
 
 def _discovery(scale: float) -> Iterator[str]:

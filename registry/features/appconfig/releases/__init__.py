@@ -5,6 +5,7 @@
     drafts        how each kind of proposal changes revisions, and the permissions for that
     uploads       in the sandbox: reads the files of a proposal
     comparing     in the sandbox: merges and validates an application, before and after
+    approval      whether a release needs approval
     applying      the command that stores a release
     purging       the command that erases the files of one
     queries       reads of stored releases

@@ -161,9 +161,11 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
     fingerprints = set[int]()
     reported = (Scope(case.app, ",".join(each.profiles), each.instance) for each in case.variants)
     for scope in listed | dict.fromkeys(reported):
-        old, (new, errors) = merger.attempt(case.old, scope)[0], merger.attempt(case.new, scope)
+        (old, old_errors), (new, errors) = (
+            merger.attempt(it, scope) for it in (case.old, case.new)
+        )
         old_files, new_files = _whole_files(case.old, scope), _whole_files(case.new, scope)
-        is_same = old.digest == new.digest and old_files == new_files
+        is_same = (old.digest, old_files, not old_errors) == (new.digest, new_files, not errors)
         (found.unchanged if is_same else found.changed).append(_variant(scope))
         if case.former and not is_same and _uncovers(merger, case, scope):
             found.uncovered.append(_variant(scope))

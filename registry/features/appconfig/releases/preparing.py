@@ -25,7 +25,7 @@ from registry.features.appconfig.files.content import (
     Content,
     validate_name,
 )
-from registry.features.appconfig.files.policy import EACH_PROFILE
+from registry.features.appconfig.files.policy import EACH_PROFILE, is_looser
 from registry.features.appconfig.releases import comparing, editing, patches, uploads
 from registry.features.appconfig.releases.applying import (
     MOVED,
@@ -338,6 +338,12 @@ class _Planner:
         draft = self._draft
         if not self._server.settings.acl and any(it.content.approval for it in draft.new.values()):
             raise InvalidInput("approval needs access control, to tell people apart")
+        policies = ((it, draft.old[it].content, draft.new[it].content) for it in draft.new)
+        if apps := [app for app, old, new in policies if is_looser(old.approval, new.approval)]:
+            names = first_few(apps, _NAMED_MAX)
+            self._plan.warnings.append(
+                f"the new approval policy of {names} applies only to later releases"
+            )
         await self._read(draft.validate_writer, self._writer)
         for app in draft.changed:
             if not all(each.secret for each in draft.new[app].overrides):
@@ -516,7 +522,7 @@ class _Planner:
             found = comparing.Comparison(
                 room_bytes, errors=[f"{app}: {error}"], changed=changed, uncovered=changed
             )
-        self._rolling.note(case, found)
+        await self._read(self._rolling.note, case, found)
         return found
 
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import permutations
 from typing import Final
 
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
-from registry.features.appconfig.files.content import DEFAULT, SHARED
-from registry.features.appconfig.files.policy import DEFAULT_TERMS, EACH_PROFILE, Terms, is_looser
-from registry.features.appconfig.releases.comparing import Case, Comparison, Revisions
+from registry.features.appconfig.files.content import SHARED
+from registry.features.appconfig.files.policy import DEFAULT_TERMS, EACH_PROFILE, Terms
+from registry.features.appconfig.releases.approval import needs_approval
+from registry.features.appconfig.releases.comparing import Case, Comparison
 from registry.features.appconfig.releases.drafts import Draft
 from registry.features.appconfig.releases.editing import replaced
 from registry.features.appconfig.releases.proposals import Plan, PlannedStep, Proposal
@@ -38,9 +38,6 @@ from registry.storage.store import Reader
 
 #: The reported variants of one application that are merged. Others count as changed.
 _VARIANTS_MAX: Final = 64
-#: The profiles with approval that are also merged in pairs. If there are more, any change to
-#: their own documents or overrides needs approval.
-_PAIRED_MAX: Final = 4
 #: The instances that a plan names for each step.
 _NAMED_MAX: Final = 5
 
@@ -133,21 +130,18 @@ class RolloutPlanner:
     def case(self, app: str, reader: Reader) -> Case:
         """The draft's case, with what the instances report and with the withdrawn changes."""
         case = self.draft.case(app, reader)
-        overridden = set(case.overridden)
-        found = sorted({variant_of(each, overridden) for each in REPORTS.scan(reader, app)})
+        found = sorted(set(_reported(case, reader)))
         # A guarded profile needs neither a file nor an instance that reports it.
         policy = case.old[app].content.approval
         guarded = [Variant((it,)) for it in policy if it != EACH_PROFILE]
-        if not case.former:  # a pair that nobody reports must not hold up a rollback
-            guarded += map(Variant, permutations(_guarded_profiles(case)[:_PAIRED_MAX], 2))
         return replace(
             case, variants=found[:_VARIANTS_MAX] + guarded, withdrawn=self._withdrawn.get(app, {})
         )
 
-    def note(self, case: Case, found: Comparison) -> None:
+    def note(self, case: Case, found: Comparison, reader: Reader) -> None:
         """Take the comparison of one application."""
         app, content = case.app, case.new[case.app].content
-        if self._needs_approval(case, found):
+        if needs_approval(case, found, _reported(case, reader)):
             self._unapproved.append(app)
         if not found.changed:
             return
@@ -162,28 +156,6 @@ class RolloutPlanner:
             self._changed_profiles[app] = sorted(
                 {each.profiles[0] for each in found.changed if len(each.profiles) == 1}
             )
-
-    def _needs_approval(self, case: Case, found: Comparison) -> bool:
-        """The policy that is in force decides. A rollback to what it has approved is free."""
-        old, new = (set(each[case.app].content.approval) for each in (case.old, case.new))
-        if case.former:
-            if _guards(old, found.uncovered):
-                return True
-            # What is left to judge are the profiles that needed no approval then.
-            old = {it for it in old if is_looser(case.former[case.app].content.approval, [it])}
-        if not old:
-            return False
-        if is_looser(new, old):
-            return True
-        # A new secret counts also if an override covers it: a rollback would keep only the secret.
-        added = set(case.new[case.app].overrides) - set(case.old[case.app].overrides)
-        if any(it.secret and it.profile in ("", *old) for it in added):
-            return True
-        guarded = _guarded_profiles(case)
-        is_unsure = len(guarded) > _PAIRED_MAX and not case.former
-        if is_unsure and _own_inputs(case.old, guarded) != _own_inputs(case.new, guarded):
-            return True
-        return _guards(old, found.changed)
 
     def withdrawn_errors(self) -> Iterator[str]:
         """Files that still have what was rolled back are most likely an accident."""
@@ -286,29 +258,10 @@ class RolloutPlanner:
                 )
 
 
-def _guarded_profiles(case: Case) -> list[str]:
-    policy = case.old[case.app].content.approval
-    revisions = (*case.old.values(), *case.new.values())
-    known = {name for each in revisions for name in each.profiles}
-    return sorted(known if EACH_PROFILE in policy else policy)
-
-
-def _own_inputs(revisions: Revisions, profiles: list[str]) -> list[list[object]]:
-    """The documents and overrides of each revision that apply only with one of these profiles."""
-    names = set(profiles)
-    return [
-        [
-            *(it for it in each.content.layers if it.profile in names),
-            *(it for it in each.overrides if it.profile in names),
-        ]
-        for each in revisions.values()
-    ]
-
-
-def _guards(policy: set[str], variants: list[Variant]) -> bool:
-    return any(
-        it.instance or policy & {EACH_PROFILE, *(it.profiles or [DEFAULT])} for it in variants
-    )
+def _reported(case: Case, reader: Reader) -> Iterator[Variant]:
+    overridden = set(case.overridden)
+    for each in REPORTS.scan(reader, case.app):
+        yield variant_of(each, overridden)
 
 
 def _wait_text(rollout: Rollout) -> str:

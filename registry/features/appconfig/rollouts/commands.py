@@ -158,8 +158,9 @@ class ResumeRollout(RolloutCommand, tag="config-rollout-resume", frozen=True, kw
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         if rollout.is_paused:
             rollout = in_phase(tx, rollout, BAKING) if rollout.phase == CONFIRMING else rollout
-            put_rollout(tx, replace(rollout, is_paused=False))
+            put_rollout(tx, rollout := replace(rollout, is_paused=False))
             note_rollout(tx, self.number, "resumed", self.reason)
+            _apply_if_due(tx, rollout)
 
 
 class ApproveRollout(RolloutCommand, tag="config-rollout-approve", frozen=True, kw_only=True):
@@ -181,9 +182,14 @@ class ApproveRollout(RolloutCommand, tag="config-rollout-approve", frozen=True, 
         note_rollout(tx, self.number, "approved", self.reason)
         rollout = replace(rollout, unapproved=left, began_ms=tx.now_ms)
         put_rollout(tx, rollout := in_phase(tx, rollout, APPROVAL if left else STARTING))
-        if not (left or rollout.targets):
-            end_rollout(tx, rollout, APPLIED, "it was approved")
+        _apply_if_due(tx, rollout)
         return None
+
+
+def _apply_if_due(tx: Transaction, rollout: Rollout) -> None:
+    """A release without steps is applied as soon as it is approved and not paused."""
+    if not (rollout.targets or rollout.unapproved or rollout.is_paused):
+        end_rollout(tx, rollout, APPLIED, "it was approved")
 
 
 class AdvanceRollout(RolloutCommand, tag="config-rollout-advance", frozen=True, kw_only=True):

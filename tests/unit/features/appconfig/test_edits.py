@@ -119,7 +119,7 @@ async def test_a_shared_file_that_is_edited_for_one_application_is_named(agent: 
 
 
 async def test_an_edit_keeps_the_policy_and_a_waiting_release(agent: Guarded) -> None:
-    guarded = {"registry.yaml": "rollout: {approval: true}"}
+    guarded = {"registry.yaml": "rollout: {approval: true, applications: {cart: {bake: 1m}}}"}
     await agent.ok("PUT release/apply", body=edit({**guarded}))
     loosened = await agent.ok("PUT release/plan", body=edit({"registry.yaml": None}, guarded))
     assert loosened["Unapproved"] == ["cart", "web"]
@@ -147,7 +147,7 @@ async def test_a_rollback_needs_approval_for_a_value_that_was_always_covered(
         await apply(Files=files | {"pay/prod.yaml": "url: good\na: 1"})
         evil = {"_shared/default.yaml": "url: evil"}
     await agent.ok("PUT release/approve/3", await agent.token(key="config/:write"))
-    assert await apply(Files=evil) == "applied"
+    assert await release(agent, Files=evil)
     if cover == "secret":
         assert await apply(Rollback=2, Secrets=True) == "applied"
     assert await apply(Rollback=4 if cover == "secret" else 2) == "running"

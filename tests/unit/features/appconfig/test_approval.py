@@ -1,0 +1,188 @@
+"""Which releases need approval. The oracle is what readers are served."""
+
+from __future__ import annotations
+
+import random
+import re
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from registry.features.appconfig.files.content import digest_of
+from registry.features.appconfig.releases import rolling
+from support.access.guarded import Guarded, guarded_agent
+from support.leaks.cluster import new_key, write_keys
+from support.runs.campaign import size
+
+APPLY, PLAN = "PUT release/apply", "PUT release/plan"
+POLICY = "rollout: {approval: [prod, us]}\n"
+FOLDERS = {"registry.yaml": POLICY, "pay/default.yaml": "a: 0", "pay/prod.yaml": "a: 1"}
+SPRING = {
+    "registry.yaml": POLICY + "profiles: [prod, us, eu, dev, db, live]\n",
+    "application.yml": "spring.profiles.group: {prod: db, live: prod}",
+    "pay.yml": "a: 0",
+    "pay-prod.yml": "a: 1",
+    "pay-us.yml": "b: 1",
+}
+ONLY_IF = "\n---\nspring.config.activate.on-profile: "
+
+
+@pytest.fixture
+async def agent(tmp_path: Path) -> AsyncIterator[Guarded]:
+    async with guarded_agent(secrets={"key_file": write_keys(tmp_path / "k", new_key())}) as agent:
+        yield agent
+
+
+async def report(agent: Guarded, *profiles: str) -> None:
+    await agent.register(node := "-".join(profiles), "pay")
+    body = {"Instance": "pay", "Node": node, "Profiles": profiles, "Release": 1}
+    await agent.ok("PUT appconfig/pay/running", body=body)
+    await agent.until(
+        "release/status/pay",
+        lambda it: list(profiles) in (row.get("Profiles") for row in it["Instances"]),
+    )
+
+
+def changed_files(rng: random.Random, files: dict[str, str]) -> dict[str, str]:
+    """There are few names and values, so that they often mask each other."""
+    profile = rng.choice(["default", "prod", "us", "eu", "eu", "dev", "db", "live"])
+    owner, text = rng.choice(["pay", "pay", "_shared"]), f"{rng.choice('aab')}: {rng.randrange(2)}"
+    path, whole = f"{owner}/{profile}.yaml", f"{owner}/{profile}/x.conf"
+    first = SPRING if "application.yml" in files else FOLDERS
+    if first is SPRING:
+        path, whole = (
+            it.replace("-default", "") for it in (f"pay-{profile}.yml", f"x-{profile}.conf")
+        )
+        condition = rng.choice(["prod", "!prod", "!dev", "eu & db", "us & prod", "dev | us"])
+        text += rng.choice(["", f"{ONLY_IF}'{condition}'\na: {rng.randrange(3)}"])
+    setting = rng.choice(["", "known_profiles_only: true", "references: true"])
+    gone = rng.choice([path, *sorted(files.keys() - {"registry.yaml", "application.yml"})])
+    return rng.choice(
+        [
+            *[files | {path: text}] * 3,
+            files | {path: files.get(path, "") + " # why"},
+            files | {path: "b: ${a}"},
+            files | {whole: text},
+            files | {"registry.yaml": first["registry.yaml"] + setting},
+            {name: it for name, it in files.items() if name != gone},
+        ]
+    )
+
+
+def assignment(rng: random.Random) -> dict[str, Any]:
+    scope = rng.choice([{"Instance": "i"}, {"Profile": rng.choice(["", "prod", "eu", "dev"])}])
+    return scope | {
+        "Application": rng.choice(["pay", "pay", "_shared"]),
+        "Name": rng.choice("aab"),
+        "Value": rng.choice(["0", "0", "1", None]),
+        "Secret": rng.random() < 0.1,
+    }
+
+
+async def served(agent: Guarded, *more: str) -> dict[str, object]:
+    """What the readers of the listed profiles get, without comments."""
+    combined = "prod", "us", "prod,us", "us,prod"
+    queries = [it + rest for it in combined for rest in ("", "&instance=i", "&file=x.conf")]
+    found: dict[str, object] = {}
+    for query in (*queries, "prod,eu", "prod,eu&file=x.conf", *more):
+        answer = await agent.send(f"GET appconfig/pay?report=false&profile={query}")
+        found[query] = re.sub(" #.*", "", answer.text) if answer.is_success else answer.status_code
+    return found
+
+
+@pytest.mark.parametrize("seed", range(size(2, 200)))
+async def test_nothing_changes_for_listed_profiles_without_approval(
+    agent: Guarded, seed: int
+) -> None:
+    rng, approver = random.Random(seed), await agent.token(key="config/:write")
+    by_path = [f"prod&file={name}.yaml" for name in ("default", "prod", "_shared/us")]
+    files, more = (SPRING, ["live"]) if seed % 2 else (FOLDERS, by_path)
+    await agent.ok(APPLY, body={"Files": files})
+    await report(agent, "prod", "eu")
+    history, before = {1: files}, await served(agent, *more)
+    for _ in range(25):
+        upload = {"Files": changed_files(rng, files), "AllowDeletes": True, "Retry": True}
+        others = {"Set": [assignment(rng)]}, {"Rollback": rng.choice(list(history))}
+        [body] = rng.choices(list[Any]([upload, *others]), [6, 3, 1])
+        answer = await agent.send(APPLY, body=body | {"Now": True})
+        print(body, answer.text[:200])
+        assert answer.status_code < 500
+        if not (answer.is_success and answer.json()):
+            continue
+        number = answer.json()["Number"]
+        if waits := answer.json()["State"] == "running":
+            verb = rng.choice(["approve", "abort"])
+            await agent.ok(f"PUT release/{verb}/{number}", approver)
+            if verb == "abort":
+                continue
+        after = await served(agent, *more)
+        if not (waits or "Rollback" in body):
+            assert after == before
+        files = history[number] = body.get("Files") or history.get(body.get("Rollback"), files)
+        before = after
+    assert len(history) > 3
+
+
+async def needs_approval(agent: Guarded, files: dict[str, str], **more: Any) -> bool:
+    return bool((await agent.ok(PLAN, body={"Files": files} | more))["Unapproved"])
+
+
+async def test_masked_values_and_settings_count(agent: Guarded) -> None:
+    files = FOLDERS | {"pay/us.yaml": "a: 1", "pay/eu.yaml": "a: 1"}
+    await agent.ok(APPLY, body={"Files": files})
+    await report(agent, "eu", "prod")
+    override = {"Application": "pay", "Instance": "i", "Name": "a", "Value": "0"}
+    assert await needs_approval(agent, files, Set=[override])
+    for path, text, counts in [
+        ("pay/default.yaml", "a: 2", True),
+        ("_shared/prod.yaml", "a: 2", True),
+        ("pay/schema.json", "{}", True),
+        ("pay/eu.yaml", "b: 2", True),
+        ("registry.yaml", POLICY + "known_profiles_only: true", True),
+        ("registry.yaml", "rollout: {approval: [prod, us], bake: 1ms}", True),
+        ("registry.yaml", "rollout: {approval: true}", False),
+        ("pay/prod.yaml", "# why\na: 1", False),
+        ("pay/eu.yaml", "a: 2", False),
+        ("pay/dev/x.conf", "x", False),
+        ("_shared/dev.yaml", "b: 2", False),
+    ]:
+        assert await needs_approval(agent, files | {path: text}) == counts, (path, text)
+
+
+async def test_conditions_and_groups_count(agent: Guarded) -> None:
+    await agent.ok(APPLY, body={"Files": SPRING})
+    free = "dev", "!prod & !us & !live"
+    for condition in (*free, "db", "live", "eu & db", "!prod"):
+        files = SPRING | {"pay.yml": f"a: 0{ONLY_IF}'{condition}'\na: 0"}
+        assert await needs_approval(agent, files) == (condition not in free), condition
+
+
+async def test_a_reported_combination_counts_if_it_is_lost_or_not_compared(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = FOLDERS | {"registry.yaml": POLICY + "known_profiles_only: true"}
+    await agent.ok(APPLY, body={"Files": files | {"pay/eu.yaml": "a: 1"}})
+    await report(agent, "prod", "eu")
+    assert await needs_approval(agent, files)
+    monkeypatch.setattr(rolling, "_VARIANTS_MAX", 0)
+    assert await needs_approval(agent, files | {"pay/eu.yaml": "a: 2"})
+
+
+async def test_an_approved_edit_stays_paused_and_is_then_free_from_git(
+    agent: Guarded, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert "only to later releases" in str(await agent.ok(PLAN, body={"Files": FOLDERS}))
+    await agent.ok(APPLY, body={"Files": FOLDERS})
+    new = {"pay/prod.yaml": "a: 2", "pay/a.conf": "x"}
+    edit = {"Application": "pay", "Before": {"pay/prod.yaml": digest_of(b"a: 1"), "pay/a.conf": ""}}
+    await agent.ok(APPLY, body={"Files": new, "Edit": edit})
+    for verb in "pause", "resume", "pause":
+        await agent.ok(f"PUT release/{verb}/2")
+    await agent.run_command(await agent.token(key="config/:write"), "release approve", "2")
+    assert await agent.ok("GET appconfig/pay?profile=prod") == {"a": 1}
+    assert "It is paused until `registry release resume 2`" in capsys.readouterr().out
+    await agent.ok("PUT release/resume/2")
+    assert await agent.ok("GET appconfig/pay?profile=prod") == {"a": 2}
+    assert (await agent.ok(APPLY, body={"Files": FOLDERS | new}))["State"] == "applied"
