@@ -51,15 +51,18 @@ $(VENV)/.run: pyproject.toml $(PLUGINS) constraints.txt | $(BIN)/python
 	@touch $@
 
 $(VENV)/.test: $(VENV)/.run
-	$(EDITABLE) $(INSTALL) --editable '.[test,check]'
+	@echo "Installing the tools for the tests into $(VENV), once."
+	@$(EDITABLE) $(INSTALL) --editable '.[test,check]'
 	@touch $@
 
 $(VENV)/.docs: $(VENV)/.run
-	$(EDITABLE) $(INSTALL) --editable '.[docs]'
+	@echo "Installing the tools for the manual into $(VENV), once."
+	@$(EDITABLE) $(INSTALL) --editable '.[docs]'
 	@touch $@
 
 $(VENV)/.test-all: $(VENV)/.test $(VENV)/.docs
-	$(EDITABLE) $(INSTALL) --editable '.[test-all]'
+	@echo "Installing the tools for the slow tests into $(VENV), once."
+	@$(EDITABLE) $(INSTALL) --editable '.[test-all]'
 	@touch $@
 
 # An environment of its own, with the lowest version of each dependency.
@@ -81,10 +84,11 @@ dist: $(BIN)/python  ## build the wheels of the agent, the plugins and the clien
 	@PYTHONPATH=tests $(BIN)/python -m support.project.dist dist
 
 docs: $(VENV)/.docs  ## build the manual as a site, in build/docs/site
+	@echo "Building the manual..."
 	@PYTHONPATH=tests $(BIN)/python -m support.project.manual build/docs
 
 docs-serve: docs  ## read the manual on http://127.0.0.1:8000 (stop it with Ctrl-C)
-	$(BIN)/python -m http.server --bind 127.0.0.1 --directory build/docs/site $(DOCS_PORT)
+	@$(BIN)/python -u -m http.server --bind 127.0.0.1 --directory build/docs/site $(DOCS_PORT)
 
 test: $(VENV)/.test  ## the tests of every package and the recorded conversations; needs only Python
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not slow"
@@ -166,10 +170,11 @@ bench: $(VENV)/.run  ## speed beside a real Consul (VS=consul, else conda-forge'
 
 screenshots: $(VENV)/.test  ## pictures of every page in build/screenshots, and the documents' in examples/ui
 	$(BIN)/python -m pytest tests/browser/test_pages.py tests/browser/test_timeline.py \
-		tests/browser/test_applications.py
+		tests/browser/test_applications.py tests/browser/test_demo.py
 	mkdir -p examples/ui
 	cp build/screenshots/overview-light.png examples/ui/overview.png
-	cp build/screenshots/incident.png examples/ui/timeline.png
+	cp build/screenshots/demo-timeline.png examples/ui/timeline.png
+	cp build/screenshots/demo-overview.png examples/ui/demo.png
 	cp build/screenshots/service-light.png examples/ui/service.png
 	cp build/screenshots/edit-light.png examples/ui/keys.png
 	cp build/screenshots/rollout-light.png examples/ui/application.png

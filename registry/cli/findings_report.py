@@ -18,17 +18,18 @@ _WIDTH = 100
 
 class _Section(NamedTuple):
     title: str
+    counted: str  # follows a number in the summary
     style: str  # the parameters of an ANSI escape sequence
 
 
 #: In the order of the report: the most urgent is last, where a terminal leaves it in view.
 _SECTIONS = {
-    Verdict.WORKS: _Section("Works", "1;32"),
-    Verdict.TRANSLATED: _Section("Translated", "1;36"),
-    Verdict.NO_EFFECT: _Section("No effect", "1;33"),
-    Verdict.WARNING: _Section("Warnings", "1;33"),
-    Verdict.FAILS_HERE: _Section("Will fail on this host", "1;35"),
-    Verdict.FAILS: _Section("Will fail", "1;31"),
+    Verdict.WORKS: _Section("Works", "working", "1;32"),
+    Verdict.TRANSLATED: _Section("Translated", "translated", "1;36"),
+    Verdict.NO_EFFECT: _Section("No effect", "without effect", "1;33"),
+    Verdict.WARNING: _Section("Warnings", "with a warning", "1;33"),
+    Verdict.FAILS_HERE: _Section("Will fail on this host", "failing on this host", "1;35"),
+    Verdict.FAILS: _Section("Will fail", "failing", "1;31"),
 }
 
 
@@ -56,14 +57,12 @@ def print_report(findings: Sequence[Finding]) -> None:
     if not sys.stdout.isatty() and set(counts) in (set(), {Verdict.WORKS}, {Verdict.FAILS}):
         return
     in_order = sorted(findings, key=lambda each: file_and_line(each.place))
-    for verdict, (title, style) in _SECTIONS.items():
+    for verdict, (title, _, style) in _SECTIONS.items():
         if section := [each for each in in_order if each.verdict is verdict]:
             say_styled(f"{title}:", style)
             lines = _by_file(section) if verdict is Verdict.WORKS else _by_line(section)
             print(textwrap.indent("\n".join(lines), "  "), end="\n\n")
-    parts = [
-        f"{_SECTIONS[each].title.lower()} ({counts[each]})" for each in Verdict if counts[each]
-    ]
+    parts = [f"{counts[each]} {_SECTIONS[each].counted}" for each in Verdict if counts[each]]
     print("Summary:", ", ".join(parts) or "no keys and no definitions")
 
 

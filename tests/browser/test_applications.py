@@ -219,7 +219,7 @@ def test_rollouts_are_followed_paused_aborted_and_promoted(
 
     def bakes() -> bool:
         admin.put(f"/v1/agent/check/pass/service:{canary}")
-        return "Baking" in card.inner_text()
+        return "Watching" in card.inner_text()
 
     wait_until(bakes, card.inner_text)
     expect(row(card, canary)).to_contain_text("checks have passed")
@@ -233,7 +233,7 @@ def test_rollouts_are_followed_paused_aborted_and_promoted(
     expect(row(instances, canary)).to_contain_text(f"#{number} canary")
     expect(row(instances, canary)).to_contain_text("prod · applied")
     expect(row(instances, f"#{first} up to date")).to_have_count(4)
-    for verb, phase in ("Pause", "Paused"), ("Resume", "Baking"):
+    for verb, phase in ("Pause", "Paused"), ("Resume", "Watching"):
         press(card, verb)
         expect(card).to_contain_text(phase)
     admin.put(f"/v1/agent/check/fail/service:{canary}", {"note": "too many connections"})
@@ -243,6 +243,7 @@ def test_rollouts_are_followed_paused_aborted_and_promoted(
     expect(card).to_be_hidden()
     verdict = main.get_by_role("region", name="Last rollout")
     expect(verdict).to_contain_text(f"Release {number} was rolled back")
+    expect(main.get_by_role("button", name=f"Also roll back release {first}")).to_be_visible()
     expect(verdict.get_by_role("group", name="Step 1")).to_contain_text("too many connections")
     page.set_viewport_size(WIDE)
     inspect_page(page, "verdict", take_picture)

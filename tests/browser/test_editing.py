@@ -160,7 +160,7 @@ def test_one_edits_another_approves_and_the_instances_decide(
 
     press(ada, f"Copy release {first + 1} into a draft")
     expect(ada.get_by_role("textbox", name=path)).to_contain_text("GBP")
-    expect(ada.get_by_role("alert")).to_contain_text(f"Release {first + 1} made the same change")
+    expect(ada.get_by_role("alert")).to_contain_text(f"includes changes of release {first + 1}")
     propose("USD")
     submit(ada, "Sell in dollars", "Submit for approval")
     press(bob, "Review")

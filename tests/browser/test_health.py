@@ -90,7 +90,7 @@ def test_a_failure_of_30_seconds_is_found_afterwards(page: Page, site: Site) -> 
     site.report("payments", "n1", "passing")
 
     expect(page.get_by_role("heading", level=1)).to_have_text("All is well")
-    recovered = rows(page, "Recovered in the last hour")
+    recovered = rows(page, "Recently recovered")
     expect(recovered).to_contain_text("5 minutes ago")
     expect(recovered).to_contain_text("Critical for 30 seconds")
     recovered.get_by_role("link").click()

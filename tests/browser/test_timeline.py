@@ -125,7 +125,6 @@ def test_a_failure_is_shown_with_the_change_before_it(
     page.evaluate("document.activeElement.blur()")
     failure.hover()
     expect(axis.locator(".mark.bad.pointed")).to_be_visible()
-    take_picture(page.get_by_role("main"), "incident")
     for scheme in "light", "dark":
         page.emulate_media(color_scheme=scheme)
         take_picture(page, f"incident-{scheme}")
@@ -213,7 +212,9 @@ def test_an_unknown_kind_is_shown_by_its_fields(page: Page) -> None:
     body = {"Entries": [entry], "More": False, "Recording": True}
     page.route("**/v1/timeline?*", lambda route: route.fulfill(json=body))
     page.goto("timeline")
-    expect(lines(page)).to_contain_text([re.compile(r"cart\s+deployment promoted\s+v2\s+by Maria")])
+    expect(lines(page)).to_contain_text(
+        [re.compile(r"cart\s+deployment rolled out\s+v2\s+by Maria")]
+    )
     expect(page.get_by_role("img", name="time axis")).to_contain_text("deployment")
 
 

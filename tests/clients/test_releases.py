@@ -267,7 +267,9 @@ class Fleet(NamedTuple):
 
     def completes(self, change: dict[str, str], serving_min: int) -> None:
         good = self.roll_out(change, serving_min, Bake="200ms", Grace="1h")
-        assert f"{self.size} of {self.size} instances ran it and passed" in good["Reason"], good
+        assert (
+            f"{self.size} of {self.size} instances ran the release and passed" in good["Reason"]
+        ), good
         self.wait(lambda: self.has(7), "the new release")
 
 

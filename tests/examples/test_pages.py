@@ -47,8 +47,13 @@ def test_the_commands_of_the_readme_that_are_not_typed() -> None:
     typed = "\n".join(step.command for step in steps(text))
     named = re.findall(r"(?m)^\$ (.*?)(?: +#.*)?$", text)
     named += re.findall(r"`((?:make|registry|pip|curl) [^`]*)`", text)
-    # One would run this test, and the other installs packages.
-    assert [each for each in named if each not in typed] == ["make test", "make docs-serve"]
+    # The first would run this test, and the last installs packages. test_guide.py has the plugin.
+    plugin = ["registry agent -dev -plugin-dir=my-plugins", "registry kv put ports/web http"]
+    assert [each for each in named if each not in typed] == [
+        "make test",
+        *plugin,
+        "make docs-serve",
+    ]
 
 
 def test_the_first_application_has_fewer_than_ten_lines() -> None:

@@ -212,7 +212,7 @@ def start_rollout(shop: Shop, command: str, cluster: AgentCluster, kills: bool) 
     instance.suspend()
     try:
         shop.reader.type(command)
-        shop.reader.wait_for(["Step 1 of 2, 1 instance so far: waiting for checks to pass"])
+        shop.reader.wait_for(["Step 1 of 2: adding instances … (now on 1 instance)"])
         cluster.leader().kill()
     finally:
         instance.resume()

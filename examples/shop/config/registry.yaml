@@ -1,4 +1,4 @@
-# Short times, to watch a rollout. A real service bakes for minutes, and needs none of this.
+# Short times for the demo: `bake` is how long each step is watched. A real service needs none of this.
 rollout:
   steps: ["id:pricing-8001", all]
   bake: 5s

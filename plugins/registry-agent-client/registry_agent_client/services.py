@@ -223,6 +223,7 @@ class Registration:
         if output and output != self._output:
             logger.warning("%s: service=%s", output, self.service.id, exc_info=failure)
         self._output = output
+        output += "; see its log" if failure else ""
         return {"Status": "critical" if output else "passing", "Output": output}
 
     async def _register(self, status: str) -> None:

@@ -143,7 +143,9 @@ async def test_heartbeats_carry_the_result_of_the_check(
         answers["healthy"] = True
         await until(lambda: status_of(agent, name) == "passing")
         answers.clear()
-        await until(lambda: output().endswith("the application's check raised KeyError"))
+        await until(
+            lambda: output().endswith("the application's check raised KeyError; see its log")
+        )
         assert status_of(agent, name) == "critical"
     assert status_of(agent, name) is None
 

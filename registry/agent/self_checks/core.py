@@ -111,11 +111,15 @@ async def restart(agent: AgentFacade) -> list[Finding]:
         await asyncio.to_thread(agent.validate_files)
     except ConfigError as error:
         # Only the places, because a reason may quote a secret.
-        places = dict.fromkeys(each.field or each.file or "its files" for each in error.errors)
+        places = dict.fromkeys(
+            " in ".join(filter(None, (each.field, each.file))) or "its files"
+            for each in error.errors
+        )
         finding = Finding(
             severity="warning",
             text=f"{agent.node_name} would fail to restart, because of {', '.join(places)}.",
-            remedy="Keep it running, and fix what `registry validate` reports on its host.",
+            remedy="Keep it running, and fix that. For the reason, run `registry validate PATH...` "
+            "on its host, with its configuration files and directories.",
         )
         return [finding]
     return []

@@ -211,7 +211,7 @@ def _print_report(report: Report, rows_max: int | None) -> None:
         (overrides.TITLE, list(map(overrides.row, report.overrides))),
         ("Nodes in maintenance", list(map(_node_row, report.nodes_in_maintenance))),
         ("Services in maintenance", list(map(service_row, report.services_in_maintenance))),
-        ("Recovered in the last hour", recovered),
+        ("Recently recovered", recovered),
     ):
         screen.say_section(title, rows, rows_max)
 

@@ -33,6 +33,9 @@ PAGE_MAX = 500
 #: How long a request of `-follow` blocks. The loss of the leader shows only when it ends.
 WAIT_S = 15
 
+_NEW_CHECK = "added (critical until its first result)"
+_AT_ONCE = timedelta(seconds=10)
+
 _FILTERS = ("service", "node", "prefix", "kind")
 
 _STYLES = {
@@ -44,7 +47,8 @@ _STYLES = {
 #: What follows the name of a release. Any other action follows "was".
 _OF_RELEASES = {
     "running": "began its rollout",
-    "step": "advanced",
+    "step": "is rolling out",
+    "promoted": "was rolled out",
     "held": "is held",
     "aborted": "was rolled back",
 }
@@ -91,7 +95,7 @@ def timeline(call: Invocation) -> None:
         reader.print_json({"Entries": entries, "More": has_more})
         return
     show = _print_json_line if call.wants_json else _print_entry
-    for entry in entries:
+    for entry in entries if call.wants_json else fold_new_checks(entries):
         show(entry)
     reader.warn_of_limits()
     if not call["follow"]:
@@ -172,6 +176,22 @@ def _follow(
         index = 0 if page["More"] or answer.index < index else answer.index
 
 
+def fold_new_checks(entries: list[Any]) -> list[Any]:
+    """Make one entry of the two of a new check that passes at once."""
+    folded, new = dict(enumerate(entries)), dict[object, int]()
+    for at, entry in enumerate(entries):
+        check = entry.get("Node"), entry.get("CheckID")
+        first = new.pop(check, None)
+        if _action(entry) == _NEW_CHECK:
+            new[check] = at
+        elif first is not None and entry["Action"] == "passing":
+            added, passed = (datetime.fromisoformat(entries[it]["Time"]) for it in (first, at))
+            if passed - added <= _AT_ONCE:
+                del folded[first]
+                folded[at] = entry | {"Action": "added and passing", "Previous": ""}
+    return list(folded.values())
+
+
 def _print_json_line(entry: Any) -> None:
     print(json.dumps(entry))
 
@@ -185,7 +205,7 @@ def _print_entry(entry: Any) -> None:
 def _action(entry: Any) -> str:
     action: str = entry.get("Action", "")
     is_new = action == "critical" and not (entry.get("Previous") or entry.get("Output"))
-    return "added (critical until its first result)" if is_new else action
+    return _NEW_CHECK if is_new else action
 
 
 def describe(entry: Any) -> str:

@@ -21,6 +21,8 @@ from registry.cli.release import rollouts
 from registry.cli.release.directory import MANIFEST, Directory
 from registry.cli.release.plans import names_text, print_plan, warn
 from registry.cli.release.rollouts import release_number
+from registry.client import ApiError
+from registry.errors import InvalidInput
 from registry.values.goflags import Flag, switch
 
 #: The exit status of a plan with changes. Errors have 1, as in all commands.
@@ -87,7 +89,11 @@ def plan(call: Invocation) -> int:
     if call.wants_json:
         print_json(found)
     _review(call, found, lists_all_files=True)
-    return HAS_CHANGES if found["Changed"] or found["Aborts"] else 0
+    if not (found["Changed"] or found["Aborts"]):
+        return 0
+    if not call.wants_json:
+        print(f"To refuse it if another release comes first, apply it with -base={found['Base']}")
+    return HAS_CHANGES
 
 
 @command(
@@ -112,7 +118,10 @@ def apply(call: Invocation) -> int:
     _review(call, found)
     if found["Changed"] and "base" in call.flags.given and not call["base"]:  # a script found none
         raise CommandError("Error! There are changes, but -base is empty: pass that of a new plan")
-    return _apply(call, {**body, "Base": call["base"] or found["Base"]}, found)
+    status = _apply(call, {**body, "Base": call["base"] or found["Base"]}, found)
+    if status == rollouts.ABORTED and not call.wants_json:
+        print("Revert these changes in your files, or fix the cause and apply them with -retry.")
+    return status
 
 
 @command(
@@ -210,7 +219,12 @@ def _common(call: Invocation, default_message: str) -> dict[str, Any]:
 
 def _send(call: Invocation, action: str, body: dict[str, Any]) -> Any:
     with fails_as(f"Error! Failed to {action} the release"):
-        return call.client.put(f"/v1/release/{action}", json_body=body).json()
+        try:
+            return call.client.put(f"/v1/release/{action}", json_body=body).json()
+        except ApiError as error:
+            if error.status == 400:  # a mistake in the files is no "unexpected response"
+                raise InvalidInput(screen.plain(error.text)) from error
+            raise
 
 
 def _plan_directory(call: Invocation, fields: dict[str, Any]) -> tuple[dict[str, Any], Any]:
@@ -254,7 +268,9 @@ def _apply(call: Invocation, body: dict[str, Any], found: Any) -> int:
     if call.wants_json:
         print_json(release)
     elif release:
-        print(f"Success! Release {release['Number']} has changed {names_text(release['Changed'])}")
+        print(
+            f"Success! Release {release['Number']} was applied to {names_text(release['Changed'])}"
+        )
     elif found["Aborts"]:
         print("Success! The rollout is aborted")
     return 0

@@ -38,7 +38,7 @@ def print_plan(plan: Any, *, lists_all_files: bool) -> None:
         return
     if plan["Changed"] or plan["Aborts"]:
         changed = names_text(plan["Changed"]) or "nothing else"
-        print(f"This plan changes {changed} (-base={plan['Base']}).")
+        print(f"This plan changes {changed}.")
     elif not plan["Running"]:
         print("No changes.")
 

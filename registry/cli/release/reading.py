@@ -169,7 +169,7 @@ def status(call: Invocation) -> None:
             if not call.client.get("/v1/release/applications", {"app": app}).json():
                 raise CommandError(f"There is no configuration for {screen.plain(app)}")
     current = found["Release"]
-    screen.say(f"{app} has release {current}." if current else f"{app} has no release.")
+    screen.say(f"{app} is on release {current}." if current else f"{app} has no release.")
     if rollout := found.get("Rollout"):
         screen.say(
             f"Release {rollout['Release']} is being rolled out. {rollouts.progress_text(rollout)}"

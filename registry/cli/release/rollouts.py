@@ -35,9 +35,9 @@ _WAIT_S: Final = 60
 _OUTAGE_S: Final = 300
 _NAMES_MAX: Final = 10
 _PHASES: Final = {
-    "starting": "waiting for checks to pass",
+    "starting": "adding instances and waiting for their checks",
     "baking": "watching health",
-    "confirming": "waiting for checks to pass once more",
+    "confirming": "waiting for a final result of each check",
 }
 
 
@@ -94,7 +94,7 @@ def progress_text(rollout: Any) -> str:
         return f"{step} is paused until `registry release resume {number}`"
     if rollout["Held"]:
         return f"{step} is held: {rollout['Held']}"
-    text = f"{step}, {screen.counted(rollout['Taken'], 'instance')} so far: {_PHASES[phase]}"
+    text = f"{step}: {_PHASES[phase]} (now on {screen.counted(rollout['Taken'], 'instance')})"
     if failing := [
         each for each in rollout["Instances"] if each["Health"] in ("warning", "critical")
     ]:
@@ -173,7 +173,7 @@ def _evidence(instance: Any) -> str:
     if instance["Follows"] and not instance["Running"]:
         return "did not report the release"
     checks = "its checks passed" if instance["Ready"] else "its checks had not passed yet"
-    what = "ran the release" if instance["Running"] else "was monitored for health only"
+    what = "ran the release" if instance["Running"] else "was watched for health only"
     return f"{what}; {checks if instance['HasChecks'] else 'it has no check'}"
 
 

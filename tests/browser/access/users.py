@@ -49,7 +49,7 @@ def visit(page: Page, address: str) -> None:
 
 
 def rewrite(page: Page, label: str, text: str) -> None:
-    """Replace an editor's text. Typing over coloured text makes Chromium try an inline style."""
+    """Replace an editor's text."""
     editor = page.get_by_role("textbox", name=label)
     editor.press("Control+a")
     editor.press("Backspace")

@@ -156,7 +156,7 @@ def main(folder: str) -> None:
         site = build(Path(folder))
     except ManualError as error:
         sys.exit(str(error))
-    print(f"The manual is in {site}. To read it: make docs-serve")
+    print(f"The manual is in {site}.")
 
 
 if __name__ == "__main__":

@@ -417,4 +417,6 @@ async def test_a_dev_agent_warns_of_files_that_it_could_not_reload() -> None:
         for key, warns in ("prot", True), ("port", False):
             agent.write_config("cache.json", {"service": {"name": "cache", key: 1}})
             await agent.http.put("/v1/agent/reload")
-            assert ("fail to restart" in (await agent.http.get(f"/v1/{PATH}")).text) == warns
+            text = (await agent.http.get(f"/v1/{PATH}")).text
+            assert ("fail to restart" in text) == warns
+            assert bool(re.search(r"service\.prot in \S*cache\.json:\d", text)) == warns

@@ -574,3 +574,20 @@ def test_an_agent_without_digests_is_named(cli: RunCommand, stub: Stub) -> None:
     for path in ("internal/ui/instances", "health/state/any", "agent/members"):
         stub.answer(f"GET /v1/{path}", [])
     assert "without digests; upgrade it, or ask an upgraded server" in cli("status").out
+
+
+@pytest.mark.parametrize(
+    ("result", "expected"),
+    [
+        ({}, ["added and passing"]),
+        ({"Action": "warning"}, ["critical", "warning"]),
+        ({"Time": "2025-01-31T10:05:00Z"}, ["critical", "passing"]),
+        ({"Node": "b"}, ["critical", "passing"]),
+    ],
+)
+def test_a_new_check_that_passes_at_once_has_one_line(
+    result: dict[str, str], expected: list[str]
+) -> None:
+    new = {"Node": "a", "CheckID": "web", "Action": "critical", "Time": "2025-01-31T10:00:00Z"}
+    entries = [new, new | {"Action": "passing", "Previous": "critical"} | result]
+    assert [each["Action"] for each in timeline.fold_new_checks(entries)] == expected

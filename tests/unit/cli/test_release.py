@@ -132,8 +132,16 @@ def test_an_empty_base_allows_no_change(registry: RunCommand) -> None:
     apply = ("release", "apply", "config", "-m", "first")
     refused = registry(*apply, "-base=")
     assert (refused.status, "-base is empty" in refused.err) == (1, True)
-    assert "Success!" in registry(*apply).out
+    assert "This plan changes till.\nSuccess!" in registry(*apply).out
     assert registry(*apply, "-base=") == (0, "No changes.\n", "")
+
+
+def test_a_missing_space_in_yaml_is_named(registry: RunCommand) -> None:
+    directory({"typo/default.yaml": "currency:USD"})
+    assert registry("release", "plan", "config").err.startswith(
+        "Error! Failed to plan the release: typo/default.yaml: it is not a mapping of names to "
+        "values: write `name: value`, with a space after the colon"
+    )
 
 
 def test_plan_apply_and_rollback(registry: RunCommand) -> None:
@@ -241,7 +249,7 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
             wait_until(lambda: reported() == first + 2, "the report of the canary")
             wait_until(lambda: Path("pool").read_text() == "3\n", "the program with the canary")
             status = registry("release", "status", "tried").out
-            assert ("1 instance so far: w" in status, "tried (canary)" in status) == (True, True)
+            assert ("(now on 1 instance)" in status, "tried (canary)" in status) == (True, True)
             assert registry("release", "pause", str(first + 2)).status == 0
             assert apply(3).status == 4
             assert " paused " in registry("release", "list", "-app=tried").out

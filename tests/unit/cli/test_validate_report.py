@@ -53,7 +53,7 @@ def test_each_key_and_definition_has_a_verdict_and_a_place(cli: RunCommand) -> N
         "  d/b.json:1  service name 'a_b' may not be found in DNS: some resolvers refuse characters"
         " other than letters, digits and dashes",
         "",
-        "Summary: works (5), translated (1), no effect (1), warnings (1)",
+        "Summary: 5 working, 1 translated, 1 without effect, 1 with a warning",
         "Configuration is valid!",
     ]
     assert cli("validate", "-quiet", "d") == (0, "", "")
@@ -84,7 +84,7 @@ def test_a_broken_rule_does_not_hide_the_other_findings(cli: RunCommand, directo
         'protocol = 9\ncheck { id = "c" args = ["x"] interval = "1s" }'
     )
     out = cli("validate", "d").out
-    assert out.endswith("translated (1), no effect (1), warnings (1), will fail (2)\n")
+    assert out.endswith("1 translated, 1 without effect, 1 with a warning, 2 failing\n")
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ def test_what_this_host_lacks_is_named_but_valid(
     (tmp_path / "a.json").write_text(json.dumps(AGENT | keys))
     done = cli("validate", "a.json")
     assert (done.status, done.err) == (0, "")
-    assert done.out.endswith(f"will fail on this host ({named})\nConfiguration is valid!\n")
+    assert done.out.endswith(f"{named} failing on this host\nConfiguration is valid!\n")
     assert done.out.partition("Will fail on this host:")[2].count("a.json:1") == named
 
 
@@ -168,7 +168,7 @@ def test_a_watch_with_an_invalid_filter_has_no_effect(
     (tmp_path / "w.json").write_text(json.dumps({"watches": watches}, indent=1))
     report = cli("validate", "w.json").out
     assert f'w.json:10  watch checks: invalid filter "{text}"' in report
-    assert "Summary: works (1), no effect (1)\n" in report
+    assert "Summary: 1 working, 1 without effect\n" in report
 
 
 def test_an_https_port_without_a_certificate_is_reported(cli: RunCommand, tmp_path: Path) -> None:

@@ -82,7 +82,9 @@ def parse(data: bytes, format: str, dialect: str = "") -> list[Document]:
         trees = _READERS[format](_decoded(data, format), dialect)
         validate_value(*trees)
     if not all(each is None or isinstance(bare(each), dict) for each in trees):
-        raise InvalidInput(f"it is not a mapping of names to values. {SERVE_WHOLE}")
+        is_typo = format == "yaml" and any(isinstance(it, str) and ":" in it for it in trees)
+        advice = ": write `name: value`, with a space after the colon" if is_typo else ""
+        raise InvalidInput(f"it is not a mapping of names to values{advice}. {SERVE_WHOLE}")
     return [Document(format, dialect, each) for each in [*filter(None, map(bare, trees))] or [{}]]
 
 

@@ -119,7 +119,7 @@ class _Merger:
                 yield f"{file.path} is not a schema: {error}"
             else:
                 is_complete = self._case.app != SHARED
-                yield from (f"{file.path} is violated: {each}" for each in found if is_complete)
+                yield from (f"does not match {file.path}: {each}" for each in found if is_complete)
 
     def problems(self, revisions: Revisions, scope: Scope) -> list[str]:
         configuration, errors = self.attempt(revisions, scope)

@@ -279,7 +279,7 @@ class _Planner:
         else:
             self._plan.errors.append(
                 f"this would undo {edit}: commit the patch from the Files tab of {app}, "
-                f"or discard its edits and overrides with -drop-overrides -app={app}"
+                f"or discard its edits (and any overrides) with -drop-overrides -app={app}"
             )
 
     async def _take_edit(self, edit: Edit) -> None:
@@ -392,7 +392,7 @@ class _Planner:
         apps, draft.was_published = only or release.applications, release.is_published
         validate_rollback(self._writer if shown.keys() >= set(apps) else self._permissions, apps)
         if not (release.is_published or self._proposal.is_retry):
-            raise InvalidInput(f"release {number} was never promoted: use -retry to try it again")
+            raise InvalidInput(f"release {number} was never rolled out: use -retry to try it again")
         draft.load(apps, reader)
         draft.former_ids = served_at(current_until(number, set(apps), reader), reader)
         formers = {app: get_revision(reader, release.revisions[app]) for app in apps}

@@ -226,7 +226,7 @@ def _begin_phase(tx: Transaction, rollout: Rollout) -> Rollout:
         return rollout
     for owner in rollout.owners:
         open_rollout(tx, owner)
-    note_rollout(tx, rollout.number, "step", "released to all instances; monitoring their health")
+    note_rollout(tx, rollout.number, "step", "released to all instances; watching their health")
     return replace(rollout, is_open=True)
 
 

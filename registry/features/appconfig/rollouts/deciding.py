@@ -109,7 +109,7 @@ def decide(
     for group in groups:
         found = _assess(group, terms[group.sample.app], watch, rollout.is_open)
         if found.failure:
-            return Verdict(False, f"in step {rollout.step + 1}, {found.failure}", group.sample.app)
+            return Verdict(False, f"{found.failure}, in step {rollout.step + 1}", group.sample.app)
         if found.is_waiting:
             waiting.add(fold(group.sample.service))
     if judgement.verdict == "fail":
@@ -232,7 +232,7 @@ def _harm_to_others(rollout: Rollout, groups: Sequence[Group]) -> Verdict | None
         standing = sum(group.tried for group in own) + sum(it.health == PASSING for it in others)
         if fallen and fallen >= standing:
             text = f"{fallen} of {fallen + standing} instances failed before it reached them"
-            return Verdict(False, f"in step {rollout.step + 1}, {text}", app)
+            return Verdict(False, f"{text}, in step {rollout.step + 1}", app)
     return None
 
 
@@ -318,8 +318,10 @@ def _success(rollout: Rollout, trials: Sequence[Trial]) -> str:
     good = [each.instance for each in present if each.is_ready and not each.failures]
     checked = [each for each in good if each.has_checks]
     counts = {
-        "ran it and passed all checks": sum(it.follows and it.is_attested for it in checked),
-        "ran it and stayed healthy in the catalog": sum(
+        "ran the release and passed all checks": sum(
+            it.follows and it.is_attested for it in checked
+        ),
+        "ran the release and stayed healthy in the catalog": sum(
             it.follows and not it.is_attested for it in checked
         ),
         "stayed healthy, but reported no release": sum(not it.follows for it in checked),
@@ -327,7 +329,7 @@ def _success(rollout: Rollout, trials: Sequence[Trial]) -> str:
         "failed, which is within the tolerance": len(present) - len(good),
     }
     found = "; ".join(f"{_some(count, present)} {text}" for text, count in counts.items() if count)
-    return f"{found} (watched for {duration_text(rollout.bake_ms)})"
+    return f"{found} (watched for {duration_text(rollout.bake_ms)} per step)"
 
 
 def _some(count: int, trials: Sequence[Trial]) -> str:

@@ -39,7 +39,7 @@ from registry.features.appconfig.rollouts.storage import (
     running_rollout,
     trials_of,
 )
-from registry.features.appconfig.store.releases import get_release
+from registry.features.appconfig.store.releases import ABORTED, PROMOTED, get_release
 from registry.features.appconfig.store.reports import reports_topic
 from registry.runtime.tasks import is_set_within, task_group
 from registry.runtime.wall_clock import now_ms
@@ -114,9 +114,8 @@ class _Attendant:
         renewals.expect(())
         if (release := get_release(machine.reader, self._number)) is not None:
             self._server.recorder.count("release.rollouts", result=release.state)
-            logger.info(
-                "rollout %s: release=%d reason=%r", release.state, self._number, release.reason
-            )
+            result = {PROMOTED: "rolled out", ABORTED: "rolled back"}.get(release.state, "ended")
+            logger.info("release %s: release=%d reason=%r", result, self._number, release.reason)
 
     async def _sleep(self, changed: asyncio.Event) -> None:
         due_ms, began_ms = self._watch.due_ms, _monotonic_ms()

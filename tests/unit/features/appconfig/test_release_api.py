@@ -104,7 +104,7 @@ async def test_a_refused_release_writes_nothing(agent: Guarded) -> None:
         (own, {"Rollback": 1}, 403, "denied"),
         (own, {"Rollback": 9}, 404, "release 9 is not stored"),
         (ROOT, with_files(body(web={"a": "${b}"}), REFERENCES), 400, "which does not exist"),
-        (ROOT, with_files(body(web={"a": "x"}), schema), 400, "is violated"),
+        (ROOT, with_files(body(web={"a": "x"}), schema), 400, "does not match"),
         (ROOT, body(web={"a": 1, "keys": {"tls": "k"}}), 400, "secrets.prefixes"),
         (ROOT, setting("keys.tls", "k"), 400, "use -secret"),
         (ROOT, setting("a", "{", Type="json"), 400, "not JSON"),

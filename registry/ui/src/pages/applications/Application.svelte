@@ -101,7 +101,7 @@
     {#if isReadable && tab !== "files"}<a class="button" href={router.to("applications", name, { tab: "files", profile })}><Icon name="edit" size={16} />{t("edit")}</a>{/if}
     {#if previous}
       <button class="button" {@attach guard(rollbackDenial([previous.app]))} onclick={(event) => event.detail < 2 && attempt(() => undo(previous))}>
-        <Icon name="history" size={16} />{t("rollBackTo", { number: String(previous.release.Number) })}
+        <Icon name="history" size={16} />{newest?.State === "aborted" && !newest.RollbackOf ? t("rollBackToo", { number: String(served) }) : t("rollBackTo", { number: String(previous.release.Number) })}
       </button>
     {/if}
   </span>

@@ -11,7 +11,7 @@
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
   import { NO_PROFILE, profileName, profileOf, profileQuery, profilesOf } from "./fleet";
-  import { digestOf, exactly, settingsOf, textOf, type Application, type Setting, type Status } from "./releases";
+  import { digestOf, exactly, settingsOf, SHARED, textOf, type Application, type Setting, type Status } from "./releases";
   import { t } from "./words";
 
   /** The merged configuration. It loads again when `version` changes. Secrets stay on the servers. */
@@ -138,6 +138,10 @@
           <div>
             <p class="faint small"><code>{row.name}</code> {t("setBy")} <code>{row.Key}</code></p>
             {#if row.Masked}<p>{t("secretAbout")}</p>{:else}<pre>{whole}</pre>{/if}
+            {#if app.Release && !row.isOverride && !row.Masked}
+              {@const owner = row.Key.startsWith(`${SHARED}/`) ? SHARED : app.Name}
+              <a href={router.to("applications", owner, { tab: "files", profile, file: row.Key })}>{t("editFile")}</a>
+            {/if}
           </div>
           {#if !row.Masked}<Copy text={whole} />{/if}
         </div>

@@ -95,12 +95,15 @@ const notesOf = (service: ServiceState): string[] => [
 
 export const planned = (triage: Triage): Trouble[] => [...triage.ServicesInMaintenance.map(ofService), ...triage.NodesInMaintenance.map(ofNode)];
 
+/** The id of a check usually names its instance. */
+const placeOf = ({ CheckID, Node, IsOfNode }: CheckState) => (IsOfNode ? Node : `${CheckID.replace(/^(service|lease):/, "")} · ${Node}`);
+
 export function recovered({ RecoveredNodes, RecoveredServices }: Triage): Trouble[] {
   const withRecovery = (trouble: Trouble, check: CheckState): Trouble => ({
     ...trouble,
     tone: "passing",
     since: check.Since,
-    lines: [{ id: "", name: trouble.icon === "nodes" ? check.Name : check.Node, text: catalogText("downtime", { time: duration(check.DowntimeS ?? 0) }) }],
+    lines: [{ id: "", name: trouble.icon === "nodes" ? check.Name : placeOf(check), text: catalogText("downtime", { time: duration(check.DowntimeS ?? 0) }) }],
   });
   return [
     ...RecoveredServices.map((each) => withRecovery(ofService(each), each.Recovery!)),

@@ -8,7 +8,7 @@
   const { entry, isBrief = false }: { entry: Entry; isBrief?: boolean } = $props();
 
   const subject = $derived(subjectOf(entry));
-  const parts = $derived(subject.address ? [entry.ServiceID, entry.Name || entry.CheckID].filter((each) => each && each !== subject.name) : []);
+  const parts = $derived(subject.address ? [entry.ServiceID, entry.Name || entry.CheckID].filter((each) => each && each !== subject.name && !/^release \d+$/.test(each)) : []);
   const { Description, AccessorID } = $derived(entry.Author ?? {});
   const place = $derived(placeOf(entry.Author ?? {}));
 </script>

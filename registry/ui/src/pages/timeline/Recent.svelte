@@ -1,10 +1,11 @@
 <script lang="ts">
   import { agent } from "../../lib/agent.svelte";
+  import { grouped } from "../../lib/groups";
   import { router } from "../../lib/router.svelte";
   import Ago from "../../parts/Ago.svelte";
   import Details from "./Details.svelte";
   import { DAY_MS } from "./durations";
-  import { nameOf, namesOf, rowsOf, summaryOf, timeOf } from "./entries";
+  import { nameOf, namesOf, rowsOf, subjectOf, summaryOf, timeOf, type Row } from "./entries";
   import { Feed } from "./feed.svelte";
   import Problem from "./Problem.svelte";
   import Sign from "./Sign.svelte";
@@ -12,16 +13,19 @@
 
   /** The latest entries, for the overview. Keys and releases have their own places, so other changes cannot push them out. */
   const ROWS_MAX = 4;
+  const byAge = (a: Row, b: Row) => a.last.Index - b.last.Index;
 
   const edits = new Feed(() => ({ rangeMs: DAY_MS, kind: "key,release" }), { limit: 200 });
   const all = new Feed(() => ({ rangeMs: DAY_MS }), { limit: 200 });
 
-  const rows = $derived(
-    [edits.entries.filter((entry) => entry.Action !== "step"), all.entries.filter((entry) => entry.Kind !== "key" && entry.Kind !== "release")]
-      .flatMap((entries) => rowsOf(entries).slice(-ROWS_MAX))
-      .sort((a, b) => a.last.Index - b.last.Index)
-      .reverse(),
-  );
+  /** Each release has one row, with its latest state. */
+  const releases = $derived(grouped(edits.entries.filter((entry) => entry.Kind === "release" && entry.Action !== "step"), (entry) => subjectOf(entry).name));
+  const groups = $derived([
+    [...releases.values()].flatMap((own) => rowsOf(own.slice(-1))).sort(byAge),
+    rowsOf(edits.entries.filter((entry) => entry.Kind === "key")),
+    rowsOf(all.entries.filter((entry) => entry.Kind !== "key" && entry.Kind !== "release")),
+  ]);
+  const rows = $derived(groups.flatMap((each) => each.slice(-ROWS_MAX)).sort(byAge).reverse());
 </script>
 
 {#if agent.timeline !== "off"}
@@ -45,6 +49,7 @@
           </li>
         {/each}
       </ol>
+      {#if groups.some((each) => each.length > ROWS_MAX)}<p class="inside faint small">{t("selection", { n: ROWS_MAX })}</p>{/if}
     {:else if all.isReady && all.isRecording}
       <p class="inside faint">{t("none", { time: t("hours", { n: 24 }) })}</p>
     {/if}

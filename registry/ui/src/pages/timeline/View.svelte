@@ -6,7 +6,8 @@
   import { duration } from "./durations";
   import { rowsOf, timeOf } from "./entries";
   import type { Feed } from "./feed.svelte";
-  import { lanesOf } from "./lanes";
+  import { parameter } from "./filter";
+  import { filledMs, lanesOf } from "./lanes";
   import Line from "./Line.svelte";
   import Problem from "./Problem.svelte";
   import { t } from "./words";
@@ -25,10 +26,12 @@
   const filter = $derived(feed.filter());
   // The clock of the leader may be ahead of this one.
   const toMs = $derived(filter.untilMs ?? Math.max(nowMs, ...feed.entries.slice(-1).map(timeOf)));
-  const fromMs = $derived(toMs - filter.rangeMs);
   const rows = $derived(rowsOf(feed.entries).reverse());
   // The end of an earlier failure may be among the entries that are not loaded.
   const earlier = $derived(feed.cutAtMs ? [] : feed.earlier);
+  // Unless the user has chosen a range, the axis leaves out its empty beginning.
+  const isWhole = $derived(parameter("since") || filter.untilMs || feed.cutAtMs);
+  const fromMs = $derived(toMs - Math.min(filter.rangeMs, isWhole ? Infinity : filledMs(feed.entries, feed.failing, toMs)));
   const lanes = $derived(lanesOf(rows.toReversed(), earlier, feed.failing, fromMs, toMs, !!filter.service));
   const hidesAuthors = $derived(agent.accessControl !== "off" && feed.entries.some((entry) => entry.Action === "written" && !entry.Author));
 

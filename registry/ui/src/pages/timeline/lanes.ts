@@ -82,6 +82,12 @@ function joined(spans: Span[], stepMs: number): Span[] {
   return found;
 }
 
+/** How far an axis must reach back to show all entries and failures, with a margin. */
+export function filledMs(entries: Entry[], failing: Failing[], toMs: number): number {
+  const firstMs = Math.min(...entries.map(timeOf), ...spansOf(entries, failing).map((span) => span.fromMs));
+  return Math.max(1000, 1.05 * (toMs - firstMs));
+}
+
 /** With `byInstance`, each instance has a lane, otherwise each service. `earlier` entries tell what failed at `fromMs`. */
 export function lanesOf(rows: Row[], earlier: Entry[], failing: Failing[], fromMs: number, toMs: number, byInstance: boolean): Lane[] {
   const stepMs = (toMs - fromMs) / STEPS;
@@ -117,7 +123,7 @@ export function lanesOf(rows: Row[], earlier: Entry[], failing: Failing[], fromM
   return lanes;
 }
 
-const TICKS_MIN = [1, 2, 5, 10, 15, 30, 60, 120, 240, 360, 720, 1440, 2880, 4320];
+const TICKS_MIN = [1 / 60, 1 / 12, 1 / 4, 1, 2, 5, 10, 15, 30, 60, 120, 240, 360, 720, 1440, 2880, 4320];
 
 /** At most `count` round local times in the range, with their labels. */
 export function ticksOf(fromMs: number, toMs: number, count: number): { ms: number; label: string }[] {
@@ -125,7 +131,7 @@ export function ticksOf(fromMs: number, toMs: number, count: number): { ms: numb
   const zoneMs = new Date(toMs).getTimezoneOffset() * MINUTE_MS;
   const ticks = [];
   for (let ms = Math.ceil((fromMs - zoneMs) / stepMs) * stepMs + zoneMs; ms <= toMs; ms += stepMs) {
-    ticks.push({ ms, label: (ms - zoneMs) % DAY_MS ? clock(ms).slice(0, -3) : day(ms) });
+    ticks.push({ ms, label: (ms - zoneMs) % DAY_MS ? clock(ms).slice(0, stepMs < MINUTE_MS ? undefined : -3) : day(ms) });
   }
   return ticks;
 }

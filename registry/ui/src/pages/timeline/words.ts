@@ -5,6 +5,7 @@ export const t = words(
     title: "Timeline",
     about: "What changed, when, and who changed it",
     recent: "Recent changes",
+    selection: "Only the latest releases, keys and other changes are shown, up to {n} of each.",
     open: "Open in the timeline",
     entries: "Entries, newest first",
     axis: "The entries of the list on a time axis",
@@ -58,6 +59,7 @@ export const t = words(
     title: "时间线",
     about: "何时发生了什么更改，由谁更改",
     recent: "最近更改",
+    selection: "仅显示最新的发布、键和其他更改，各最多 {n} 项。",
     open: "在时间线中打开",
     entries: "条目，最新的在前",
     axis: "列表中的条目在时间轴上的位置",
@@ -109,7 +111,7 @@ export const t = words(
   },
 );
 
-/** Groups, kinds and actions. In English, an action is shown as the API names it. */
+/** Groups, kinds and actions. In English, most actions are shown as the API names them. */
 const TERMS: Record<string, [en: string, zh: string]> = {
   health: ["Health", "健康状态"],
   keys: ["Keys", "键"],
@@ -134,7 +136,9 @@ const TERMS: Record<string, [en: string, zh: string]> = {
   noted: ["added", "已添加"],
   acl: ["ACL", "访问控制"],
   running: ["started", "已开始"],
-  step: ["advanced", "已推进"],
+  step: ["rolling out", "灰度中"],
+  promoted: ["rolled out", "已全量"],
+  aborted: ["rolled back", "已回滚"],
   ...Object.fromEntries(
     Object.entries({
       passing: "正常",
@@ -160,8 +164,6 @@ const TERMS: Record<string, [en: string, zh: string]> = {
       resumed: "已继续",
       held: "已暂缓",
       approved: "已批准",
-      promoted: "已全量",
-      aborted: "已中止",
       drained: "已摘流",
       undrained: "已恢复流量",
       set: "已设置",

@@ -66,10 +66,20 @@ function common({ label, text, format, onEdit }: Options): Extension[] {
   ];
 }
 
+/** Left to Chromium, typing over coloured text makes an inline style, which the Content-Security-Policy forbids. */
+const typingOver = EditorView.domEventHandlers({
+  beforeinput({ inputType, data }, view) {
+    if (inputType !== "insertText" || !data || view.state.selection.main.empty) return false;
+    view.dispatch(view.state.replaceSelection(data.replace(/\r?\n/g, view.state.lineBreak)), { userEvent: "input.type", scrollIntoView: true });
+    return true;
+  },
+});
+
 function editing(text: string, onEdit: (text: string) => void): Extension[] {
   return [
     EditorState.lineSeparator.of(lineEndOf(text)),
     history(),
+    typingOver,
     drawSelection(),
     highlightActiveLine(),
     bracketMatching(),

@@ -160,7 +160,7 @@ def test_the_first_step_waits_a_grace_time_for_instances_that_still_restart() ->
 
 def test_the_last_instance_does_not_replace_one_that_has_vanished() -> None:
     verdict = Verdict(
-        False, "in step 1, 1 instance deregistered or went into maintenance after getting it", "web"
+        False, "1 instance deregistered or went into maintenance after getting it, in step 1", "web"
     )
     gone = trial(health=GONE)
     assert next_decision([replace(gone, was_ready=False)], [STEADY]) == (30, verdict)

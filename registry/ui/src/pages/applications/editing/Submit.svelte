@@ -73,11 +73,12 @@
           <ul class="inside">
             {#if plan.Unapproved.length}<li>{t("needsApproval", { apps: plan.Unapproved.join(", ") })}</li>{/if}
             {#each plan.Steps as { Step, Application, Count, Instances }}
-              <li><strong>{t("step", { n: Step })}</strong> {Count ? t("instances", { n: Count, app: Application }) : t("readers", { app: Application })} <span class="faint">{Instances.join(", ")}{Instances.length && Count > Instances.length ? ", …" : ""}</span></li>
+              <li><strong>{t("step", { n: Step })}</strong> {Count ? t("instances", { n: Count, app: Application }) : t("readers", { app: Application })} <span class="faint">{Instances.toSorted().join(", ")}{Instances.length && Count > Instances.length ? ", …" : ""}</span></li>
             {:else}<li>{t("atOnce")}</li>{/each}
             {#each plan.Untried.filter((each) => each.Count || plan.Steps.length) as { Application, Count, Reason }}<li><span class="pill warn">{t("untried")}</span> {Count ? t("instances", { n: Count, app: Application }) : Application}: {Reason}</li>{/each}
           </ul>
         </section>
+        <p class="faint">{t("notInGit")}</p>
       {/if}
     {/if}
     {#each draft.edits as [name, { text }] (name)}<FileChange {name} before={stored.files.get(name)?.text} after={text ?? ""} />{/each}
