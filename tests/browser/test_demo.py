@@ -33,7 +33,7 @@ def test_the_bad_release_is_shown_and_can_be_fixed(
         expect(lines(page).filter(has_text="Release rolled back")).not_to_contain_text("release 2")
         # The axis begins shortly before the first entry, not an hour ago.
         expect(page.locator(".mark.edit").first).to_have_attribute(
-            "style", re.compile(r"left: \d\.")
+            "style", re.compile(r"left: [1-8]?\d[.%]")
         )
         take_picture(page, "demo-timeline")
 

@@ -21,6 +21,20 @@ PAGES = [
     "operator.md",
 ]
 
+#: The commands that the README names outside its blocks, with what it says of them.
+IN_SENTENCES = """
+<!-- status: 1 -->
+```console
+$ make docs-serve &
+Serving HTTP on …
+$ curl -fo /dev/null http://127.0.0.1:8000/index.html
+$ registry agent -dev -plugin-dir=my-plugins &
+==> Consul agent running!
+$ registry kv put ports/web http
+…ports/web must be a number…
+```
+"""
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES)
@@ -42,18 +56,25 @@ def test_a_reader_can_follow_the_readme(tmp_path: Path) -> None:
     assert suggested == [step.command for step in steps(README.read_text())[1:7]]
 
 
-def test_the_commands_of_the_readme_that_are_not_typed() -> None:
+@pytest.mark.slow
+def test_the_commands_in_the_sentences_of_the_readme_work(tmp_path: Path) -> None:
+    pytest.importorskip("zensical", reason="the extra `docs` is not installed")
+    copy_demo(tmp_path)
+    (tmp_path / "tests").symlink_to(REPOSITORY / "tests")
+    (tmp_path / ".venv/.docs").touch()
+    (plugin,) = re.findall(r"(?ms)^```python\n(# ports.py.*?)^```", README.read_text())
+    (tmp_path / "my-plugins").mkdir()
+    (tmp_path / "my-plugins/ports.py").write_text(plugin)
+    (page := tmp_path / "page.md").write_text(IN_SENTENCES)
+    follow(page, tmp_path, {"MAKEFLAGS": ""})
+
+
+def test_each_command_of_the_readme_is_typed() -> None:
     text = README.read_text()
-    typed = "\n".join(step.command for step in steps(text))
+    typed = "\n".join(step.command for step in steps(text + IN_SENTENCES))
     named = re.findall(r"(?m)^\$ (.*?)(?: +#.*)?$", text)
     named += re.findall(r"`((?:make|registry|pip|curl) [^`]*)`", text)
-    # The first would run this test, and the last installs packages. test_guide.py has the plugin.
-    plugin = ["registry agent -dev -plugin-dir=my-plugins", "registry kv put ports/web http"]
-    assert [each for each in named if each not in typed] == [
-        "make test",
-        *plugin,
-        "make docs-serve",
-    ]
+    assert [each for each in named if each not in typed] == ["make test"]  # which runs this test
 
 
 def test_the_first_application_has_fewer_than_ten_lines() -> None:
