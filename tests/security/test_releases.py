@@ -102,7 +102,7 @@ async def test_the_server_port_shows_no_digests_and_takes_no_invalid_terms(agent
             with pytest.raises(InvalidInput):
                 await roll_back(terms)
         release = (await roll_back(None)).release
-    assert (release.revisions, release.changes) == ({"web": ""}, {})
+    assert (release.revisions, release.changes) == ({"web": ""}, {"web": ()})
 
 
 async def test_replaced_files_count_too(agent: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:
