@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from base64 import b64decode
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -28,6 +29,15 @@ APPLY, PLAN = "PUT release/apply", "PUT release/plan"
 POLICY = {"registry.yaml": "rollout: {approval: [prod]}"}
 WEB = {"web/default.yaml": "a: 1", "web/dev.yaml": "a: 2", "web/prod.yaml": "a: 3"}
 DEVELOPER = "config/:read config/web/profile/dev/:write"
+GROUPS = {
+    "application.yml": "spring.profiles.group.prod: db",
+    "web.yml": "a: base",
+    "web-db.yml": "a: old",
+}
+
+
+def setting(profile: str, value: str, **more: Any) -> dict[str, Any]:
+    return {"Set": [{"Application": "web", "Profile": profile, "Name": "a", "Value": value} | more]}
 
 
 @pytest.fixture
@@ -86,6 +96,65 @@ async def test_only_who_may_roll_back_aborts_a_rollout_that_is_in_the_way(agent:
     assert await agent.status(APPLY, await agent.token(key=DEVELOPER), body) == 409
     await agent.ok(APPLY, await agent.token(key=f"{DEVELOPER} =config/web/rollback:write"), body)
     assert (await agent.ok("GET release/rollout/2"))["State"] == "aborted"
+
+
+async def test_a_refusal_names_the_release_that_waits_for_approval(agent: Guarded) -> None:
+    await state_of(agent, Files=POLICY | WEB)
+    await state_of(agent, **setting("prod", "4"))
+    token, files = await agent.token(key=DEVELOPER), POLICY | WEB | {"web/dev.yaml": "a: 4"}
+    for body in setting("dev", "4"), {"Files": files, "Now": True}:
+        assert "release 2 waits for approval" in (await agent.send(APPLY, token, body)).text
+
+
+@pytest.mark.parametrize("urgent", [{"Rollback": 2}, setting("prod", "4") | {"Now": True}])
+async def test_only_an_emergency_aborts_the_waiting_release_of_others(
+    agent: Guarded, urgent: dict[str, Any]
+) -> None:
+    for files in POLICY | {"pay/prod.yaml": "a: 1"}, WEB, WEB | {"web/prod.yaml": "a: 0"}:
+        await state_of(agent, Files=files)
+    await state_of(agent, Files={"_shared/default.yaml": "b: 1"})
+    team = await agent.token(key="config/:read config/web/:write")
+    assert await agent.status("PUT release/abort/4", team) == 403
+    for body in {"Files": WEB, "Now": True}, {"Remove": ["web"]}, setting("dev", "4"):
+        assert "release 4 waits for approval" in (await agent.send(APPLY, team, body)).text
+    assert await state_of(agent, team, **urgent) == "applied"
+
+
+async def test_an_override_follows_the_files_of_its_profile_into_a_group(agent: Guarded) -> None:
+    await state_of(agent, Files=GROUPS)
+    member = await agent.token(key="config/:read config/web/profile/db/:write")
+    assert await agent.status(APPLY, member, setting("db", "new")) == 403
+    await state_of(agent, **setting("db", "new"))
+    assert b"+a: new" in b64decode((await agent.ok("GET release/patch/web"))["Patch"])
+    await state_of(agent, **setting("prod", "lower"))
+    reader = await agent.token(key="config/web/default/:read config/web/profile/prod/:read")
+    assert (await agent.ok("GET appconfig/web?profile=prod", reader))["a"] == "new"
+    await agent.register("n", "web")
+    report = {"Instance": "web", "Node": "n", "Profiles": ["prod"], "Release": 3}
+    await agent.ok("PUT appconfig/web/running", body=report)
+    await agent.until("release/status/web", lambda it: it["Instances"][0].get("Profiles"))
+    assert await state_of(agent, **setting("db", "newer")) == "running"
+
+
+async def test_an_override_stays_while_a_group_needs_it(agent: Guarded) -> None:
+    files = GROUPS | {"application.yml": "spring.profiles.group.prod: db,eu", "web-eu.yml": "a: eu"}
+    await state_of(agent, Files=files, **setting("db", "new"))
+    await state_of(agent, Files=files | {"web-db.yml": "a: new"})
+    assert (await agent.ok("GET appconfig/web?profile=prod"))["a"] == "new"
+
+
+async def test_a_group_gives_no_right_to_the_secrets_of_its_members(agent: Guarded) -> None:
+    await state_of(agent, Files=GROUPS)
+    body = setting("db", "hunter2", Secret=True)
+    assert "secrets of db" in str((await agent.ok(PLAN, body=body))["Warnings"])
+    await state_of(agent, **body)
+    rule = 'key_prefix "config/web/%s/" { policy = "read" secrets = "%s" }'
+    own = rule % ("default", "read"), rule % ("profile/prod", "read")
+    plain = 'key_prefix "config/web/profile/db/" { policy = "read" }'
+    for more, status in ([], 403), ([plain], 403), ([rule % ("profile/db", "read")], 200):
+        token = (await agent.issue(*own, *more)).secret
+        answer = await agent.send("GET appconfig/web?profile=prod", token)
+        assert (answer.status_code, "hunter2" in answer.text) == (status, status == 200)
 
 
 async def test_the_server_port_shows_no_digests_and_takes_no_invalid_terms(agent: Guarded) -> None:

@@ -111,6 +111,15 @@ async def test_the_token_is_a_password_or_springs_header(agent: Guarded) -> None
     assert await agent.status(f"GET {path}", token) == 403
 
 
+async def test_an_override_reaches_the_group_of_its_profile(agent: Guarded) -> None:
+    files = {"application.yml": "spring.profiles.group.prod: db", "pay.yml": "u: old"}
+    override = {"Application": "pay", "Profile": "db", "Name": "u", "Value": "new"}
+    await agent.ok("PUT release/apply", body={"Files": files, "Set": [override]})
+    for apps in "pay", "pay,base":
+        [first, *_] = (await agent.ok(f"{GET}/{apps}/prod"))["propertySources"]
+        assert first["source"]["u"] == "new"
+
+
 async def test_a_read_without_profiles_reports_only_if_no_other_follows(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -171,9 +171,8 @@ def status(call: Invocation) -> None:
     current = found["Release"]
     screen.say(f"{app} is on release {current}." if current else f"{app} has no release.")
     if rollout := found.get("Rollout"):
-        screen.say(
-            f"Release {rollout['Release']} is being rolled out. {rollouts.progress_text(rollout)}"
-        )
+        state = "is waiting" if rollout["Phase"] == "approval" else "is being rolled out"
+        screen.say(f"Release {rollout['Release']} {state}. {rollouts.progress_text(rollout)}")
     if found["Instances"]:
         heading = (
             screen.BOLD,

@@ -76,7 +76,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def select(self, profiles: Sequence[str]) -> list[Layer]:
         """The layers that apply with these profiles, the lowest first."""
-        named, positions = {"", *profiles}, self._positions(profiles)
+        named, positions = {"", *profiles}, self.positions(profiles)
         chosen = (
             each
             for each in self.layers
@@ -86,13 +86,18 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         )
         return sorted(chosen, key=lambda each: (each.rank, positions[each.slot]))
 
-    def _positions(self, profiles: Sequence[str]) -> dict[str, int]:
+    def positions(self, profiles: Sequence[str]) -> dict[str, int]:
         """The position of "" and of each active profile."""
         groups, positions = dict(self.groups), {"": 0}
         for profile in (*(profiles or [DEFAULT]), ""):
             for name in (profile, *groups.get(profile, ())):
                 positions.setdefault(name, len(positions))
         return positions
+
+    def activators(self, profile: str) -> list[str]:
+        """The other profiles whose readers get this one too; "" if they need to name none."""
+        groups = [name for name, members in self.groups if profile in members]
+        return [*groups, ""] if DEFAULT in (profile, *groups) else groups
 
     def find_file(self, name: str, profiles: Sequence[str]) -> File | None:
         """The file that is served under this name.

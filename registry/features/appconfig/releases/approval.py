@@ -7,7 +7,7 @@ with other profiles, with an instance id, or as a file. A field that is added to
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace
 
@@ -17,7 +17,7 @@ from registry.features.appconfig.releases.comparing import Case, Comparison, Rev
 from registry.features.appconfig.rollouts.records import Variant
 
 
-def needs_approval(case: Case, found: Comparison, reported: Iterable[Variant]) -> bool:
+def needs_approval(case: Case, found: Comparison, reported: Collection[Variant]) -> bool:
     """Whether the release loosens the policy, or changes what a listed profile can get."""
     policy = set(case.old[case.app].content.approval)
     if case.former:
@@ -25,19 +25,31 @@ def needs_approval(case: Case, found: Comparison, reported: Iterable[Variant]) -
         listed = _listed(case, policy)
         if any(it.instance or listed & {*(it.profiles or [DEFAULT])} for it in found.uncovered):
             return True
+        # Nothing records whether a companion was reported then, so its past may be unapproved.
+        others = companions(case, policy, reported)
+        old, new = (_added_inputs(case.app, each, listed, others) for each in (case.old, case.new))
+        if old != new:
+            return True
         policy = {it for it in policy if is_looser(case.former[case.app].content.approval, [it])}
     if not policy:
         return False
     if is_looser(case.new[case.app].content.approval, policy):
         return True
     listed = _listed(case, policy)
-    # An unlisted profile counts only if an instance combines it with a listed one.
-    mixed = {it for it in reported if set() < listed & {*it.profiles} < {*it.profiles}}
-    if not mixed <= set(found.unchanged):  # so one that was not compared counts as changed
-        return True
-    named = listed.union(*(each.profiles for each in mixed))
+    named = listed | companions(case, policy, reported)
     old, new = (list(_inputs(case.app, each, listed, named)) for each in (case.old, case.new))
     return old != new
+
+
+def companions(case: Case, policy: set[str], reported: Collection[Variant]) -> set[str]:
+    """The unlisted profiles that an instance combines with a listed one.
+
+    It is not transitive: with `prod,eu` and `dev,eu`, nothing of `dev` reaches a reader of `prod`.
+    """
+    listed = _listed(case, policy)
+    used = (it.profiles or (DEFAULT,) for it in reported)
+    mixed = (it for it in used if not listed.isdisjoint(("", *it)))
+    return set[str]().union(*mixed) - listed
 
 
 def _listed(case: Case, policy: set[str]) -> set[str]:
@@ -50,16 +62,20 @@ def _listed(case: Case, policy: set[str]) -> set[str]:
     return policy | {name for name, members in groups if not policy.isdisjoint(members)}
 
 
+def _added_inputs(app: str, revisions: Revisions, listed: set[str], more: set[str]) -> list[object]:
+    """What the readers of `listed` get only by naming `more` too."""
+    common = set(_inputs(app, revisions, listed, listed))
+    return [it for it in _inputs(app, revisions, listed, listed | more) if it not in common]
+
+
 def _inputs(app: str, revisions: Revisions, listed: set[str], named: set[str]) -> Iterator[object]:
     """All that decides what the readers of `listed` get. They also name the rest of `named`."""
     # These decide whether a read is answered with 404.
     yield bool(revisions[app].content.files), bool(revisions[app].content.layers)
-    yield named & {name for each in revisions.values() for name in each.profiles}
+    yield from sorted(named & {name for each in revisions.values() for name in each.profiles})
     for owner, revision in revisions.items():
         content = revision.content
-        active = listed.union(
-            [""], *(members for name, members in content.groups if name in listed)
-        )
+        active = set(content.positions(sorted(named)))
         layers = [
             each
             for each in sorted(content.layers, key=lambda it: it.rank)
@@ -69,7 +85,7 @@ def _inputs(app: str, revisions: Revisions, listed: set[str], named: set[str]) -
         files = [
             replace(each, digest="", size_bytes=0) if each.role == "values" else each
             for each in content.files
-            if each.role != "manifest" and (each.profile in active or each.profile in named)
+            if each.role != "manifest" and each.profile in active
         ]
         overrides = [
             replace(each, time_ms=0, author=(), message="")
@@ -78,4 +94,4 @@ def _inputs(app: str, revisions: Revisions, listed: set[str], named: set[str]) -
         ]
         settings = replace(content, files=(), layers=(), approval=(), declared_profiles=())
         if owner == app or layers or files or overrides:
-            yield owner, layers, files, overrides, settings
+            yield from ((owner, each) for each in (*layers, *files, *overrides, settings))

@@ -304,7 +304,8 @@ def without_contained(case: Case) -> Revision:
     plain = (each for each in kept.overrides if not each.secret)
     for override in sorted(plain, key=lambda each: (bool(each.instance), bool(each.profile))):
         fewer = replace(kept, overrides=tuple(it for it in kept.overrides if it is not override))
-        names = [override.profile] if override.profile else profiles
+        groups = kept.content.activators(override.profile)
+        names = [override.profile, *groups] if override.profile else profiles
         scopes = (Scope(case.app, name, override.instance) for name in names)
         if all(digest(kept, each) == digest(fewer, each) for each in scopes):
             kept = fewer

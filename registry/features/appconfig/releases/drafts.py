@@ -206,6 +206,8 @@ def _by_prefix(app: str, revision: Revision) -> dict[bytes, list[object]]:
         parts.setdefault(prefix_of(Scope(app, layer.profile)), []).append(layer)
     for override in revision.overrides:
         parts.setdefault(prefix_of(override.scope(app)), []).append(override)
+        for group in content.activators(override.profile):
+            parts.setdefault(prefix_of(Scope(app, group)), []).append(override)
     return parts
 
 

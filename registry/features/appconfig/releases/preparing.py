@@ -55,7 +55,7 @@ from registry.features.appconfig.store.releases import (
     shown_release,
     unknown_release,
 )
-from registry.features.appconfig.store.revisions import EMPTY, Override, Revision
+from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, Scope
 from registry.features.appconfig.store.rights import (
     ROOT,
     folder_of,
@@ -414,6 +414,9 @@ class _Planner:
         by_application = sorted(assignments, key=lambda each: each.application)
         for app, group in groupby(by_application, lambda each: each.application):
             own, case = list(group), await self._read(draft.case, app)
+            for profile in sorted({each.profile for each in own}):
+                for name in draft.new[app].content.activators(profile):
+                    self._writer.validate("key", prefix_of(Scope(app, name)), "write-tree")
             if not all(each.is_secret for each in own):  # the first files may refer to a secret
                 self._validate_known(app)
             overrides = {each.target: each for each in draft.new[app].overrides}

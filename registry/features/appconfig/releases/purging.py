@@ -48,7 +48,7 @@ class PurgeRelease(Command, tag="config-release-purge", frozen=True, kw_only=Tru
         if (release := get_release(tx, self.number)) is None:
             return unknown_release(self.number)
         if release.state == RUNNING:
-            return Refused(f"release {self.number} is being rolled out: abort it first", "conflict")
+            return Refused(f"release {self.number} has not ended: abort it first", "conflict")
         if not release.is_purged:
             if all(
                 current_release(tx, app).revision == it for app, it in release.revisions.items()

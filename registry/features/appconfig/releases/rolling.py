@@ -9,9 +9,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.errors import PermissionDenied
 from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, EACH_PROFILE, Terms
-from registry.features.appconfig.releases.approval import needs_approval
+from registry.features.appconfig.releases.approval import companions, needs_approval
 from registry.features.appconfig.releases.comparing import Case, Comparison
 from registry.features.appconfig.releases.drafts import Draft
 from registry.features.appconfig.releases.editing import replaced
@@ -26,15 +27,23 @@ from registry.features.appconfig.rollouts.fleet import (
     variant_of,
 )
 from registry.features.appconfig.rollouts.queries import may_read_instance
-from registry.features.appconfig.rollouts.records import Gap, Rollout, Target, Trial, Variant
+from registry.features.appconfig.rollouts.records import (
+    APPROVAL,
+    Gap,
+    Rollout,
+    Target,
+    Trial,
+    Variant,
+)
 from registry.features.appconfig.rollouts.storage import running_rollouts
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.releases import RELEASES, current_release
 from registry.features.appconfig.store.reports import REPORTS
-from registry.features.appconfig.store.revisions import Scope
+from registry.features.appconfig.store.revisions import Revision, Scope
 from registry.features.appconfig.store.rights import may_list, may_roll_back, prefix_of
 from registry.runtime.wall_clock import now_ms
 from registry.storage.store import Reader
+from registry.values.quote import first_few
 
 #: The reported variants of one application that are merged. Others count as changed.
 _VARIANTS_MAX: Final = 64
@@ -88,13 +97,17 @@ class RolloutPlanner:
             elif any(self._discards_edit(app, reader) for app in common):
                 plan.errors.append(f"this would undo an edit in the web UI; {_wait_text(rollout)}")
             else:
-                validate_stopper(writer, rollout)
+                _validate_abort(writer, rollout)
                 plan.aborts.append(rollout.number)
         changed = draft.changed
         is_urgent = self.is_immediate and all(may_roll_back(writer, app) for app in changed)
+        # A release may wait for days, and must not keep another team from ending an outage.
+        is_repair = draft.was_published or (self.proposal.assignments and not self.proposal.upload)
         for rollout in others:  # nobody has validated the two together
             if changed and SHARED in (*changed, *rollout.owners):
                 if is_urgent:
+                    if rollout.phase == APPROVAL and not is_repair:
+                        _validate_abort(writer, rollout)
                     plan.aborts.append(rollout.number)
                 else:
                     plan.errors.append(_wait_text(rollout))
@@ -141,8 +154,12 @@ class RolloutPlanner:
     def note(self, case: Case, found: Comparison, reader: Reader) -> None:
         """Take the comparison of one application."""
         app, content = case.app, case.new[case.app].content
-        if needs_approval(case, found, _reported(case, reader)):
+        reported = set(_reported(case, reader))
+        if waits := needs_approval(case, found, reported):
             self._unapproved.append(app)
+        if app in self.draft.new and self.draft.shows(self.permissions, app):
+            # A free rollback is no time for advice about the policy.
+            self.plan.warnings += _warnings(case, reported if waits or not case.former else ())
         if not found.changed:
             return
         self.changes[app] = found.fingerprints
@@ -264,8 +281,38 @@ def _reported(case: Case, reader: Reader) -> Iterator[Variant]:
         yield variant_of(each, overridden)
 
 
+def _warnings(case: Case, reported: Collection[Variant]) -> Iterator[str]:
+    app, old, new = case.app, case.old[case.app], case.new[case.app]
+    if found := companions(case, set(new.content.approval), reported):
+        names = first_few(sorted(found), _NAMED_MAX)
+        yield (
+            f"instances of {app} combine {names} with a profile that needs approval, and are "
+            f"protected only while they report it: list {names} under approval"
+        )
+    for group, member in sorted(_grouped_secrets(new) - _grouped_secrets(old))[:_NAMED_MAX]:
+        yield (
+            f"readers of {app} ({Scope(app, group).label}) get the secrets of {member} too, "
+            f"and are refused without read-secret on {prefix_of(Scope(app, member)).decode()}"
+        )
+
+
+def _grouped_secrets(revision: Revision) -> set[tuple[str, str]]:
+    members = {each.profile for each in revision.overrides if each.secret}
+    return {(group, it) for it in members for group in revision.content.activators(it)}
+
+
+def _validate_abort(writer: Permissions, rollout: Rollout) -> None:
+    try:
+        validate_stopper(writer, rollout)
+    except PermissionDenied as error:
+        text = f"Permission denied: {_wait_text(rollout)} with a token that may"
+        raise PermissionDenied(text, error.decision) from error
+
+
 def _wait_text(rollout: Rollout) -> str:
     number = rollout.number
+    if rollout.phase == APPROVAL:
+        return f"release {number} waits for approval: approve or abort it"
     return (
         f"release {number} is being rolled out: use `registry release wait {number}`, or abort it"
     )

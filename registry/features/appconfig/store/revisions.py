@@ -84,8 +84,8 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def select(self, profiles: Sequence[str], instance: str) -> list[Layer | Override]:
         """What applies to these profiles and this instance, the lowest first."""
-        ranks = {(name, ""): at for at, name in enumerate(("", *profiles))}
-        ranks.setdefault(("", instance), len(profiles) + 1)
+        ranks = {(name, ""): at for name, at in self.content.positions(profiles).items()}
+        ranks.setdefault(("", instance), len(ranks))
         overrides = [each for each in self.overrides if each.target[:2] in ranks]
         overrides.sort(key=lambda each: ranks[each.target[:2]])
         return [*self.content.select(profiles), *overrides]
@@ -112,8 +112,11 @@ def sources_of(
             if isinstance(each, Layer):
                 source = replace(common, origin=each.path, document=document(each.digest))
                 yield Scope(owner, each.profile), source
-            else:
+            elif each.secret or each.profile in ("", *profiles):
                 yield each.scope(owner), _assignment(common, owner, each)
+            else:  # as for a file, the right to the group is enough. For a secret it never is
+                groups = (it for it in revision.content.activators(each.profile) if it in profiles)
+                yield Scope(owner, next(groups, "")), _assignment(common, owner, each)
 
 
 def _assignment(common: Source, owner: str, override: Override) -> Source:

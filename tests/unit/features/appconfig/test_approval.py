@@ -72,7 +72,8 @@ def changed_files(rng: random.Random, files: dict[str, str]) -> dict[str, str]:
 
 
 def assignment(rng: random.Random) -> dict[str, Any]:
-    scope = rng.choice([{"Instance": "i"}, {"Profile": rng.choice(["", "prod", "eu", "dev"])}])
+    profile = rng.choice(["", "prod", "eu", "dev", "db"])
+    scope = rng.choice([{"Instance": "i"}, {"Profile": profile}])
     return scope | {
         "Application": rng.choice(["pay", "pay", "_shared"]),
         "Name": rng.choice("aab"),
@@ -82,11 +83,14 @@ def assignment(rng: random.Random) -> dict[str, Any]:
 
 
 async def served(agent: Guarded, *more: str) -> dict[str, object]:
-    """What the readers of the listed profiles get, without comments."""
+    """What the readers of the listed profiles get, without comments.
+
+    `eu` alone shows what `eu,prod` gets once an approved release removes the masks of `prod`.
+    """
     combined = "prod", "us", "prod,us", "us,prod"
     queries = [it + rest for it in combined for rest in ("", "&instance=i", "&file=x.conf")]
     found: dict[str, object] = {}
-    for query in (*queries, "prod,eu", "prod,eu&file=x.conf", *more):
+    for query in (*queries, "eu", "eu,prod", "prod,eu", "prod,eu&file=x.conf", *more):
         answer = await agent.send(f"GET appconfig/pay?report=false&profile={query}")
         found[query] = re.sub(" #.*", "", answer.text) if answer.is_success else answer.status_code
     return found
@@ -100,7 +104,7 @@ async def test_nothing_changes_for_listed_profiles_without_approval(
     by_path = [f"prod&file={name}.yaml" for name in ("default", "prod", "_shared/us")]
     files, more = (SPRING, ["live"]) if seed % 2 else (FOLDERS, by_path)
     await agent.ok(APPLY, body={"Files": files})
-    await report(agent, "prod", "eu")
+    await report(agent, *(("eu", "prod") if seed % 4 < 2 else ("prod", "eu")))
     history, before = {1: files}, await served(agent, *more)
     for _ in range(25):
         upload = {"Files": changed_files(rng, files), "AllowDeletes": True, "Retry": True}
@@ -133,6 +137,7 @@ async def test_masked_values_and_settings_count(agent: Guarded) -> None:
     files = FOLDERS | {"pay/us.yaml": "a: 1", "pay/eu.yaml": "a: 1"}
     await agent.ok(APPLY, body={"Files": files})
     await report(agent, "eu", "prod")
+    await report(agent, "eu", "dev")
     override = {"Application": "pay", "Instance": "i", "Name": "a", "Value": "0"}
     assert await needs_approval(agent, files, Set=[override])
     for path, text, counts in [
@@ -144,7 +149,7 @@ async def test_masked_values_and_settings_count(agent: Guarded) -> None:
         ("registry.yaml", "rollout: {approval: [prod, us], bake: 1ms}", True),
         ("registry.yaml", "rollout: {approval: true}", False),
         ("pay/prod.yaml", "# why\na: 1", False),
-        ("pay/eu.yaml", "a: 2", False),
+        ("pay/eu.yaml", "a: 2", True),
         ("pay/dev/x.conf", "x", False),
         ("_shared/dev.yaml", "b: 2", False),
     ]:
@@ -168,6 +173,33 @@ async def test_a_reported_combination_counts_if_it_is_lost_or_not_compared(
     assert await needs_approval(agent, files)
     monkeypatch.setattr(rolling, "_VARIANTS_MAX", 0)
     assert await needs_approval(agent, files | {"pay/eu.yaml": "a: 2"})
+
+
+async def test_a_combined_profile_is_named_and_not_rolled_back_freely(agent: Guarded) -> None:
+    files = FOLDERS | {"pay/eu.yaml": "a: good"}
+    for each in files | {"pay/eu.yaml": "a: evil"}, files, files | {"pay/default.yaml": "a: bad"}:
+        await agent.ok(APPLY, body={"Files": each})
+    await agent.ok("PUT release/approve/3", await agent.token(key="config/:write"))
+    await report(agent, "eu", "prod")
+    for body, waits, warns in [
+        ({"Rollback": 1}, True, True),
+        ({"Rollback": 2}, False, False),
+        (
+            {"Set": [{"Application": "pay", "Profile": "dev", "Name": "a", "Value": "1"}]},
+            False,
+            True,
+        ),
+        ({"Files": files | {"registry.yaml": "rollout: {approval: [prod, us, eu]}"}}, True, False),
+    ]:
+        plan = await agent.ok(PLAN, body=body)
+        assert (bool(plan["Unapproved"]), "combine eu" in str(plan["Warnings"])) == (waits, warns)
+
+
+async def test_an_override_of_an_included_profile_counts(agent: Guarded) -> None:
+    files = SPRING | {"application.yml": "spring.profiles.include: db"}
+    await agent.ok(APPLY, body={"Files": files})
+    override = {"Application": "pay", "Profile": "db", "Name": "a", "Value": "2"}
+    assert await needs_approval(agent, files, Set=[override])
 
 
 async def test_an_approved_edit_stays_paused_and_is_then_free_from_git(

@@ -211,7 +211,7 @@ async def test_a_directory_does_not_abort_an_edit(agent: Guarded) -> None:
     await release(agent, Files=files)
     await agent.ok("PUT release/apply", body=edit({"pay/prod.yaml": "a: 2"}, files, "pay"))
     refused = await agent.send("PUT release/apply", body={"Files": files})
-    assert "release 3 is being rolled out" in refused.text
+    assert "release 3 waits for approval" in refused.text
     for body in {"Files": files, "DropOverrides": True}, {"Rollback": 2}:
         assert (await agent.ok("PUT release/plan", body=body))["Aborts"] == [3]
 
