@@ -418,3 +418,33 @@ def test_an_instance_with_another_digest_does_not_run_the_values(page: Page, adm
         main.get_by_role("link", name="Instances", exact=True).click()
         row(main, state).get_by_role("link", name="Values").click()
         expect(main).to_contain_text(text)
+
+
+def test_a_rollback_that_misses_the_instances_shows_its_plan(
+    page: Page, admin: Client, take_picture: Callable[[Page, str], None]
+) -> None:
+    good, bad = (release(admin, "tolls", "Resize the pool", pool) for pool in (10, 1))
+    start_instances(admin, "tolls", 1, override(admin, "tolls", "db.pool", "2", Profile="dev"))
+    main, dialog = open_as(page, "applications/tolls"), page.get_by_role("dialog")
+    press(main, f"Roll back to release {bad}")
+    expect(dialog).to_contain_text("changes no value for the instances that run prod")
+    inspect_page(page, "rollback-missing", take_picture)
+    page.set_viewport_size(WIDE)
+    press(dialog, "Roll back")
+    main.get_by_role("link", name="Roll back further").click()
+    expect(main.get_by_role("button", name=f"Roll back to release {good}")).to_be_visible()
+
+
+def test_a_review_shows_terms_and_combinations(
+    page: Page, admin: Client, take_picture: Callable[[Page, str], None]
+) -> None:
+    policy = "rollout: {approval: [prod]}"
+    start_instances(admin, "fares", 1, first := release(admin, "fares", "First", 10, policy))
+    body = {"Instance": "fares-1", "Release": first, "Profiles": ["prod", "eu"]}
+    admin.put("/v1/appconfig/fares/running", json_body=body)
+    number = release(admin, "fares", "Hurry", 1, policy, Rollout={"Steps": ["all"], "Bake": "1ms"})
+    press(open_as(page, "applications/fares"), "Review")
+    for text in "watched for 1ms", "fares · prod,eu":
+        expect(page.get_by_role("dialog")).to_contain_text(text)
+    inspect_page(page, "review-terms", take_picture)
+    admin.put(f"/v1/release/abort/{number}")

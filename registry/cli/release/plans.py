@@ -60,6 +60,19 @@ def _print_rollout(plan: Any) -> None:
     print_untried(plan)
 
 
+def print_terms(rollout: Any) -> None:
+    if not rollout["Steps"]:
+        screen.say("It reaches all instances at once, with no automatic rollback.", screen.YELLOW)
+    for each in rollout["Terms"]:
+        parts = [f"steps {','.join(each['Steps'])}"]
+        parts += (f"{name.lower()} {each[name]}" for name in ("Bake", "Grace", "Timeout"))
+        if each["Services"]:
+            parts.append(f"watching only {','.join(each['Services'])}")
+        screen.say(
+            f"Rollout of {names_text(each['Applications'])}: {', '.join(parts)}", screen.BOLD
+        )
+
+
 def print_untried(found: Any) -> None:
     """Print what a plan or a rollout cannot show."""
     if found["Untried"]:
@@ -86,6 +99,8 @@ def print_difference(found: Any, *, lists_all_files: bool = False) -> None:
         name = f"{each['Name']}={value_text(each['Value'])}" if "Value" in each else each["Name"]
         where = f"{each['Application']} ({each['Profile']})"
         screen.say(f"{kind} {name} of {where} {_DRIFT[each['Action']]}.", screen.YELLOW)
+    for line in found.get("Lines", ()):
+        screen.say(line.expandtabs(), {"+": screen.GREEN, "-": screen.RED}.get(line[:1], ""))
     if found["More"]:
         print("Some changes may be missing: they are too many, or the token may not read them.")
 

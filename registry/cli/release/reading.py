@@ -13,7 +13,7 @@ from registry.cli.on_call.timeline import author_text
 from registry.cli.output import print_json
 from registry.cli.release import rollouts
 from registry.cli.release.directory import write_directory
-from registry.cli.release.plans import names_text, print_difference, value_text, warn
+from registry.cli.release.plans import names_text, print_difference, print_terms, value_text, warn
 from registry.cli.release.rollouts import release_number
 from registry.client import ApiError, key_path
 from registry.values.goflags import Flag
@@ -103,13 +103,19 @@ def diff(call: Invocation) -> None:
     if not call.arguments:
         raise CommandError("Missing TO argument")
     *first, last = map(release_number, call.arguments)
-    found = _read(call, f"/v1/release/diff/{last}", **{"from": first})
+    found = _read(call, f"/v1/release/diff/{last}", lines=True, **{"from": first})
     if call.wants_json:
         print_json(found)
-    elif any(found.values()):
+        return
+    if any(found.values()):
         print_difference(found)
     else:
         print("No changes.")
+    if any(
+        (it["Number"], it["State"]) == (last, "running") and it["Changed"]
+        for it in _read(call, "/v1/release/list")
+    ):
+        print_terms(_read(call, f"/v1/release/rollout/{last}", app=None))
 
 
 @command("release export [options] NUMBER DIRECTORY", _APP, flags_anywhere=True)

@@ -295,7 +295,7 @@ _RELEASES = [
     *_gets(_FOLDER, "release/overrides/<app>", shows="<override>"),
     *_gets(f"{_FOLDER} | {_ROLLBACK} | {_APPROVE}", "release/list", shows="<setting>"),
     *_gets(_FOLDER, "release/info/<release>", shows="<setting>"),
-    *_gets(_FOLDER, "release/diff/<release>", shows="<setting>"),
+    *_gets(_FOLDER, "release/diff/<release> release/diff/<release>?lines", shows="<setting>"),
     *_gets(_FOLDER, "release/info/<release>?app=<app>"),
     *_gets(_FOLDER, "timeline?kind=release&limit=1000", shows="<setting>"),
     *_gets(_FOLDER, "appconfig/<app>?release=<trial>", shows="<setting>"),

@@ -202,7 +202,9 @@ def test_a_diff_with_hidden_changes_does_not_deny_them(
     monkeypatch.setattr(
         reading,
         "_read",
-        lambda *_, **__: {"Files": [], "Changes": [], "Overrides": [], "More": True},
+        lambda _, path, **__: (
+            {"Files": [], "Changes": [], "Overrides": [], "More": True} if "diff" in path else []
+        ),
     )
     assert cli("release", "diff", "2").out.startswith("Some changes may be missing")
 
@@ -268,3 +270,18 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
     apply(4, "-now")
     assert registry("appconfig", "render", "-app=tried", "-instance=tried", "-report").status == 0
     assert reported() == first + 3
+
+
+def test_a_diff_shows_lines_and_terms(registry: RunCommand) -> None:
+    root = directory({"lines/default.yaml": "a: 1", "lines/n.conf": "good\n"})
+    number = json.loads(registry("release", "apply", "config", "-m=x", "-format=json").out)[
+        "Number"
+    ]
+    registry("services", "register", "-name=lines")
+    (root / "lines/n.conf").write_bytes(b"evil\r\x1b[2K\0\xe9\n")
+    registry("release", "apply", "config", "-m=x", "-steps=all", "-bake=1h", "-detach")
+    shown = registry("release", "diff", str(number + 1)).out
+    registry("release", "abort", str(number + 1))
+    registry("services", "deregister", "-id=lines")
+    assert "-good\n+evil\\r\\x1b[2K\\x00\\xe9\n" in shown
+    assert "Rollout of lines: steps all, bake 1h0m0s, grace 30s, timeout 2m0s\n" in shown

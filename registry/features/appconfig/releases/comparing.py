@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 CHANGES_BYTES_MAX: Final = 2 << 20
 _ROW_BYTES: Final = 64
 ERRORS_MAX: Final = 10
+#: The reported variants of one application that are merged. Others count as changed.
+VARIANTS_MAX: Final = 64
 
 #: Deleting fewer values of a profile is no reason to refuse, unless they are all that it has.
 _MANY_DELETED: Final = 3
@@ -178,6 +180,8 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
                 (name, new_files.get(name)) for name, _ in old_files.items() ^ new_files.items()
             )
             fingerprints.update(_fingerprint(scope, *each) for each in news or [("", new.digest)])
+        elif not is_same and ("," in scope.profile or scope.instance):
+            _add_changes(found, scope, list(_differences(old, new)))
         if validates and scope in new_scopes and len(found.errors) < ERRORS_MAX:
             errors = errors or list(merger.violations(case.new, new))
             errors = _new_problems(merger, case, scope, errors) if errors else []
@@ -255,8 +259,9 @@ def _displacements(scope: Scope, old: Configuration, new: Configuration) -> Iter
 
 
 def _add_changes(found: Comparison, scope: Scope, differences: list[_Difference]) -> None:
+    label = scope.label + f" with {scope.profile}" * bool(scope.instance and scope.profile)
     for name, first, second in differences:
-        change = Change(scope.owner, scope.label, name, _shown(first), _shown(second))
+        change = Change(scope.owner, label, name, _shown(first), _shown(second))
         found.room_bytes -= _ROW_BYTES + len(msgspec.msgpack.encode(change))
         if found.room_bytes < 0:
             return

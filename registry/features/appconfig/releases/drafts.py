@@ -260,8 +260,9 @@ def file_changes(
                     "added" if path not in old else "changed" if path in new else "removed"
                 )
         before, after = (", ".join(sorted(each.content.approval)) for each in pair)
-        if before != after and old.get(MANIFEST) == new.get(MANIFEST):  # a rollback had kept it
-            actions[MANIFEST], meanings[MANIFEST] = "changed", f"approval: [{before}] -> [{after}]"
+        if before != after:  # perhaps with the same file, if a rollback had kept the policy
+            actions[MANIFEST] = actions.get(MANIFEST) or "changed"
+            meanings[MANIFEST] = f"approval: [{before}] -> [{after}]"
     return [FileChange(path, actions[path], meanings.get(path, "")) for path in sorted(actions)]
 
 

@@ -10,16 +10,19 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from registry.errors import OverLimit
+from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.releases.applications import APPLICATION
 from registry.features.appconfig.releases.applying import ApplyRelease, Outcome
 from registry.features.appconfig.releases.comparing import (
     CHANGES_BYTES_MAX,
+    VARIANTS_MAX,
     Case,
     compare,
     needed_objects,
 )
 from registry.features.appconfig.releases.drafts import drift, file_changes
-from registry.features.appconfig.releases.patches import PatchObject, make_patch
+from registry.features.appconfig.releases.patches import PatchObject, changed_lines, make_patch
 from registry.features.appconfig.releases.proposals import Plan
 from registry.features.appconfig.releases.purging import PurgeRelease
 from registry.features.appconfig.releases.queries import (
@@ -32,8 +35,8 @@ from registry.features.appconfig.releases.schemas import (
     DirectoryBody,
     ManifestObject,
     ReleaseBody,
+    ReleaseComparisonObject,
     ReleaseContentObject,
-    ReleaseDifferenceObject,
     ReleaseObject,
     ReleasePlanObject,
     content_object,
@@ -55,7 +58,7 @@ from registry.features.appconfig.store.rights import validate_any
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.bodies import UNDECODABLE, json_body, validate_shape
 from registry.http.errors import accepted
-from registry.http.operations import UINT64, ErrorResponse, Parameter, Parsed
+from registry.http.operations import UINT64, ErrorResponse, Parameter, Parsed, QueryFlag
 from registry.http.params import DATACENTER, READ, REASON, parse_uint
 from registry.http.reads import ask, read_response
 from registry.http.targets import origin_of, write
@@ -69,6 +72,7 @@ routes = Routes(is_namespaced=True)
 
 _INVALID: Final = ErrorResponse(400, "…")
 _ONLY: Final = Parameter("app", "Only this application.")
+_LINES: Final = QueryFlag("lines", "Also compare the files line by line.")
 _FROM: Final = Parsed(
     "from",
     "The release to compare with; by default the one before.",
@@ -194,8 +198,8 @@ async def info(request: ApiRequest) -> ReadResponse[ReleaseContentObject]:
     return read_response(query, meta, await in_background(partial(content_object, stored)))
 
 
-@routes.get("/v1/release/diff/", NUMBER, *READ, _ONLY, _FROM, NO_NUMBER, UNKNOWN)
-async def diff(request: ApiRequest) -> ReadResponse[ReleaseDifferenceObject]:
+@routes.get("/v1/release/diff/", NUMBER, *READ, _ONLY, _FROM, _LINES, NO_NUMBER, UNKNOWN)
+async def diff(request: ApiRequest) -> ReadResponse[ReleaseComparisonObject]:
     """Show how the files, overrides and values of a release differ from those of another.
 
     For an application that the other release lacks, the last release before it counts.
@@ -205,23 +209,41 @@ async def diff(request: ApiRequest) -> ReadResponse[ReleaseDifferenceObject]:
     meta = await ask(request, query, at_once=True)
     stored: StoredRelease = accepted(meta.value)
     request.declare(subjects_of(stored.revisions))
-    found = await in_background(partial(plan_object, await _compared(request.team, stored)))
-    return read_response(query, meta, ReleaseDifferenceObject.of(found))
+    compared, lines = await _compared(request.team, stored, query.app), list[str]()
+    if _LINES.of(request):
+        paths = {each.path for each in compared.files}
+        try:
+            lines, has_more = await in_sandbox(request.team, changed_lines, stored, paths)
+        except OverLimit:
+            has_more = True
+        compared.has_more |= has_more
+    found = await in_background(partial(plan_object, compared))
+    return read_response(query, meta, ReleaseComparisonObject.of(found, lines=lines))
 
 
-async def _compared(team: str, stored: StoredRelease) -> Plan:
-    pairs = {app: (stored.earlier[app], new) for app, new in stored.revisions.items()}
+async def _compared(team: str, stored: StoredRelease, only: str) -> Plan:
+    pairs = {
+        app: (stored.earlier[app], new)
+        for app, new in stored.revisions.items()
+        if only in ("", app)
+    }
     found, room_bytes = Plan(files=file_changes(pairs.values(), {})), CHANGES_BYTES_MAX
     for app, (old, new) in pairs.items():
         found.overrides += (each for each in drift(app, old, new) if each.action != "kept")
         await asyncio.sleep(0)
-        if old != new and room_bytes >= 0:
-            objects = {each: stored.objects[each] for each in needed_objects(old, new)}
-            case = Case(app, {app: old}, {app: new}, objects)
+        before, after = (
+            {owner: side[owner] for owner in (SHARED, app) if owner in side}
+            for side in (stored.earlier, stored.revisions)
+        )
+        if before != after and room_bytes >= 0:
+            needed = needed_objects(*before.values(), *after.values())
+            objects, variants = {it: stored.objects[it] for it in needed}, stored.variants[app]
+            case = Case(app, before, after, objects, variants=variants[:VARIANTS_MAX])
+            found.has_more |= len(variants) > VARIANTS_MAX
             compared = await in_sandbox(team, compare, case, room_bytes, False)
             found.changes += compared.changes
             room_bytes = compared.room_bytes
-    found.has_more = stored.is_partial or room_bytes < 0
+    found.has_more |= stored.is_partial or room_bytes < 0
     return found
 
 

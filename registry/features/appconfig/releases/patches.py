@@ -1,4 +1,4 @@
-"""The patch that brings into git what was changed elsewhere."""
+"""The patch that brings into git what was changed elsewhere, and the lines of a diff."""
 
 from __future__ import annotations
 
@@ -6,13 +6,17 @@ import difflib
 import io
 import zlib
 from collections.abc import Iterator, Mapping
-from typing import Literal
+from typing import Final, Literal
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import Content, digest_of
-from registry.features.appconfig.releases.comparing import Case
+from registry.features.appconfig.releases.comparing import CHANGES_BYTES_MAX, Case
+from registry.features.appconfig.releases.queries import StoredRelease
 from registry.features.appconfig.store.revisions import Override
 from registry.http.schemas.objects import ApiObject
+
+#: A diff leaves out a file with more changes, so that it does not bury the others.
+FILE_LINES_BYTES_MAX: Final = 256 << 10
 
 
 class LeftOutObject(ApiObject, frozen=True):
@@ -60,6 +64,25 @@ def folded_into(case: Case, new: Content) -> set[str]:
     served, digests = _files(case.old[case.app].content.digests, case.objects), new.digests
     written = folded(case, served)[0].items() - served.items()
     return {path for path, data in written if digest_of(data) == digests.get(path)}
+
+
+def changed_lines(stored: StoredRelease, paths: set[str]) -> tuple[list[str], bool]:
+    """A unified diff of these files, and whether it leaves some out. For the sandbox."""
+    versions = set[tuple[str, str, str]]()
+    for app, revision in stored.revisions.items():
+        old, new = stored.earlier[app].content.digests, revision.content.digests
+        versions.update((it, old.get(it, ""), new.get(it, "")) for it in old | new if it in paths)
+    lines, room_bytes, has_more = list[str](), CHANGES_BYTES_MAX, False
+    for path, *digests in sorted(versions):
+        sides = (zlib.decompress(stored.objects[it]) if it else None for it in digests)
+        data = "".join(_diff(path, *sides)).encode(errors="surrogateescape")
+        if len(data) > min(room_bytes, FILE_LINES_BYTES_MAX):
+            lines.append(f"{path} has too many changes: see `registry release show`")
+            has_more = True
+        else:
+            lines += data.decode(errors="backslashreplace").split("\n")[:-1]
+            room_bytes -= len(data)
+    return lines, has_more
 
 
 def _shared(case: Case, files: dict[str, bytes]) -> set[str]:

@@ -272,6 +272,9 @@ class _Planner:
                 patched = await in_sandbox(self._team, patches.folded_into, case, new)
                 paths = [each for each in paths if each not in patched]
         if not paths:
+            if old.overrides and (lost := await self._undone(app, replace(old, overrides=()), new)):
+                names = first_few(lost, _NAMED_MAX)
+                self._plan.warnings.append(f"the value of an override replaces an edit of {names}")
             return
         edit = f"an edit of {first_few(paths, _NAMED_MAX)} that was made in the web UI"
         if self._proposal.drops_overrides:

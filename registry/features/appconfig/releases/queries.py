@@ -10,7 +10,9 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.releases.comparing import Case
+from registry.features.appconfig.rollouts.fleet import variant_of
 from registry.features.appconfig.rollouts.records import Variant
+from registry.features.appconfig.rollouts.storage import get_rollout
 from registry.features.appconfig.store.objects import SECRET, get_revision, is_stored, packed_object
 from registry.features.appconfig.store.releases import (
     RELEASES,
@@ -67,6 +69,7 @@ class StoredRelease(msgspec.Struct, frozen=True):
     earlier: dict[str, Revision]  # of the same applications, if they were asked for
     objects: dict[str, bytes]  # the files and documents of both, compressed
     is_partial: bool  # whether the token may not read some of the wanted applications
+    variants: dict[str, list[Variant]] = {}  # that instances report now, if it is compared
 
 
 class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
@@ -97,14 +100,29 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
         if self.app and self.app not in release.revisions:
             return 0, Refused(f"release {self.number} has no application {self.app}", "not-found")
         wanted = (self.app,) if self.app else release.applications
+        affected = self._affected(release, reader)
+        wanted = tuple(dict.fromkeys((*wanted, *affected)))
         apps = [app for app in wanted if may_read_folder(permissions, app)]
         new, old = (
             {it: shown_revision(permissions, get_revision(reader, ids.get(it, ""))) for it in apps}
-            for ids in (release.revisions, self._earlier(release, reader))
+            for ids in (affected | release.revisions, affected | self._earlier(release, reader))
         )
         objects = _objects(reader, *new.values(), *old.values())
         shown = shown_release(permissions, release)
-        return 0, StoredRelease(shown, new, old, objects, len(apps) < len(wanted))
+        variants = {}
+        for app in () if self.first is None else apps:
+            overridden = {*old[app].instances, *new[app].instances}
+            variants[app] = sorted({variant_of(it, overridden) for it in REPORTS.scan(reader, app)})
+        return 0, StoredRelease(shown, new, old, objects, len(apps) < len(wanted), variants)
+
+    def _affected(self, release: Release, reader: Reader) -> dict[str, str]:
+        """The served revisions of `_shared` and of the applications that have yet to approve."""
+        rollout = get_rollout(reader, self.number)
+        if self.first != 0 or release.state != RUNNING or rollout is None:
+            return {}
+        apps = SHARED, *(() if self.app else rollout.unapproved)
+        served = {app: current_release(reader, app).revision for app in apps}
+        return {app: it for app, it in served.items() if it or app in release.revisions}
 
     def _earlier(self, release: Release, reader: Reader) -> dict[str, str]:
         if self.first == 0 and release.state == RUNNING:  # the served release may not be stored

@@ -13,7 +13,7 @@ from registry.errors import PermissionDenied
 from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, EACH_PROFILE, Terms
 from registry.features.appconfig.releases.approval import companions, needs_approval
-from registry.features.appconfig.releases.comparing import Case, Comparison
+from registry.features.appconfig.releases.comparing import VARIANTS_MAX, Case, Comparison
 from registry.features.appconfig.releases.drafts import Draft
 from registry.features.appconfig.releases.editing import replaced
 from registry.features.appconfig.releases.proposals import Plan, PlannedStep, Proposal
@@ -45,8 +45,6 @@ from registry.runtime.wall_clock import now_ms
 from registry.storage.store import Reader
 from registry.values.quote import first_few
 
-#: The reported variants of one application that are merged. Others count as changed.
-_VARIANTS_MAX: Final = 64
 #: The instances that a plan names for each step.
 _NAMED_MAX: Final = 5
 
@@ -144,11 +142,12 @@ class RolloutPlanner:
         """The draft's case, with what the instances report and with the withdrawn changes."""
         case = self.draft.case(app, reader)
         found = sorted(set(_reported(case, reader)))
+        self.plan.has_more |= len(found) > VARIANTS_MAX
         # A guarded profile needs neither a file nor an instance that reports it.
         policy = case.old[app].content.approval
         guarded = [Variant((it,)) for it in policy if it != EACH_PROFILE]
         return replace(
-            case, variants=found[:_VARIANTS_MAX] + guarded, withdrawn=self._withdrawn.get(app, {})
+            case, variants=found[:VARIANTS_MAX] + guarded, withdrawn=self._withdrawn.get(app, {})
         )
 
     def note(self, case: Case, found: Comparison, reader: Reader) -> None:

@@ -231,7 +231,7 @@ def content_object(stored: StoredRelease, throttle: Throttle) -> ReleaseContentO
 
 
 class ReleaseChangeObject(ApiObject, frozen=True):
-    """`Profile` is also `default` or `instance ID`.
+    """`Profile` is also `default`, `instance ID`, `prod,eu` or `instance ID with prod,eu`.
 
     A value is missing if the name does not exist on that side, or if it contains a secret.
     """
@@ -269,6 +269,12 @@ class ReleaseDifferenceObject(ApiObject, frozen=True):
     changes: list[ReleaseChangeObject]
     overrides: list[ReleaseDriftObject]
     more: bool
+
+
+class ReleaseComparisonObject(ReleaseDifferenceObject, frozen=True):
+    """`Lines` is a unified diff of the files, if it was asked for."""
+
+    lines: list[str]
 
 
 class ReleaseStepObject(ApiObject, frozen=True):

@@ -17,6 +17,7 @@ from registry.features.appconfig.rollouts.commands import (
     ResumeRollout,
     RolloutCommand,
 )
+from registry.features.appconfig.rollouts.deciding import duration_text
 from registry.features.appconfig.rollouts.queries import GetRollout, Progress
 from registry.features.appconfig.rollouts.records import Gap, Trial
 from registry.features.appconfig.store.rights import folder_of
@@ -89,6 +90,17 @@ class RolloutGapObject(ApiObject, frozen=True):
     reason: str
 
 
+class RolloutTermsObject(ApiObject, frozen=True):
+    """The terms in force, for those `Applications` that the token may read."""
+
+    applications: list[str]
+    steps: tuple[str, ...]
+    bake: str
+    grace: str
+    timeout: str
+    services: tuple[str, ...]
+
+
 class RolloutObject(ApiObject, frozen=True):
     """`Ready` of the `Taken` instances run the release with passing checks.
 
@@ -113,6 +125,7 @@ class RolloutObject(ApiObject, frozen=True):
     ready: int
     instances: list[RolloutInstanceObject]
     untried: list[RolloutGapObject]
+    terms: list[RolloutTermsObject]
 
 
 def rollout_object(progress: Progress) -> RolloutObject:
@@ -121,7 +134,13 @@ def rollout_object(progress: Progress) -> RolloutObject:
         until=time_text(progress.until_ms, digits_min=3) if progress.until_ms else "",
         instances=list(map(_instance_object, progress.trials)),
         untried=gap_objects(progress.gaps),
+        terms=[_terms_object(*each) for each in progress.terms],
     )
+
+
+def _terms_object(terms: Terms, apps: list[str]) -> RolloutTermsObject:
+    bake, grace, timeout = map(duration_text, (terms.bake_ms, terms.grace_ms, terms.timeout_ms))
+    return RolloutTermsObject(apps, terms.steps, bake, grace, timeout, terms.services)
 
 
 def gap_objects(gaps: Iterable[Gap]) -> list[RolloutGapObject]:

@@ -6,6 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.commands import applications_of, may_promote, may_see
 from registry.features.appconfig.rollouts.records import BAKING, Gap, Instance, Rollout, Trial
 from registry.features.appconfig.rollouts.storage import (
@@ -23,7 +24,7 @@ from registry.features.appconfig.store.releases import (
     shown_release,
     unknown_release,
 )
-from registry.features.appconfig.store.rights import folder_of, may_list
+from registry.features.appconfig.store.rights import folder_of, may_list, may_read_folder
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Query, Refused
 from registry.state.level import RELEASE_LEVEL
@@ -51,6 +52,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     ready: int
     trials: list[Trial]
     gaps: list[Gap]
+    terms: list[tuple[Terms, list[str]]]  # with the applications that have them
 
 
 def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> Progress:
@@ -62,6 +64,11 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> P
     apps = {app: None for app in applications_of(rollout) if may_list(permissions, app)}
     phase = rollout.phase if release.state == RUNNING else ""
     trials = (it for it in evidence.trials if it.instance.app in apps)
+    terms: dict[Terms, list[str]] = {}
+    bake_ms = rollout.bake_ms
+    for target in rollout.targets:
+        if may_read_folder(permissions, target.app):  # they may be from its manifest
+            terms.setdefault(replace(target.terms, bake_ms=bake_ms), []).append(target.app)
     return Progress(
         release=rollout.number,
         state=release.state,
@@ -70,7 +77,7 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> P
         step=min(rollout.step + 1, rollout.steps),
         steps=rollout.steps,
         phase=phase,
-        until_ms=rollout.phase_ms + rollout.bake_ms if phase == BAKING else 0,
+        until_ms=rollout.phase_ms + bake_ms if phase == BAKING else 0,
         paused=rollout.is_paused and bool(phase),
         held=rollout.held if phase and apps else "",
         unapproved=[app for app in rollout.unapproved if app in apps],
@@ -81,6 +88,7 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> P
             _shown(permissions, it) for it in trials if may_read_instance(permissions, it.instance)
         ],
         gaps=[each for each in rollout.gaps if each.app in apps],
+        terms=list(terms.items()),
     )
 
 

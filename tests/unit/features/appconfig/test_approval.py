@@ -171,7 +171,7 @@ async def test_a_reported_combination_counts_if_it_is_lost_or_not_compared(
     await agent.ok(APPLY, body={"Files": files | {"pay/eu.yaml": "a: 1"}})
     await report(agent, "prod", "eu")
     assert await needs_approval(agent, files)
-    monkeypatch.setattr(rolling, "_VARIANTS_MAX", 0)
+    monkeypatch.setattr(rolling, "VARIANTS_MAX", 0)
     assert await needs_approval(agent, files | {"pay/eu.yaml": "a: 2"})
 
 

@@ -166,3 +166,13 @@ async def test_git_is_refused_until_it_has_the_patch(
     made = await agent.ok("PUT release/apply", body={"Files": files})
     assert made["Unaffected"] == ["web"]
     assert await agent.ok("GET appconfig/web?profile=prod") == {"a": 2, "b": 1}
+
+
+async def test_a_plan_says_that_an_override_replaces_an_edit(agent: Guarded) -> None:
+    edit = {"Application": "web", "Before": {it: digest_of(OLD[it].encode()) for it in OLD}}
+    override = {"Set": [assignment("prod:b=3")]}
+    for body in {"Files": OLD}, override, {"Edit": edit, "Files": MOVED_ON}:
+        await agent.ok("PUT release/apply", body=body)
+    plan = await agent.ok("PUT release/plan", body={"Files": {"web/prod.yaml": "a: 1\nb: 3\n"}})
+    assert not plan["Errors"]
+    assert "replaces an edit of web/prod.yaml" in plan["Warnings"][0]

@@ -86,7 +86,7 @@ async def test_from_the_plan_to_the_instances_and_back(agent: Guarded) -> None:
     assert (back["Number"], back["RollbackOf"], back["Changed"]) == (3, 1, ["_shared"])
     assert (await agent.ok("GET release/info/3"))["Files"] == first["Files"]
     assert rows(await agent.ok("GET release/diff/3")) == [
-        ("_shared", "default", "port", "changed", 2, 1)
+        (*row[:4], row[5], row[4]) for row in rows(plan)
     ]
 
 

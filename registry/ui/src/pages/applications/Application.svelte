@@ -15,7 +15,7 @@
   import Comparison from "./Comparison.svelte";
   import Configuration from "./Configuration.svelte";
   import Files from "./editing/Files.svelte";
-  import { NO_PROFILE, profilesOf } from "./fleet";
+  import { missedBy, NO_PROFILE, profilesOf } from "./fleet";
   import Healthy from "./Healthy.svelte";
   import Instances from "./Instances.svelte";
   import Overrides from "./Overrides.svelte";
@@ -83,8 +83,9 @@
     const number = String(wanted.release.Number);
     const plan = await planRollback(wanted);
     const isPlain = wanted.undone?.Number === newest?.Number && wanted.undone?.Changed.length === 1 && wanted.app !== SHARED;
-    if (!isPlain || !plan.Changed.length || [plan.Errors, plan.Warnings, plan.Aborts, plan.Unapproved].some((each) => each.length)) {
-      target = wanted;
+    const missed = app ? missedBy(plan, app, reports) : [];
+    if (!isPlain || !plan.Changed.length || [plan.Errors, plan.Warnings, plan.Aborts, plan.Unapproved, missed].some((each) => each.length)) {
+      target = { ...wanted, missed: plan.More ? [] : missed };
       return;
     }
     await rollBack(wanted, plan, t("rollBackTo", { number }));
@@ -103,6 +104,8 @@
       <button class="button" {@attach guard(rollbackDenial([previous.app]))} onclick={(event) => event.detail < 2 && attempt(() => undo(previous))}>
         <Icon name="history" size={16} />{newest?.State === "aborted" && !newest.RollbackOf ? t("rollBackToo", { number: String(served) }) : t("rollBackTo", { number: String(previous.release.Number) })}
       </button>
+    {:else if tab !== "releases" && releases.value?.some((each) => each.RollbackOf && isRestorable(each))}
+      <a class="button" href={router.to("applications", name, { tab: "releases" })}><Icon name="history" size={16} />{t("rollBackFurther")}</a>
     {/if}
   </span>
 </div>

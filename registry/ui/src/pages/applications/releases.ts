@@ -15,7 +15,7 @@ export type Release = Api["ReleaseObject"];
 
 /** A value is missing if the name does not exist on that side, or if it contains a secret. */
 export type Change = Api["ReleaseChangeObject"];
-export type Difference = Api["ReleaseDifferenceObject"];
+export type Difference = Omit<Api["ReleaseComparisonObject"], "Lines">;
 export type Plan = Api["ReleasePlanObject"];
 
 /** `Time` is missing if the instance has not reported. */
@@ -32,6 +32,8 @@ export interface Target {
   app: string;
   /** The release that it is meant to undo. */
   undone?: Release;
+  /** The profiles of running instances, if it changes none of their values. */
+  missed?: string[];
   restoresSecrets?: boolean;
 }
 

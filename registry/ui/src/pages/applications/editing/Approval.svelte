@@ -64,6 +64,9 @@
     {#if release}<p><strong>{release.Message}</strong> <span class="faint">{release.Author ? nameOf(release.Author) : t("hiddenAuthor")}</span></p>{/if}
     {#if denial}<Notice kind="warn" icon="shield" title={denial} />{:else}<p>{t("approving", { apps: approvable(rollout).join(", ") })}</p>{/if}
     {#if rollout.Steps}<p>{t("inSteps", { n: rollout.Steps })}</p>{:else}<Notice kind="warn" title={common("noSteps")} />{/if}
+    {#each rollout.Terms as { Applications, Steps, Services, ...times }}
+      <p>{t("terms", { apps: Applications.join(", "), steps: Steps.join(", "), ...times })} {#if Services.length}{t("onlyServices", { services: Services.join(", ") })}{/if}</p>
+    {/each}
     {#if refusal}<Notice kind="bad" title={refusal} />{/if}
     <label class="field">{t("comment")}<input bind:value={comment} maxlength="500" /></label>
     {#await loaded then { changes, files, removed }}

@@ -69,6 +69,8 @@ export const t = words(
     covered: "Nothing changes for the profile {profile}: its own values take precedence over the defaults",
     hiddenAuthor: "To see the author, you need read access to ACLs.",
     inSteps: "It is rolled out in {n} {n|step|steps}, and rolled back if instances fail.",
+    terms: "Steps for {apps}: {steps}. Each is watched for {Bake}. An instance has {Grace} to restart and {Timeout} to report.",
+    onlyServices: "Only instances of {services} are watched.",
     removes: "This removes {app}: its configuration will no longer be served",
   },
   {
@@ -139,6 +141,8 @@ export const t = words(
     covered: "配置档 {profile} 不会改变：它自己的值优先于默认值",
     hiddenAuthor: "查看作者需要 ACL 读取权限。",
     inSteps: "将分 {n} 步发布，实例故障时自动回滚。",
+    terms: "{apps} 的步骤：{steps}。每一步观察 {Bake}。实例须在 {Grace} 内重启，在 {Timeout} 内上报。",
+    onlyServices: "仅观察 {services} 的实例。",
     removes: "此发布将删除 {app}：不再提供其配置",
   },
 );
