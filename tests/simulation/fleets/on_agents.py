@@ -61,7 +61,7 @@ class AgentSite(Site):
                 reply = await self._put(
                     agent, f"agent/check/{'fail' if looks else 'pass'}/service:{name}"
                 )
-                is_registered = reply.status != 404
+                is_registered = reply.status != 500  # the agent has lost its data directory
             news.set()
             await is_set_within(program.changed, CHECK_S / self.speed)
         reporting.cancel()
