@@ -311,6 +311,7 @@ def test_a_review_shows_all_that_the_approval_counts_for(page: Page, admin: Clie
             "front/prod.yaml": f"guarded: {value}",
             "proxy/default.yaml": "a: 1",
             "proxy/nginx.conf": f"listen {value};",
+            "proxy/hidden.conf": "good" if value == 1 else "evil\0",
         }
 
     apply(admin, Files=files(1))
@@ -324,6 +325,8 @@ def test_a_review_shows_all_that_the_approval_counts_for(page: Page, admin: Clie
     press(main, "Review")
     expect(row(dialog, "guarded")).to_contain_text("1 → 2")
     expect(dialog).to_contain_text("listen 2;")
+    for text in "changes to proxy/hidden.conf are not shown", "registry release diff":
+        expect(dialog).to_contain_text(text)
     expect(dialog).to_contain_text("no canary")
     press(dialog, "Approve")
     expect(dialog).to_be_hidden()
@@ -442,9 +445,11 @@ def test_a_review_shows_terms_and_combinations(
     start_instances(admin, "fares", 1, first := release(admin, "fares", "First", 10, policy))
     body = {"Instance": "fares-1", "Release": first, "Profiles": ["prod", "eu"]}
     admin.put("/v1/appconfig/fares/running", json_body=body)
-    number = release(admin, "fares", "Hurry", 1, policy, Rollout={"Steps": ["all"], "Bake": "1ms"})
+    secret = {"Application": "fares", "Name": "pw", "Value": "hunter2", "Secret": True}
+    terms = {"Steps": ["all"], "Bake": "1ms"}
+    number = release(admin, "fares", "Hurry", 1, policy, Rollout=terms, Set=[secret])
     press(open_as(page, "applications/fares"), "Review")
-    for text in "watched for 1ms", "fares · prod,eu":
+    for text in "watched for 1ms", "fares · prod,eu", "refused without read-secret":
         expect(page.get_by_role("dialog")).to_contain_text(text)
     inspect_page(page, "review-terms", take_picture)
     admin.put(f"/v1/release/abort/{number}")

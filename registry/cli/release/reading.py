@@ -111,6 +111,8 @@ def diff(call: Invocation) -> None:
         print_difference(found)
     else:
         print("No changes.")
+    for text in found.get("Warnings", ()):
+        warn(text)
     if any(
         (it["Number"], it["State"]) == (last, "running") and it["Changed"]
         for it in _read(call, "/v1/release/list")

@@ -6,6 +6,7 @@
     uploads       in the sandbox: reads the files of a proposal
     comparing     in the sandbox: merges and validates an application, before and after
     approval      whether a release needs approval
+    pitfalls      warnings for its author and its approver
     applying      the command that stores a release
     purging       the command that erases the files of one
     queries       reads of stored releases

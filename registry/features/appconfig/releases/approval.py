@@ -25,11 +25,7 @@ def needs_approval(case: Case, found: Comparison, reported: Collection[Variant])
         listed = _listed(case, policy)
         if any(it.instance or listed & {*(it.profiles or [DEFAULT])} for it in found.uncovered):
             return True
-        # Nothing records whether a companion was reported then, so its past may be unapproved.
-        others = companions(case, policy, reported)
-        old, new = (_added_inputs(case.app, each, listed, others) for each in (case.old, case.new))
-        if old != new:
-            return True
+        reported = ()  # any service can report, and none may delay the end of an outage
         policy = {it for it in policy if is_looser(case.former[case.app].content.approval, [it])}
     if not policy:
         return False
@@ -60,12 +56,6 @@ def _listed(case: Case, policy: set[str]) -> set[str]:
         return policy.union([DEFAULT], *reported, *(each.profiles for each in revisions))
     groups = (group for each in revisions for group in each.content.groups)
     return policy | {name for name, members in groups if not policy.isdisjoint(members)}
-
-
-def _added_inputs(app: str, revisions: Revisions, listed: set[str], more: set[str]) -> list[object]:
-    """What the readers of `listed` get only by naming `more` too."""
-    common = set(_inputs(app, revisions, listed, listed))
-    return [it for it in _inputs(app, revisions, listed, listed | more) if it not in common]
 
 
 def _inputs(app: str, revisions: Revisions, listed: set[str], named: set[str]) -> Iterator[object]:

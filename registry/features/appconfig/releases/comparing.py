@@ -9,7 +9,9 @@ import hashlib
 import heapq
 import zlib
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cache
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
 CHANGES_BYTES_MAX: Final = 2 << 20
 _ROW_BYTES: Final = 64
 ERRORS_MAX: Final = 10
+WARNINGS_MAX: Final = 5  # of one kind, for one application
 #: The reported variants of one application that are merged. Others count as changed.
 VARIANTS_MAX: Final = 64
 
@@ -67,6 +70,7 @@ class Comparison(msgspec.Struct):
     changes: list[Change] = []
     errors: list[str] = []
     deletions: list[str] = []  # errors too, unless deleting is allowed
+    covered: list[str] = []  # warnings about new overrides and secrets that have no effect
     #: Each profile alone, each instance with an override, and the variants of the case.
     changed: list[Variant] = []
     unchanged: list[Variant] = []
@@ -162,6 +166,8 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
     listed = dict.fromkeys((*new_scopes, *old_scopes, *_combinations(case)))
     fingerprints = set[int]()
     reported = (Scope(case.app, ",".join(each.profiles), each.instance) for each in case.variants)
+    # A report must not decide whether a rollback needs approval.
+    guarded = {*listed, *(Scope(case.app, it) for it in case.old[case.app].content.approval)}
     for scope in listed | dict.fromkeys(reported):
         (old, old_errors), (new, errors) = (
             merger.attempt(it, scope) for it in (case.old, case.new)
@@ -169,7 +175,7 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
         old_files, new_files = _whole_files(case.old, scope), _whole_files(case.new, scope)
         is_same = (old.digest, old_files, not old_errors) == (new.digest, new_files, not errors)
         (found.unchanged if is_same else found.changed).append(_variant(scope))
-        if case.former and not is_same and _uncovers(merger, case, scope):
+        if case.former and scope in guarded and not is_same and _uncovers(merger, case, scope):
             found.uncovered.append(_variant(scope))
         if scope in listed and not is_same:
             differences = list(_differences(old, new))
@@ -183,6 +189,7 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
         elif not is_same and ("," in scope.profile or scope.instance):
             _add_changes(found, scope, list(_differences(old, new)))
         if validates and scope in new_scopes and len(found.errors) < ERRORS_MAX:
+            found.covered += islice(_covered(scope, old, new), WARNINGS_MAX - len(found.covered))
             errors = errors or list(merger.violations(case.new, new))
             errors = _new_problems(merger, case, scope, errors) if errors else []
             found.errors += (f"{case.app} ({scope.label}): {each}" for each in errors[:ERRORS_MAX])
@@ -213,6 +220,19 @@ def _uncovers(merger: _Merger, case: Case, scope: Scope) -> bool:
     except InvalidInput:
         return True
     return any(new.get(name) not in (old.get(name), former.get(name)) for name in old | new)
+
+
+def _covered(scope: Scope, old: Configuration, new: Configuration) -> Iterator[str]:
+    known = {(each.origin, each.name, each.value) for each in old.sources}
+    last = {each.name: at for at, each in enumerate(new.sources)}
+    for at, each in enumerate(new.sources):
+        if each.name and (each.origin, each.name, each.value) not in known:
+            with suppress(InvalidInput):
+                if (top := max(last[each.name], new.layers.layer_of(each.name))) > at:
+                    yield (
+                        f"this does not change {each.name} in {scope.owner} ({scope.label}): "
+                        f"{new.sources[top].origin} takes precedence"
+                    )
 
 
 def _new_problems(merger: _Merger, case: Case, scope: Scope, errors: list[str]) -> list[str]:

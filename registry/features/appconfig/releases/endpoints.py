@@ -23,6 +23,7 @@ from registry.features.appconfig.releases.comparing import (
 )
 from registry.features.appconfig.releases.drafts import drift, file_changes
 from registry.features.appconfig.releases.patches import PatchObject, changed_lines, make_patch
+from registry.features.appconfig.releases.pitfalls import pitfalls
 from registry.features.appconfig.releases.proposals import Plan
 from registry.features.appconfig.releases.purging import PurgeRelease
 from registry.features.appconfig.releases.queries import (
@@ -243,8 +244,14 @@ async def _compared(team: str, stored: StoredRelease, only: str) -> Plan:
             compared = await in_sandbox(team, compare, case, room_bytes, False)
             found.changes += compared.changes
             room_bytes = compared.room_bytes
+            found.warnings += await _pitfalls(replace(case, variants=variants))
+    found.warnings = list(dict.fromkeys(found.warnings))
     found.has_more |= stored.is_partial or room_bytes < 0
     return found
+
+
+async def _pitfalls(case: Case) -> list[str]:
+    return await in_background(lambda _: pitfalls(case))
 
 
 @routes.get("/v1/release/patch/", APPLICATION, *READ, _INVALID)

@@ -16,6 +16,7 @@ from registry.features.appconfig.releases.approval import companions, needs_appr
 from registry.features.appconfig.releases.comparing import VARIANTS_MAX, Case, Comparison
 from registry.features.appconfig.releases.drafts import Draft
 from registry.features.appconfig.releases.editing import replaced
+from registry.features.appconfig.releases.pitfalls import pitfalls
 from registry.features.appconfig.releases.proposals import Plan, PlannedStep, Proposal
 from registry.features.appconfig.rollouts.choosing import grouped, groups_of
 from registry.features.appconfig.rollouts.commands import validate_stopper
@@ -39,7 +40,7 @@ from registry.features.appconfig.rollouts.storage import running_rollouts
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.releases import RELEASES, current_release
 from registry.features.appconfig.store.reports import REPORTS
-from registry.features.appconfig.store.revisions import Revision, Scope
+from registry.features.appconfig.store.revisions import Scope
 from registry.features.appconfig.store.rights import may_list, may_roll_back, prefix_of
 from registry.runtime.wall_clock import now_ms
 from registry.storage.store import Reader
@@ -64,6 +65,7 @@ class RolloutPlanner:
     _withdrawn: dict[str, dict[int, tuple[int, ...]]] = field(default_factory=dict)
     _targets: list[Target] = field(default_factory=list)
     _changed_profiles: dict[str, list[str]] = field(default_factory=dict)
+    _warnings: list[str] = field(default_factory=list)
     _unapproved: list[str] = field(default_factory=list)
 
     @property
@@ -156,9 +158,12 @@ class RolloutPlanner:
         reported = set(_reported(case, reader))
         if waits := needs_approval(case, found, reported):
             self._unapproved.append(app)
-        if app in self.draft.new and self.draft.shows(self.permissions, app):
+        if self.draft.shows(self.permissions, app):
+            self._warnings += pitfalls(replace(case, variants=list(reported)))
+            self._warnings += found.covered if self.proposal.assignments else ()
             # A free rollback is no time for advice about the policy.
-            self.plan.warnings += _warnings(case, reported if waits or not case.former else ())
+            if app in self.draft.new and (waits or not case.former):
+                self._warnings += _policy_warnings(case, reported)
         if not found.changed:
             return
         self.changes[app] = found.fingerprints
@@ -241,6 +246,7 @@ class RolloutPlanner:
         plan.unapproved = sorted(
             {it if may_list(permissions, it) else SHARED for it in rollout.unapproved}
         )
+        plan.warnings += dict.fromkeys(self._warnings)  # those about `_shared` repeat
         plan.bake_ms = rollout.bake_ms
         labels = {name for fleet in fleets.values() for each in fleet for name in each.labels}
         terms = self.proposal.terms or Terms()
@@ -280,24 +286,14 @@ def _reported(case: Case, reader: Reader) -> Iterator[Variant]:
         yield variant_of(each, overridden)
 
 
-def _warnings(case: Case, reported: Collection[Variant]) -> Iterator[str]:
-    app, old, new = case.app, case.old[case.app], case.new[case.app]
+def _policy_warnings(case: Case, reported: Collection[Variant]) -> Iterator[str]:
+    app, new = case.app, case.new[case.app]
     if found := companions(case, set(new.content.approval), reported):
         names = first_few(sorted(found), _NAMED_MAX)
         yield (
             f"instances of {app} combine {names} with a profile that needs approval, and are "
             f"protected only while they report it: list {names} under approval"
         )
-    for group, member in sorted(_grouped_secrets(new) - _grouped_secrets(old))[:_NAMED_MAX]:
-        yield (
-            f"readers of {app} ({Scope(app, group).label}) get the secrets of {member} too, "
-            f"and are refused without read-secret on {prefix_of(Scope(app, member)).decode()}"
-        )
-
-
-def _grouped_secrets(revision: Revision) -> set[tuple[str, str]]:
-    members = {each.profile for each in revision.overrides if each.secret}
-    return {(group, it) for it in members for group in revision.content.activators(it)}
 
 
 def _validate_abort(writer: Permissions, rollout: Rollout) -> None:

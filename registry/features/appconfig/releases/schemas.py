@@ -275,6 +275,7 @@ class ReleaseComparisonObject(ReleaseDifferenceObject, frozen=True):
     """`Lines` is a unified diff of the files, if it was asked for."""
 
     lines: list[str]
+    warnings: list[str]
 
 
 class ReleaseStepObject(ApiObject, frozen=True):

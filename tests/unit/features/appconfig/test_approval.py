@@ -175,14 +175,14 @@ async def test_a_reported_combination_counts_if_it_is_lost_or_not_compared(
     assert await needs_approval(agent, files | {"pay/eu.yaml": "a: 2"})
 
 
-async def test_a_combined_profile_is_named_and_not_rolled_back_freely(agent: Guarded) -> None:
+async def test_a_combined_profile_is_named_and_rolled_back_freely(agent: Guarded) -> None:
     files = FOLDERS | {"pay/eu.yaml": "a: good"}
     for each in files | {"pay/eu.yaml": "a: evil"}, files, files | {"pay/default.yaml": "a: bad"}:
         await agent.ok(APPLY, body={"Files": each})
     await agent.ok("PUT release/approve/3", await agent.token(key="config/:write"))
     await report(agent, "eu", "prod")
     for body, waits, warns in [
-        ({"Rollback": 1}, True, True),
+        ({"Rollback": 1}, False, False),
         ({"Rollback": 2}, False, False),
         (
             {"Set": [{"Application": "pay", "Profile": "dev", "Name": "a", "Value": "1"}]},
@@ -193,6 +193,75 @@ async def test_a_combined_profile_is_named_and_not_rolled_back_freely(agent: Gua
     ]:
         plan = await agent.ok(PLAN, body=body)
         assert (bool(plan["Unapproved"]), "combine eu" in str(plan["Warnings"])) == (waits, warns)
+
+
+def setting(app: str, profile: str, **more: Any) -> dict[str, Any]:
+    value = {"Application": app, "Profile": profile, "Name": "x", "Value": "1"}
+    return {"Set": [value | more], "Now": True}
+
+
+async def released(agent: Guarded, body: dict[str, Any]) -> None:
+    if (it := await agent.ok(APPLY, body=body))["State"] == "running":
+        await agent.ok(
+            f"PUT release/approve/{it['Number']}", await agent.token(key="config/:write")
+        )
+
+
+@pytest.mark.parametrize("profile", ["dev", "prod"])
+async def test_no_report_decides_whether_a_rollback_waits(agent: Guarded, profile: str) -> None:
+    """The rollback unmasks a value of `profile`, and returns to a time before `us` was listed."""
+    await released(agent, {"Files": FOLDERS | {"registry.yaml": "rollout: {approval: [prod]}"}})
+    await released(agent, {"Files": FOLDERS | {"pay/prod.yaml": "a: 1\nx: bad"}})
+    await released(agent, setting("pay", "dev", Name="z"))
+    await released(agent, setting("_shared", profile, Secret=True))
+    for profiles in ("prod",), ("prod", "dev"), ("us", "dev"):
+        await report(agent, *profiles)
+        plan = await agent.ok(PLAN, body={"Rollback": 1})
+        assert bool(plan["Unapproved"]) == (profile == "prod"), profiles
+
+
+@pytest.mark.parametrize(
+    ("app", "profile", "text"),
+    [
+        ("pay", "db", "read-secret on config/pay/profile/db/"),
+        ("pay", "us", "read-secret on config/pay/profile/us/"),
+        ("_shared", "", "read-secret on config/_shared/default/"),
+        ("_shared", "prod", "pay (live) does not get _shared (prod)"),
+        ("pay", "dev", ""),
+    ],
+)
+async def test_author_and_approver_are_warned(
+    agent: Guarded, app: str, profile: str, text: str
+) -> None:
+    await released(agent, {"Files": SPRING | {"pay-dev.yml": "a: 2"}})
+    await report(agent, "us")
+    plan = await agent.ok(PLAN, body=(body := setting(app, profile, Secret=True)))
+    await agent.ok(APPLY, body=body)
+    for found in plan, await agent.ok("GET release/diff/2"):
+        assert text in str(found["Warnings"]) if text else not found["Warnings"]
+
+
+async def test_the_commands_advise_an_approver(
+    agent: Guarded, capsys: pytest.CaptureFixture[str]
+) -> None:
+    await released(agent, {"Files": SPRING})
+    await agent.ok(APPLY, body=setting("pay", "db", Secret=True))
+    token = await agent.token(key="config/:read")
+    for verb, text in ("diff", "read-secret"), ("approve", "-app"):
+        await agent.run_command(token, f"release {verb}", "2")
+        assert text in capsys.readouterr().err
+
+
+async def test_set_names_what_covers_its_value(agent: Guarded) -> None:
+    await released(agent, {"Files": SPRING})
+    await released(agent, setting("pay", "db", Secret=True))
+    for body, pattern in [
+        (setting("pay", "prod", Secret=True), r"x in pay \(prod\): secret \w+ of pay \(db\)"),
+        (setting("_shared", "us", Name="b", Secret=True), r"b in pay \(us\): pay-us.yml"),
+        (setting("pay", "db", Secret=True), "^$"),
+        (setting("pay", "prod", Name="a"), "^$"),
+    ]:
+        assert re.search(pattern, "".join((await agent.ok(PLAN, body=body))["Warnings"]))
 
 
 async def test_an_override_of_an_included_profile_counts(agent: Guarded) -> None:

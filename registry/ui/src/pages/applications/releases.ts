@@ -15,7 +15,7 @@ export type Release = Api["ReleaseObject"];
 
 /** A value is missing if the name does not exist on that side, or if it contains a secret. */
 export type Change = Api["ReleaseChangeObject"];
-export type Difference = Omit<Api["ReleaseComparisonObject"], "Lines">;
+export type Difference = Omit<Api["ReleaseComparisonObject"], "Lines" | "Warnings">;
 export type Plan = Api["ReleasePlanObject"];
 
 /** `Time` is missing if the instance has not reported. */
@@ -100,8 +100,8 @@ export const digestOf = (response: Response) => response.headers.get("X-Registry
 /** The servers end a refusal with advice for the command line. A page offers a checkbox instead. */
 export const withoutFlags = (text: string): string => text.replace(/: [^:]* -(allow-deletes|secrets)\b[^:]*$/, "");
 
-export const difference = (number: number, from: number, app: string): Promise<Difference> =>
-  request("GET", path("/v1/release/diff", String(number)), { from: from || undefined, app: app || undefined }).then(exactly<Difference>);
+export const difference = (number: number, from: number, app: string) =>
+  request("GET", path("/v1/release/diff", String(number)), { from: from || undefined, app: app || undefined }).then(exactly<Api["ReleaseComparisonObject"]>);
 
 /** The user confirms the plan with its deletions. */
 function propose(step: string, { release, app, restoresSecrets }: Target, more = {}): Promise<Response> {

@@ -71,6 +71,11 @@
     <label class="field">{t("comment")}<input bind:value={comment} maxlength="500" /></label>
     {#await loaded then { changes, files, removed }}
       {#each removed as { owner }}<Notice kind="bad" title={t("removes", { app: owner })} />{/each}
+      {#each changes.Warnings as warning}<Notice kind="warn" title={warning} />{/each}
+      {@const unseen = [...files.values()].filter(({ before, after }) => before?.text === null || after?.text === null)}
+      {#if unseen.length}
+        <Notice kind="warn" title={t("unseen", { names: unseen.map((each) => each.name).join(", ") })}>{t("unseenAbout")} <code>registry release diff {number}</code></Notice>
+      {/if}
       <Changes difference={changes} />
       {#each files as [key, { name, before, after }] (key)}<FileChange {name} before={before?.text} after={after?.text} />{/each}
     {:catch problem}

@@ -71,6 +71,8 @@ export const t = words(
     inSteps: "It is rolled out in {n} {n|step|steps}, and rolled back if instances fail.",
     terms: "Steps for {apps}: {steps}. Each is watched for {Bake}. An instance has {Grace} to restart and {Timeout} to report.",
     onlyServices: "Only instances of {services} are watched.",
+    unseen: "The changes to {names} are not shown here",
+    unseenAbout: "A single byte can make a text file count as binary. Before you approve, read the changed lines with:",
     removes: "This removes {app}: its configuration will no longer be served",
   },
   {
@@ -143,6 +145,8 @@ export const t = words(
     inSteps: "将分 {n} 步发布，实例故障时自动回滚。",
     terms: "{apps} 的步骤：{steps}。每一步观察 {Bake}。实例须在 {Grace} 内重启，在 {Timeout} 内上报。",
     onlyServices: "仅观察 {services} 的实例。",
+    unseen: "此处未显示 {names} 的更改",
+    unseenAbout: "一个字节就能使文本文件被视为二进制文件。批准之前，请用以下命令查看更改的行：",
     removes: "此发布将删除 {app}：不再提供其配置",
   },
 );
