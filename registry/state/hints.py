@@ -28,6 +28,8 @@ class HintSource(NamedTuple):
     """The decorator of a function that prepares a `Finder` for the failures of one query."""
 
     prepare: Callable[[FindHints, Permissions, Reader], Finder]
+    #: Finds the failures that only continue an earlier one, and gives them its time.
+    backdate: Callable[[list[Failure], Permissions, Reader], dict[Failure, Failure]] | None = None
 
 
 #: Those of the schema, which fills this list.
@@ -53,17 +55,27 @@ class FindHints(Query, tag="find-hints", frozen=True, kw_only=True):
         return any(map(permissions.hides_some, ("key", "node", "service")))
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Hint | None]]:
-        unexplained = tuple(
-            each
-            for each in self.failures
-            if _may_read(permissions, each) and not _is_of_failed_node(reader, each)
-        )
-        asked = replace(self, failures=unexplained)
-        finders = [each.prepare(asked, permissions, reader) for each in HINT_SOURCES if unexplained]
+        onsets = {each: each for each in self.failures if _may_read(permissions, each)}
+        for source in HINT_SOURCES:
+            if onsets and source.backdate:
+                onsets |= source.backdate(list(onsets), permissions, reader)
+        doubtful = {each for each in onsets.values() if _is_of_failed_node(reader, each)}
+        services = {each.service for each in onsets.values() if each not in doubtful}
+        failures = tuple(each for each in onsets.values() if each.service in services)
+        asked = replace(self, failures=failures)
+        finders = [each.prepare(asked, permissions, reader) for each in HINT_SOURCES if failures]
         found = {}
-        for failure in unexplained:
-            found[failure] = _likeliest([hint for find in finders for hint in find(failure)])
-        return 0, list(map(found.get, self.failures))
+        for failure in failures:
+            if hint := _likeliest([each for find in finders for each in find(failure)]):
+                found[failure] = hint
+        # A failed node clears a change, unless the service has failed after it elsewhere too.
+        suspects = {_suspect(each, hint) for each, hint in found.items() if each not in doubtful}
+        found = {each: hint for each, hint in found.items() if _suspect(each, hint) in suspects}
+        return 0, [found.get(onsets[each]) if each in onsets else None for each in self.failures]
+
+
+def _suspect(failure: Failure, hint: Hint) -> tuple[str, str, str, int]:
+    return failure.service, hint.kind, hint.key, hint.release
 
 
 def _likeliest(hints: list[Hint]) -> Hint | None:

@@ -43,6 +43,9 @@ _WITNESSES_MIN: Final = 3
 #: The output of a drain whose target is a whole node or zone.
 _DRAINED_PLACE: Final = re.compile(r"drained \((node|zone) ([^\s)]+)\)")
 
+#: The action of a release's hint once the instance runs the rollback of that release.
+UNDONE: Final = "undone"
+
 Kind = Literal["zone", "node", "release", "service"]
 
 
@@ -215,6 +218,8 @@ def find_causes(
     """Explain the failing services and nodes. `zones` has all nodes, by their lower-case names."""
     found = defaultdict[tuple[Kind, str], _Evidence](_Evidence)
     failed_zones, spellings = _failed_zones(nodes, zones), dict[str, str]()
+    # What still fails without a release is not explained by it.
+    hints = {each: hint for each, hint in hints.items() if hint.action != UNDONE}
     node_hints = {fold(each.node): hint for each, hint in hints.items() if not each.service}
 
     def blame_node(check: CheckState, service: ServiceState | None) -> None:

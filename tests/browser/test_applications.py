@@ -438,6 +438,17 @@ def test_a_rollback_that_misses_the_instances_shows_its_plan(
     expect(main.get_by_role("button", name=f"Roll back to release {good}")).to_be_visible()
 
 
+def test_a_rollback_that_keeps_the_suspect_shows_its_plan(page: Page, admin: Client) -> None:
+    _, bad = (release(admin, "levies", "Resize the pool", pool) for pool in (10, 1))
+    start_instances(admin, "levies", 1, bad)
+    admin.put("/v1/agent/check/fail/service:levies-1")
+    expect(open_as(page, "services/levies")).to_contain_text(f"release {bad} of levies")
+    release(admin, "levies", "Try another size", 2, Now=True)
+    visit(page, "applications/levies")
+    press(page.get_by_role("main"), f"Roll back to release {bad}")
+    expect(page.get_by_role("dialog")).to_contain_text(f"This does not undo release {bad}")
+
+
 def test_a_review_shows_terms_and_combinations(
     page: Page, admin: Client, take_picture: Callable[[Page, str], None]
 ) -> None:

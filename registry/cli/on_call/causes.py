@@ -10,7 +10,7 @@ from registry.cli.on_call import screen
 from registry.cli.on_call.capacity import STYLES, check_text
 from registry.cli.on_call.reading import Reader
 from registry.values.capacity import MAINTENANCE
-from registry.values.causes import Cause, Diagnosis, Harm, Hint
+from registry.values.causes import UNDONE, Cause, Diagnosis, Harm, Hint
 from registry.values.leases import lease_check_id
 from registry.values.quote import first_few
 
@@ -24,7 +24,11 @@ _SUBJECTS = {
     "maintenance": "maintenance of {}",
 }
 _ACTIONS = {"aborted": "rolled back", "expired": "removed"}
-_RELEASE_STATES = {"running": " (still rolling out)", "aborted": " (now rolled back)"}
+_RELEASE_STATES = {
+    "running": " (still rolling out)",
+    "aborted": " (now rolled back)",
+    UNDONE: " (now rolled back)",
+}
 
 
 def read_diagnosis(reader: Reader, service: str = "") -> Diagnosis | None:

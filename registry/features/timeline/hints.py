@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from registry.acl.permissions import Permissions
 from registry.features.timeline.queries import FIRST, LAST, may_list, shown_entry
+from registry.features.timeline.restarts import backdate
 from registry.features.timeline.storage import Entry, runs
 from registry.state.catalog.records import fold, get_node, get_service
 from registry.state.hints import Finder, FindHints, HintSource
@@ -56,8 +57,7 @@ def failure_in(entry: Entry) -> Failure | None:
     return Failure(entry.time_ms, entry.index, entry.node, entry.service, entry.service_id)
 
 
-@HintSource
-def recent_entries(query: FindHints, permissions: Permissions, reader: Reader) -> Finder:
+def _recent_entries(query: FindHints, permissions: Permissions, reader: Reader) -> Finder:
     scopes = {each: _scopes_of(reader, each) for each in query.failures}
     wanted = {scope for each in scopes.values() for scope in each}
     since_ms = min(each.time_ms for each in scopes) - WINDOW_MS - _ROUTINE_MS
@@ -85,6 +85,9 @@ def recent_entries(query: FindHints, permissions: Permissions, reader: Reader) -
             yield Hint(entry.kind, entry.action, name, time_of(entry.time_ms), key)
 
     return find
+
+
+recent_entries: Final = HintSource(_recent_entries, backdate)
 
 
 def _moment(event: Entry | Failure) -> tuple[int, int]:

@@ -110,6 +110,13 @@ def stage(seed: int, client: Client, go_back: Callable[[int], None]) -> Incident
     elif kind != "override":
         for node in failing:
             steps.append((failure_s - rng.randint(0, 9), partial(fleet.fail, victim, [node])))
+        # What happens during the outage does not change its cause.
+        reboot = [
+            (failure_s - 20, partial(fleet.kill, failing[0])),
+            (failure_s - 35, partial(fleet.revive, failing[0])),
+        ]
+        restart = [(failure_s - 90, partial(fleet.restart, victim, failing))]
+        steps += rng.choice([[], reboot, restart, reboot + restart])
 
     for ago_s, step in sorted(steps, key=lambda each: -each[0]):
         go_back(ago_s)
@@ -133,6 +140,7 @@ class _Fleet:
         self.nodes = nodes
         self._client = client
         self._version = 0
+        self._served: dict[str, int] = {}
         self._files: dict[str, dict[str, str]] = {}
 
     def start(self, applications: Iterable[str]) -> None:
@@ -160,9 +168,9 @@ class _Fleet:
         files[f"{app}/{profile}.yaml"] = f"pool: {self._version}"
         body = {"Files": files, "Message": "Resize the pool", "Now": True}
         number = self._client.put("/v1/release/apply", json_body=body).json()["Number"]
+        self._served[app] = number
         for node in self.nodes[app]:
-            report = {"Instance": app, "Node": node, "Release": number, "Profiles": ["prod"]}
-            self._client.put(f"/v1/appconfig/{app}/running", json_body=report)
+            self._report(app, node)
         return str(number)
 
     def deploy(self, service: str, nodes: Iterable[str]) -> str:
@@ -179,6 +187,22 @@ class _Fleet:
 
     def kill(self, node: str) -> None:
         self.fail("", [node], "no route to host")
+
+    def revive(self, node: str) -> None:
+        self._set("Check", [_check("", node, "passing")])
+
+    def restart(self, service: str, nodes: Iterable[str]) -> None:
+        """The instances register again, report what they had, and still fail."""
+        for node in nodes:
+            names = {"Node": node, "ServiceID": service}
+            self._client.put("/v1/catalog/deregister", json_body=names)
+            self.deploy(service, [node])
+            self._report(service, node)
+            self.fail(service, [node])
+
+    def _report(self, app: str, node: str) -> None:
+        report = {"Instance": app, "Node": node, "Release": self._served[app], "Profiles": ["prod"]}
+        self._client.put(f"/v1/appconfig/{app}/running", json_body=report)
 
     def _instance(self, service: str, node: str) -> dict[str, Any]:
         meta = {"version": f"1.{self._version}"}

@@ -20,7 +20,7 @@ from registry.features.appconfig.store.rights import folder_of, may_list
 from registry.state.hints import Finder, FindHints, HintSource
 from registry.storage.store import Reader
 from registry.values.catalog import fold
-from registry.values.causes import WINDOW_MS, Failure, Hint
+from registry.values.causes import UNDONE, WINDOW_MS, Failure, Hint
 from registry.values.times import time_of
 
 #: The releases of an application before a failure that are examined.
@@ -66,8 +66,17 @@ class _Releases:
                 return None
             return Hint("rollback", ABORTED, str(undone.number), time, key)
         if received_ms:
-            return Hint("release", release.state, f"release {number}", time, key, owner, number)
+            action = UNDONE if self._is_undone(release, app, owner, report) else release.state
+            return Hint("release", action, f"release {number}", time, key, owner, number)
         return Hint("rollback", release.state, str(number), time, key)
+
+    def _is_undone(self, release: Release, app: str, owner: str, report: Report) -> bool:
+        """Whether the last rollback that the instance has reported went to an earlier release."""
+        for each in self._changing(app):
+            is_reported = release.number < each.number <= report.release
+            if is_reported and each.rollback_of and each.is_published and owner in each.changed:
+                return each.rollback_of < release.number
+        return False
 
     def _reports(self, failure: Failure) -> Iterator[tuple[str, Report]]:
         """An instance that reports nothing belongs to the application with its service's name."""

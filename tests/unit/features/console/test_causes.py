@@ -7,7 +7,7 @@ import pytest
 from registry.acl.permissions import Permissions
 from registry.acl.rules import parse_rules
 from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
-from registry.state.catalog.commands import Register
+from registry.state.catalog.commands import Deregister, Register
 from registry.state.hints import FindHints
 from registry.state.txn import KvOperation, Txn
 from registry.values.capacity import triage
@@ -38,6 +38,9 @@ class Site:
                 )
             )
 
+    def stop(self, service: str, node: str) -> None:
+        self.replica.apply(Deregister(node=node, service_id=service))
+
     def write(self, key: str) -> None:
         change = KvOperation(verb="set", key=key.encode(), value=b"%d" % self.replica.now_ms)
         self.replica.apply(Txn(operations=(change,)))
@@ -46,7 +49,8 @@ class Site:
         ask, now_ms = self.replica.ask, self.replica.now_ms
         services = ask(ServiceStates(now_ms=now_ms))
         failures = tuple(failure for each in services for failure, _ in samples(each))
-        hints = dict(zip(failures, ask(FindHints(failures=failures)), strict=True))
+        found = zip(failures, ask(FindHints(failures=failures)), strict=True)
+        hints = {failure: hint for failure, hint in found if hint}
         zones = {each.node: each.locality for each in ask(NodeZones())}
         return find_causes(services, ask(NodeStates(now_ms=now_ms)), zones, hints)
 
@@ -111,6 +115,44 @@ def test_a_failed_node_clears_the_key_also_after_its_return(site: Site) -> None:
         site.replica.now_ms += 10_000
         site.report("", "a1", status=status)
         assert site.replica.ask(query) == [None]
+
+
+def test_a_failed_node_leaves_a_hint_that_a_sound_node_has_too(site: Site) -> None:
+    site.write("config/orders/pool")
+    site.report("orders", "a1", "b1")
+    for status in "critical", "passing":
+        site.replica.now_ms += 10_000
+        site.report("", "a1", status=status)
+    assert site.hints() == ["config/orders/pool"]
+
+
+@pytest.mark.parametrize(
+    ("steps", "is_same_failure"),
+    [
+        ("stop fail", True),
+        ("wait stop fail wait stop fail", True),
+        ("stop replace", True),
+        ("stop wait fail", False),
+        ("pass stop fail", False),
+        ("stop pass fail", False),
+        ("stop pass stop fail", False),
+        ("stop fail pass fail", False),
+    ],
+)
+def test_a_restart_that_does_not_help_keeps_the_hint(
+    site: Site, steps: str, is_same_failure: bool
+) -> None:
+    site.write("config/orders/pool")
+    site.report("orders", "a1")
+    site.write("config/orders/later")
+    for step in steps.split():
+        site.replica.now_ms += 2 * WINDOW_MS if step == "wait" else 1000
+        if step == "stop":
+            site.stop("orders", "a1")
+        elif step != "wait":
+            node = "c1" if step == "replace" else "a1"
+            site.report("orders", node, status="passing" if step == "pass" else "critical")
+    assert (site.hints() == ["config/orders/pool"]) == is_same_failure
 
 
 @pytest.mark.parametrize("hidden", ["", "key", "node", "service"])

@@ -68,10 +68,15 @@ async def test_a_drained_node_or_zone_is_one_cause() -> None:
         ("rollback fail", ("release", "release 2")),
         ("runs-2 rollback fail", ("release", "release 2")),
         ("runs-2 rollback runs-3 fail", ("rollback", "2")),
+        ("runs-2 fail next stop fail runs-3", ("release", "release 2")),
+        ("runs-2 fail next back-to-2 runs-4", ("release", "release 2")),
+        ("runs-2 fail rollback", ("release", "release 2")),
+        ("key runs-2 fail rollback runs-3", None),
+        ("runs-2 fail rollback back-to-2 runs-4", ("release", "release 2")),
         ("drain", ("override", "web")),
     ],
 )
-async def test_what_follows_a_bad_release(steps: str, hint: tuple[str, str]) -> None:
+async def test_what_follows_a_bad_release(steps: str, hint: tuple[str, str] | None) -> None:
     instance = {"Node": "n1", "Address": "10.0.0.1", "Service": {"Service": "web"}}
     check = {"Name": "c", "ServiceID": "web", "Status": "critical"}
     report = {"Node": "n1", "Instance": "web"}
@@ -83,6 +88,10 @@ async def test_what_follows_a_bad_release(steps: str, hint: tuple[str, str]) -> 
         "rollback": ("release/apply", {"Rollback": 1}),
         "runs-2": ("appconfig/web/running", report | {"Release": 2}),
         "runs-3": ("appconfig/web/running", report | {"Release": 3}),
+        "runs-4": ("appconfig/web/running", report | {"Release": 4}),
+        "next": ("release/apply", {"Files": {"web/default.yaml": "a: 2\nb: 1"}, "Now": True}),
+        "back-to-2": ("release/apply", {"Rollback": 2, "AllowDeletes": True}),
+        "stop": ("catalog/deregister", {"Node": "n1", "ServiceID": "web"}),
         "drain": ("overrides?force", {"Service": "web", "Drained": True}),
         "fail": ("catalog/register", instance | {"Check": check}),
     }
@@ -92,7 +101,7 @@ async def test_what_follows_a_bad_release(steps: str, hint: tuple[str, str]) -> 
             await agent.ok(f"PUT {path}", body=body)
             await next_millisecond()
         found = (await only_cause(agent))["Hint"]
-        assert (found["Kind"], found["Name"]) == hint
+        assert (found and (found["Kind"], found["Name"])) == hint
 
 
 async def next_millisecond() -> None:

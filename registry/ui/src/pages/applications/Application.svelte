@@ -19,7 +19,7 @@
   import Healthy from "./Healthy.svelte";
   import Instances from "./Instances.svelte";
   import Overrides from "./Overrides.svelte";
-  import { applications, rollbackDenial, overridesOf, ownerOf, planRollback, rollBack, releaseAddress, releasesOf, SHARED, isRestorable, type Status, type Target } from "./releases";
+  import { applications, keptSuspect, rollbackDenial, overridesOf, ownerOf, planRollback, rollBack, releaseAddress, releasesOf, SHARED, isRestorable, type Status, type Target } from "./releases";
   import Releases from "./Releases.svelte";
   import Rollback from "./Rollback.svelte";
   import Rollout from "./Rollout.svelte";
@@ -81,11 +81,11 @@
   /** One click, unless the plan has something that the user should read first. */
   async function undo(wanted: Target): Promise<void> {
     const number = String(wanted.release.Number);
-    const plan = await planRollback(wanted);
+    const [plan, suspect] = await Promise.all([planRollback(wanted), keptSuspect(wanted)]);
     const isPlain = wanted.undone?.Number === newest?.Number && wanted.undone?.Changed.length === 1 && wanted.app !== SHARED;
     const missed = app ? missedBy(plan, app, reports) : [];
-    if (!isPlain || !plan.Changed.length || [plan.Errors, plan.Warnings, plan.Aborts, plan.Unapproved, missed].some((each) => each.length)) {
-      target = { ...wanted, missed: plan.More ? [] : missed };
+    if (!isPlain || suspect || !plan.Changed.length || [plan.Errors, plan.Warnings, plan.Aborts, plan.Unapproved, missed].some((each) => each.length)) {
+      target = { ...wanted, suspect, missed: plan.More ? [] : missed };
       return;
     }
     await rollBack(wanted, plan, t("rollBackTo", { number }));

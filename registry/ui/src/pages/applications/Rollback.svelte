@@ -56,6 +56,7 @@
     {#if hasOtherSecrets}<label class="choice"><input type="checkbox" bind:checked={restoresSecrets} />{t("restoreSecrets", { number })}</label>{/if}
     {#if left.length}<Notice kind="warn" title={t("partly", { number: String(target.undone?.Number), apps: left.join(", ") })} />{/if}
     {#if target.missed?.length && !takesAll && !restoresSecrets}<Notice kind="warn" title={t("missed", { profiles: target.missed.join("; ") })}>{t("missedAbout")}</Notice>{/if}
+    {#if target.suspect}<Notice kind="warn" title={t("keepsSuspect", { number: String(target.suspect) })}>{t("missedAbout")}</Notice>{/if}
     {#if refusal}<Notice kind="bad" title={t("refused")}>{refusal}</Notice>{/if}
     {#await planned}
       <p class="faint" role="status">{t("planning")}</p>

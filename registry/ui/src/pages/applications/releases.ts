@@ -10,6 +10,8 @@ import { t } from "./words";
 /** The layers that all applications have. It is released like one of them. */
 export const SHARED = "_shared";
 
+const CAUSES_TIMEOUT_MS = 3000;
+
 export type Application = Api["ApplicationObject"];
 export type Release = Api["ReleaseObject"];
 
@@ -34,6 +36,8 @@ export interface Target {
   undone?: Release;
   /** The profiles of running instances, if it changes none of their values. */
   missed?: string[];
+  /** A release that is blamed for a failure, and that it does not undo. */
+  suspect?: number;
   restoresSecrets?: boolean;
 }
 
@@ -110,6 +114,12 @@ function propose(step: string, { release, app, restoresSecrets }: Target, more =
 }
 
 export const planRollback = (target: Target): Promise<Plan> => propose("plan", target).then(exactly<Plan>);
+
+/** A rollback must also work while the causes cannot be read. */
+export async function keptSuspect({ release, app }: Target): Promise<number | undefined> {
+  const found = await get<Api["Diagnosis"]>("/v1/internal/ui/health/triage", {}, { signal: AbortSignal.timeout(CAUSES_TIMEOUT_MS) }).catch(() => undefined);
+  return found?.value.Causes.map(({ Hint }) => Hint).find((each) => each?.App === app && each.Action !== "aborted" && each.Release && each.Release <= release.Number)?.Release;
+}
 
 /** The servers refuse it if the configuration has changed since the plan. */
 export const rollBack = (target: Target, { Base }: Plan, Message: string): Promise<unknown> => propose("apply", target, { Base, Message });
