@@ -1,4 +1,4 @@
-"""A browser and an agent with data for each worker, and new windows for each test."""
+"""A browser for each worker, an agent with data for each file, and new windows for each test."""
 
 from __future__ import annotations
 
@@ -61,9 +61,9 @@ def browser() -> Iterator[Browser]:
         browser.close()
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
-    """An agent with the data of a shop. Tests share it, so each changes only its own objects."""
+    """An agent with the data of a shop. Files do not share one: their order varies."""
     if not (BUILT / "index.html").exists():
         pytest.skip("the web UI is not built: run `make ui`")
     with AgentProcess(tmp_path_factory.mktemp("agent"), arguments=("-dev", "-ui")) as agent:

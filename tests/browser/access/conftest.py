@@ -32,7 +32,7 @@ def registry_ui_panels():
 """
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
     root = tmp_path_factory.mktemp("agent")
     key_file = root / "secrets.key"
