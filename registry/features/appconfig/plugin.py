@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
+from registry.hooks import SelfCheck, hookimpl
 from registry.http.extensions import HttpExtension, http_hook
 from registry.plugins.migration import Migrate, migration_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
@@ -34,14 +35,14 @@ def registry_state() -> list[ModuleType]:
     from registry.features.appconfig.rollouts import commands, confirmations, evidence, hints
     from registry.features.appconfig.rollouts import queries as rollout_queries
     from registry.features.appconfig.rollouts import storage as rollout_storage
-    from registry.features.appconfig.serving import instances, query, recording, status
+    from registry.features.appconfig.serving import instances, query, recording, self_check, status
     from registry.features.appconfig.store import objects, releases, reports, secrets
 
     return [
         *(objects, releases, secrets, reports),
         *(rollout_storage, evidence, commands, confirmations, rollout_queries, hints),
         *(applying, purging, queries, applications),
-        *(instances, query, recording, status),
+        *(instances, query, recording, self_check, status),
     ]
 
 
@@ -56,6 +57,13 @@ def registry_server(server: ServerParts) -> ServerExtension:
         preparations=steps(server),
         leader_tasks=[partial(run_rollouts, server)],
     )
+
+
+@hookimpl
+def registry_self_checks() -> list[SelfCheck]:
+    from registry.features.appconfig.serving.self_check import outdated_instances
+
+    return [SelfCheck(name="releases", run=outdated_instances, where="leader")]
 
 
 @agent_hook

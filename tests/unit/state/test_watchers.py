@@ -28,6 +28,7 @@ from registry.features.appconfig.rollouts.queries import GetRollout
 from registry.features.appconfig.serving.instances import WatchInstances
 from registry.features.appconfig.serving.query import ReadSources, ReadSourcesAsOf
 from registry.features.appconfig.serving.recording import CheckReports
+from registry.features.appconfig.serving.self_check import OutdatedServices
 from registry.features.appconfig.serving.status import ReleaseStatus
 from registry.features.appconfig.store.reports import bucket_of
 from registry.features.appconfig.store.secrets import ReadSecrets
@@ -257,7 +258,7 @@ NEVER_BLOCKING = {
     NodeZones,
     ServiceStates,
     LockWaits,
-    *(ReadSourcesAsOf, CheckReports, GetRelease, GetServed, ReadSecrets),
+    *(ReadSourcesAsOf, CheckReports, GetRelease, GetServed, ReadSecrets, OutdatedServices),
     *(versions.GetVersioning, versions.ListVersions, versions.FindVersion),
     *(versions.CompareVersions, versions.OldEntry),
 }
