@@ -218,7 +218,7 @@ def find_causes(
     """Explain the failing services and nodes. `zones` has all nodes, by their lower-case names."""
     found = defaultdict[tuple[Kind, str], _Evidence](_Evidence)
     failed_zones, spellings = _failed_zones(nodes, zones), dict[str, str]()
-    # What still fails without a release is not explained by it.
+    # A release is not the cause if the instance still fails after its rollback.
     hints = {each: hint for each, hint in hints.items() if hint.action != UNDONE}
     node_hints = {fold(each.node): hint for each, hint in hints.items() if not each.service}
 

@@ -245,13 +245,7 @@ def resume(call: Invocation) -> None:
 )
 def approve(call: Invocation) -> None:
     """Approves somebody else's release. Review it with `release diff` first."""
-    try:
-        _steer(call, "approve", "approved", app=call["app"])
-    except CommandError as error:
-        if call["app"] or not str(error).endswith("(Permission denied)"):
-            raise
-        hint = "If you may approve only some of its applications, name them with -app."
-        raise CommandError(f"{error}\n{hint}") from error
+    _steer(call, "approve", "approved", app=call["app"])
 
 
 def _steer(call: Invocation, action: str, result: str, **parameters: Any) -> None:

@@ -62,7 +62,7 @@ def _inputs(app: str, revisions: Revisions, listed: set[str], named: set[str]) -
     """All that decides what the readers of `listed` get. They also name the rest of `named`."""
     # These decide whether a read is answered with 404.
     yield bool(revisions[app].content.files), bool(revisions[app].content.layers)
-    yield from sorted(named & {name for each in revisions.values() for name in each.profiles})
+    yield sorted(named & {name for each in revisions.values() for name in each.profiles})
     for owner, revision in revisions.items():
         content = revision.content
         active = set(content.positions(sorted(named)))
@@ -84,4 +84,4 @@ def _inputs(app: str, revisions: Revisions, listed: set[str], named: set[str]) -
         ]
         settings = replace(content, files=(), layers=(), approval=(), declared_profiles=())
         if owner == app or layers or files or overrides:
-            yield from ((owner, each) for each in (*layers, *files, *overrides, settings))
+            yield owner, layers, files, overrides, settings

@@ -150,7 +150,7 @@ def _scopes(app: str, revisions: Revisions) -> list[Scope]:
 
 
 def _combinations(case: Case) -> list[Scope]:
-    """Those that differing documents for "eu & prod" need. No profile alone shows their values."""
+    """The profile combinations that activate a changed document, such as "eu & prod"."""
     old, new = (
         {layer for each in revisions.values() for layer in each.content.layers if layer.needs}
         for revisions in (case.old, case.new)
@@ -223,6 +223,7 @@ def _uncovers(merger: _Merger, case: Case, scope: Scope) -> bool:
 
 
 def _covered(scope: Scope, old: Configuration, new: Configuration) -> Iterator[str]:
+    """Warn of each new override or secret that a higher layer masks."""
     known = {(each.origin, each.name, each.value) for each in old.sources}
     last = {each.name: at for at, each in enumerate(new.sources)}
     for at, each in enumerate(new.sources):
@@ -279,9 +280,8 @@ def _displacements(scope: Scope, old: Configuration, new: Configuration) -> Iter
 
 
 def _add_changes(found: Comparison, scope: Scope, differences: list[_Difference]) -> None:
-    label = scope.label + f" with {scope.profile}" * bool(scope.instance and scope.profile)
     for name, first, second in differences:
-        change = Change(scope.owner, label, name, _shown(first), _shown(second))
+        change = Change(scope.owner, scope.label, name, _shown(first), _shown(second))
         found.room_bytes -= _ROW_BYTES + len(msgspec.msgpack.encode(change))
         if found.room_bytes < 0:
             return

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.releases.comparing import Case
-from registry.features.appconfig.rollouts.fleet import variant_of
+from registry.features.appconfig.rollouts.fleet import reported_variants
 from registry.features.appconfig.rollouts.records import Variant
 from registry.features.appconfig.rollouts.storage import get_rollout
 from registry.features.appconfig.store.objects import SECRET, get_revision, is_stored, packed_object
@@ -25,7 +25,6 @@ from registry.features.appconfig.store.releases import (
     shown_release,
     unknown_release,
 )
-from registry.features.appconfig.store.reports import REPORTS
 from registry.features.appconfig.store.revisions import Revision
 from registry.features.appconfig.store.rights import (
     may_list,
@@ -109,10 +108,11 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
         )
         objects = _objects(reader, *new.values(), *old.values())
         shown = shown_release(permissions, release)
-        variants = {}
-        for app in () if self.first is None else apps:
-            overridden = {*old[app].instances, *new[app].instances}
-            variants[app] = sorted({variant_of(it, overridden) for it in REPORTS.scan(reader, app)})
+        variants = {
+            app: reported_variants(reader, app, old[app].instances + new[app].instances)
+            for app in apps
+            if self.first is not None
+        }
         return 0, StoredRelease(shown, new, old, objects, len(apps) < len(wanted), variants)
 
     def _affected(self, release: Release, reader: Reader) -> dict[str, str]:
@@ -155,8 +155,7 @@ class GetServed(Query, tag="config-served-get", frozen=True, kw_only=True):
     def run(self, reader: Reader) -> tuple[int, Case]:
         stored = {each: current_revision(reader, each) for each in (SHARED, self.app)}
         revisions = {owner: _without_authors(each) for owner, each in stored.items()}
-        reports = REPORTS.scan(reader, self.app) if stored[self.app].overrides else ()
-        variants = sorted({Variant(each.profiles) for each in reports})
+        variants = reported_variants(reader, self.app, ()) if stored[self.app].overrides else []
         objects = _objects(reader, *revisions.values())
         originals = (each.original for each in stored[self.app].edits if each.original)
         objects |= {it: packed_object(reader, it) for it in originals if is_stored(reader, it)}

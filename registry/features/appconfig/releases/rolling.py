@@ -1,4 +1,4 @@
-"""What a proposal means for rollouts: those that run, withdrawn content, and its own rollout."""
+"""Checks a proposal against running and rolled-back releases, and plans its rollout."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from registry.features.appconfig.rollouts.fleet import (
     gaps_of,
     health_by_place,
     read_fleet,
-    variant_of,
+    reported_variants,
 )
 from registry.features.appconfig.rollouts.queries import may_read_instance
 from registry.features.appconfig.rollouts.records import (
@@ -81,7 +81,7 @@ class RolloutPlanner:
     # Other releases
 
     def meet_running(self, writer: Permissions, reader: Reader) -> None:
-        """A release states what is wanted, so it aborts a running rollout that differs."""
+        """Decide for each running rollout: it continues, is aborted, or blocks the proposal."""
         draft, plan, others = self.draft, self.plan, []
         for rollout in running_rollouts(reader):
             if not (common := [app for app in rollout.owners if app in draft.new]):
@@ -103,7 +103,7 @@ class RolloutPlanner:
         is_urgent = self.is_immediate and all(may_roll_back(writer, app) for app in changed)
         # A release may wait for days, and must not keep another team from ending an outage.
         is_repair = draft.was_published or (self.proposal.assignments and not self.proposal.upload)
-        for rollout in others:  # nobody has validated the two together
+        for rollout in others:  # the two releases were not validated together
             if changed and SHARED in (*changed, *rollout.owners):
                 if is_urgent:
                     if rollout.phase == APPROVAL and not is_repair:
@@ -116,7 +116,7 @@ class RolloutPlanner:
                 self._withdrawn.setdefault(app, {})[release.number] = release.changes.get(app, ())
 
     def _is_wanted(self, app: str, reader: Reader) -> bool:
-        """Files say nothing about an override or a secret that is being rolled out."""
+        """Whether the rollout already has the proposal. For files alone, overrides are ignored."""
         proposal, wanted = self.proposal, self.draft.new[app]
         running = get_revision(reader, current_release(reader, app).rollout_revision)
         only_files = proposal.upload and not (proposal.assignments or proposal.drops_overrides)
@@ -143,7 +143,7 @@ class RolloutPlanner:
     def case(self, app: str, reader: Reader) -> Case:
         """The draft's case, with what the instances report and with the withdrawn changes."""
         case = self.draft.case(app, reader)
-        found = sorted(set(_reported(case, reader)))
+        found = reported_variants(reader, app, case.overridden)
         self.plan.has_more |= len(found) > VARIANTS_MAX
         # A guarded profile needs neither a file nor an instance that reports it.
         policy = case.old[app].content.approval
@@ -155,13 +155,13 @@ class RolloutPlanner:
     def note(self, case: Case, found: Comparison, reader: Reader) -> None:
         """Take the comparison of one application."""
         app, content = case.app, case.new[case.app].content
-        reported = set(_reported(case, reader))
+        reported = reported_variants(reader, app, case.overridden)
         if waits := needs_approval(case, found, reported):
             self._unapproved.append(app)
         if self.draft.shows(self.permissions, app):
-            self._warnings += pitfalls(replace(case, variants=list(reported)))
+            self._warnings += pitfalls(replace(case, variants=reported))
             self._warnings += found.covered if self.proposal.assignments else ()
-            # A free rollback is no time for advice about the policy.
+            # An emergency rollback gets no advice about the policy.
             if app in self.draft.new and (waits or not case.former):
                 self._warnings += _policy_warnings(case, reported)
         if not found.changed:
@@ -179,7 +179,7 @@ class RolloutPlanner:
             )
 
     def withdrawn_errors(self) -> Iterator[str]:
-        """Files that still have what was rolled back are most likely an accident."""
+        """Refuse files that repeat a rolled-back change, which is most likely an accident."""
         if not self.proposal.upload or self.proposal.is_retry:
             return
         again = (each for each in self.repeated if each[0] not in self.plan.aborts)
@@ -280,12 +280,6 @@ class RolloutPlanner:
                 )
 
 
-def _reported(case: Case, reader: Reader) -> Iterator[Variant]:
-    overridden = set(case.overridden)
-    for each in REPORTS.scan(reader, case.app):
-        yield variant_of(each, overridden)
-
-
 def _policy_warnings(case: Case, reported: Collection[Variant]) -> Iterator[str]:
     app, new = case.app, case.new[case.app]
     if found := companions(case, set(new.content.approval), reported):
@@ -300,7 +294,7 @@ def _validate_abort(writer: Permissions, rollout: Rollout) -> None:
     try:
         validate_stopper(writer, rollout)
     except PermissionDenied as error:
-        text = f"Permission denied: {_wait_text(rollout)} with a token that may"
+        text = f"Permission denied: {_wait_text(rollout)} (this token may not abort it)"
         raise PermissionDenied(text, error.decision) from error
 
 

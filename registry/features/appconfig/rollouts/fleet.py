@@ -107,6 +107,12 @@ def variant_of(report: Report, overridden: Collection[str]) -> Variant:
     return Variant(report.profiles, report.instance if report.instance in overridden else "")
 
 
+def reported_variants(reader: Reader, app: str, overridden: Iterable[str]) -> list[Variant]:
+    """The distinct variants that the instances of an application report, sorted."""
+    ids = set(overridden)
+    return sorted({variant_of(each, ids) for each in REPORTS.scan(reader, app)})
+
+
 def _candidate(
     reader: Reader,
     target: Target,

@@ -17,7 +17,7 @@ from registry.features.appconfig.files.content import SHARED, Content, Layer
 
 
 class Scope(NamedTuple):
-    """To whom a layer or an override applies. At most one of the last two fields is set."""
+    """A group of readers. That of a layer or an override has a profile or an instance, not both."""
 
     owner: str  # an application, or `SHARED`
     profile: str = ""
@@ -25,7 +25,9 @@ class Scope(NamedTuple):
 
     @property
     def label(self) -> str:
-        return f"instance {self.instance}" if self.instance else self.profile or "default"
+        if not self.instance:
+            return self.profile or "default"
+        return f"instance {self.instance}" + (f" with {self.profile}" if self.profile else "")
 
 
 class Override(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -10,7 +10,7 @@ all of config/APP/              read: plans and stored files. Write: schema, man
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from msgspec.structs import astuple, replace
@@ -20,6 +20,7 @@ from registry.errors import PermissionDenied
 from registry.features.appconfig.store.revisions import Override, Revision, Scope
 from registry.state.acl.declarations import has_permission, validate_stored
 from registry.state.authors import Author, shown_author
+from registry.values.quote import first_few
 
 ROOT: Final = b"config/"
 
@@ -65,17 +66,28 @@ def may_list(permissions: Permissions, owner: str) -> bool:
     return (
         may_read_folder(permissions, owner)
         or may_roll_back(permissions, owner)
-        or has_permission(permissions, "key", f"config/{owner}/approve", "write")
+        or may_approve(permissions, owner)
     )
+
+
+def may_approve(permissions: Permissions, owner: str) -> bool:
+    return has_permission(permissions, "key", f"config/{owner}/approve", "write")
 
 
 def may_roll_back(permissions: Permissions, owner: str) -> bool:
     return has_permission(permissions, "key", _rollback_key(owner), "write")
 
 
-def validate_approver(permissions: Permissions, owners: Iterable[str]) -> None:
-    for owner in owners:
-        validate_stored(permissions, "key", f"config/{owner}/approve", "write")
+def validate_approver(permissions: Permissions, owners: Collection[str]) -> None:
+    """Raise `PermissionDenied` unless the token may approve all. Its text names those it may."""
+    try:
+        for owner in owners:
+            validate_stored(permissions, "key", f"config/{owner}/approve", "write")
+    except PermissionDenied as error:
+        if not (own := [each for each in owners if may_approve(permissions, each)]):
+            raise
+        text = f"Permission denied: this token may approve only {first_few(own, 5)}: use -app"
+        raise PermissionDenied(text, error.decision) from error
 
 
 def validate_rollback(permissions: Permissions, owners: Iterable[str]) -> None:

@@ -244,10 +244,11 @@ async def test_author_and_approver_are_warned(
 async def test_the_commands_advise_an_approver(
     agent: Guarded, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    await released(agent, {"Files": SPRING})
-    await agent.ok(APPLY, body=setting("pay", "db", Secret=True))
-    token = await agent.token(key="config/:read")
-    for verb, text in ("diff", "read-secret"), ("approve", "-app"):
+    await released(agent, {"Files": SPRING | {"web.yml": "a: 0"}})
+    both = [setting(app, "db", Secret=True)["Set"][0] for app in ("pay", "web")]
+    await agent.ok(APPLY, body={"Set": both})
+    token = await agent.token(key="config/pay/:write")
+    for verb, text in ("diff", "read-secret"), ("approve", "only pay: use -app"):
         await agent.run_command(token, f"release {verb}", "2")
         assert text in capsys.readouterr().err
 
