@@ -141,11 +141,12 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         if denial := _denial(permissions, own):
             return 0, denial
         release, taken = served_release(reader, self.app), taken_of(reader, self.app)
-        index = max(release.modify_index, taken.modify_index)
+        floor = last_indexes(reader).floor  # a restore may change the number of the release
+        index = max(release.modify_index, taken.modify_index, floor)
         is_shared = release.is_open or 0 < self.rollout == release.rollout
         is_canary = is_shared or self._is_among(reader, taken)
         # A restored rollout may have been rolled back since. The leader is about to abort it.
-        is_canary = is_canary and release.modify_index >= last_indexes(reader).floor
+        is_canary = is_canary and release.modify_index >= floor
         revisions = served_revisions(reader, self.app, is_canary=is_canary)
         find = self._file if self.file else self._sources
         served = replace(

@@ -6,22 +6,22 @@ Only programs that confirm each release count: others may skip one that changes 
 
 from __future__ import annotations
 
-from collections import defaultdict
-from functools import cache, partial
+import math
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from registry.acl.permissions import Permissions
-from registry.features.appconfig.rollouts.fleet import health_by_place
-from registry.features.appconfig.rollouts.records import Place
-from registry.features.appconfig.rollouts.storage import get_rollout
-from registry.features.appconfig.store.releases import get_release, released, served_release
-from registry.features.appconfig.store.reports import REPORTS
+from registry.features.appconfig.files.content import SHARED
+from registry.features.appconfig.rollouts.fleet import health_of
+from registry.features.appconfig.store.releases import Current, current_release, released
+from registry.features.appconfig.store.reports import REPORTS, Report
 from registry.runtime.wall_clock import now_ms
 from registry.state.acl.declarations import needs
 from registry.state.base import Query, ReadOptions
+from registry.state.catalog.records import checks_of_instance, get_service, node_level_checks
 from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
-from registry.values.catalog import PASSING, fold
+from registry.values.catalog import PASSING
 from registry.values.findings import Finding
 
 if TYPE_CHECKING:
@@ -29,10 +29,12 @@ if TYPE_CHECKING:
 
 #: The time that an instance has to load a release.
 _GRACE_MS: Final = 60_000
+#: If this many outdated instances of a service fail, `status` lists the service anyway.
+_EXAMINED_MAX: Final = 10
 
 
 class OutdatedServices(Query, tag="config-outdated", frozen=True, kw_only=True):
-    """The services with a passing instance that lacks a release from before `until_ms`."""
+    """The services with a passing instance that has missed a change from before `until_ms`."""
 
     until_ms: int
 
@@ -45,25 +47,31 @@ class OutdatedServices(Query, tag="config-outdated", frozen=True, kw_only=True):
         return [each for each in value if permissions.allows("service", each, "read")]
 
     def run(self, reader: Reader) -> tuple[int, list[str]]:
-        behind = defaultdict[str, set[Place]](set)
-        served_since_ms = cache(partial(_served_since_ms, reader))
-        for app in [each.owner for each in released(reader)]:
-            number = served_release(reader, app).number
-            for each in REPORTS.scan(reader, app):
-                is_behind = each.confirms and each.release < number
-                if is_behind and served_since_ms(number) < self.until_ms:
-                    behind[each.service].add((fold(each.node), fold(each.instance)))
-        return 0, [
-            service
-            for service, places in sorted(behind.items())
-            if PASSING in map(health_by_place(reader, service).get, places)
-        ]
+        found, examined = set[str](), Counter[str]()
+        shared = current_release(reader, SHARED)
+        for own in list(released(reader)):
+            lowest, highest = self._expected_releases(own, shared)
+            for each in REPORTS.scan(reader, own.owner):
+                if not each.confirms or lowest <= each.release <= highest or each.service in found:
+                    continue
+                examined[each.service] += 1
+                if examined[each.service] <= _EXAMINED_MAX and _is_passing(reader, each):
+                    found.add(each.service)
+        return 0, sorted(found)
+
+    def _expected_releases(self, *served: Current) -> tuple[int, float]:
+        """The lowest and the highest number. A higher one was aborted, or lost in a restore."""
+        settled = [each for each in served if each.time_ms < self.until_ms]
+        lowest = max((each.number for each in settled), default=0)
+        highest = max(each.rollout or each.number for each in served)
+        return lowest, highest if len(settled) == len(served) else math.inf
 
 
-def _served_since_ms(reader: Reader, number: int) -> int:
-    if rollout := get_rollout(reader, number):
-        return rollout.phase_ms
-    return release.time_ms if (release := get_release(reader, number)) else 0
+def _is_passing(reader: Reader, report: Report) -> bool:
+    if (service := get_service(reader, report.node, report.instance)) is None:
+        return False
+    checks = *node_level_checks(reader, service.node), *checks_of_instance(reader, service)
+    return health_of(service, checks) == PASSING
 
 
 async def outdated_instances(agent: AgentFacade) -> list[Finding]:
@@ -72,8 +80,8 @@ async def outdated_instances(agent: AgentFacade) -> list[Finding]:
         Finding(
             severity="warning",
             text=f"Passing instances of {service} have not loaded their current configuration.",
-            remedy="List them with `registry release status APP`, and read their logs: they may "
-            "have rejected it, or their token may lack a permission.",
+            remedy="Run `registry release status APP` for the applications that they read, and "
+            "look at their logs: they may reject a value, or their token may lack a permission.",
             service=service,
             is_public=True,
         )

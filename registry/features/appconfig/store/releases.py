@@ -84,6 +84,7 @@ class Current(msgspec.Struct, frozen=True):
     rollout_revision: str = ""
     is_open: bool = False  # whether all readers get that revision
     owner: str = ""
+    time_ms: int = 0  # of `modify_index`
 
 
 RELEASES: Final = Table("config-releases", Release)
@@ -201,7 +202,7 @@ def open_rollout(tx: Transaction, app: str) -> None:
 
 
 def _put_current(tx: Transaction, current: Current) -> None:
-    CURRENT.put(tx, replace(current, modify_index=tx.index), current.owner)
+    CURRENT.put(tx, replace(current, modify_index=tx.index, time_ms=tx.now_ms), current.owner)
     tx.touch(_current_topic(current.owner))
 
 

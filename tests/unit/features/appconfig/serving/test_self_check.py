@@ -8,7 +8,9 @@ import pytest
 
 from registry.features.appconfig.serving import self_check
 from registry.runtime.wall_clock import now_ms
-from support.access.guarded import Guarded, guarded_agent
+from support.access.guarded import AS_ROOT, Guarded, guarded_agent
+from support.agents.programs import LASTING
+from support.timing.waiting import until
 
 
 @pytest.fixture
@@ -53,3 +55,49 @@ async def test_a_passing_instance_that_stays_behind_is_a_finding(
     check = {"Name": "pay-check", "ServiceID": "pay", "Status": "critical"}
     await agent.register("n1", "pay", Check=check)
     assert not await warned_of(agent), "it is listed as failing"
+
+
+async def let_the_grace_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only for the changes so far."""
+    next_ms = now_ms() + 1
+    monkeypatch.setattr(self_check, "now_ms", lambda: next_ms + 60_000)
+    await until(lambda: now_ms() >= next_ms)
+
+
+@pytest.mark.parametrize(("action", "stuck_on"), [("promote", 2), ("abort", 3)])
+async def test_the_grace_begins_with_the_end_of_a_rollout(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch, action: str, stuck_on: int
+) -> None:
+    body = {"Files": {"pay/default.yaml": "a: 3"}, "Rollout": LASTING}
+    await agent.ok("PUT release/apply", body=body)
+    await report(agent, Release=stuck_on)
+    await let_the_grace_pass(monkeypatch)
+    assert not await warned_of(agent)
+    await agent.ok(f"PUT release/{action}/3")
+    assert not await warned_of(agent)
+    await let_the_grace_pass(monkeypatch)
+    assert await warned_of(agent) == ["pay"]
+
+
+async def test_a_shared_release_does_not_clear_the_finding(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await let_the_grace_pass(monkeypatch)
+    body = {"Files": {"_shared/default.yaml": "b: 1"}, "Now": True}
+    await agent.ok("PUT release/apply", body=body)
+    assert await warned_of(agent) == ["pay"]
+
+
+async def test_a_restore_tells_a_follower_its_release_although_the_values_stay(
+    agent: Guarded,
+) -> None:
+    snapshot = (await agent.send("GET snapshot")).content
+    body = {"Files": {"pay/default.yaml": "a: 2 # why"}, "Now": True}
+    await agent.ok("PUT release/apply", body=body)
+    known = (await agent.send("GET appconfig/pay")).headers
+    assert (await agent.http.put("/v1/snapshot", content=snapshot, headers=AS_ROOT)).is_success
+    answer = await agent.http.get(
+        f"/v1/appconfig/pay?index={known['X-Consul-Index']}&wait=5m",
+        headers={**AS_ROOT, "If-None-Match": known["ETag"]},
+    )
+    assert (answer.status_code, answer.headers["X-Registry-Release"]) == (304, "2")
