@@ -1,9 +1,9 @@
-"""An instance that replaces a failing one, and fails from the start, continues that failure."""
+"""A new instance that never passes continues the failure of one that it replaces or joins."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, takewhile
 
 from msgspec.structs import replace
@@ -12,6 +12,7 @@ from registry.acl.permissions import Permissions
 from registry.features.timeline.queries import FIRST, LAST, shown_entry
 from registry.features.timeline.storage import Entry, runs
 from registry.storage.store import Reader
+from registry.storage.throttled import through
 from registry.values.catalog import CRITICAL, fold
 from registry.values.causes import WINDOW_MS, Failure
 
@@ -28,7 +29,7 @@ def backdate(
         entry.service
         for run in _runs(reader, "service")
         for entry in takewhile(lambda each: each.time_ms >= since_ms, run)
-        if entry.kind == "service" and (entry.action == "deregistered" or entry.count > 1)
+        if entry.kind == "service"
     }
     by_service = defaultdict[str, list[Entry]](list)
     for entry in chain(*_runs(reader, "service", "check")) if restarted else ():
@@ -37,7 +38,7 @@ def backdate(
     onsets = {
         (service, _place(entry), entry.time_ms): onset
         for service, entries in by_service.items()
-        for entry, onset in _continued(entries)
+        for entry, onset in _continued(through(reader, sorted(entries, key=lambda it: it.position)))
     }
     return {
         each: replace(each, time_ms=first.time_ms, index=first.index)
@@ -54,11 +55,12 @@ def _place(event: Entry | Failure) -> _Place:
     return fold(event.node), fold(event.service_id)
 
 
-def _continued(entries: list[Entry]) -> Iterator[tuple[Entry, Entry]]:
+def _continued(entries: Iterable[Entry]) -> Iterator[tuple[Entry, Entry]]:
     """Each new critical check of a service that continues a failure, and the start of that."""
     failing = defaultdict[_Place, dict[str, Entry]](dict)  # the starts, by the id of the check
     removed = dict[_Place, tuple[int, Entry]]()  # when it left, and the start
-    for entry in sorted(entries, key=lambda each: each.position):
+    last: Entry | None = None  # the last failure of a running instance
+    for entry in entries:
         checks = failing[place := _place(entry)]
         onset = next(iter(checks.values()), None)
         if (entry.kind, entry.action) == ("service", "deregistered"):
@@ -69,11 +71,13 @@ def _continued(entries: list[Entry]) -> Iterator[tuple[Entry, Entry]]:
         elif entry.kind == "check" and entry.action != CRITICAL:
             checks.pop(entry.check_id, None)
         elif entry.kind == "check" and entry.previous:
-            checks[entry.check_id] = entry
+            checks[entry.check_id] = last = entry
         elif entry.kind == "check":
             if removed and not onset:
                 left_ms, first = removed.pop(place) if place in removed else removed.popitem()[1]
                 onset = first if entry.time_ms - left_ms <= WINDOW_MS else None
+            if last and not onset and entry.time_ms - last.time_ms <= WINDOW_MS:
+                onset = failing[_place(last)].get(last.check_id)
             checks[entry.check_id] = onset or entry
             if onset:
                 yield entry, onset

@@ -57,7 +57,7 @@ class _Releases:
     def _hint(self, release: Release, app: str, report: Report, failure: Failure) -> Hint | None:
         received_ms = self._received_ms(release, app, report, failure)
         at_ms = received_ms or self._rolled_back_ms(release, app, report, failure)
-        if not at_ms or not (owner := self._changed_owner(release, app, report)):
+        if not at_ms or not (owner := next(self._changed_owners(release, app, report), "")):
             return None
         number, time, key = release.number, time_of(at_ms), folder_of(app).decode()
         if release.rollback_of and (undone := self._previous(release, owner)):
@@ -66,17 +66,34 @@ class _Releases:
                 return None
             return Hint("rollback", ABORTED, str(undone.number), time, key)
         if received_ms:
-            action = UNDONE if self._is_undone(release, app, owner, report) else release.state
+            action = UNDONE if self._is_undone(release, app, report) else release.state
             return Hint("release", action, f"release {number}", time, key, owner, number)
         return Hint("rollback", release.state, str(number), time, key)
 
-    def _is_undone(self, release: Release, app: str, owner: str, report: Report) -> bool:
-        """Whether the last rollback that the instance has reported went to an earlier release."""
-        for each in self._changing(app):
-            is_reported = release.number < each.number <= report.release
-            if is_reported and each.rollback_of and each.is_published and owner in each.changed:
-                return each.rollback_of < release.number
-        return False
+    def _is_undone(self, release: Release, app: str, report: Report) -> bool:
+        """Whether the instance has reported a rollback of all that the release changed for it."""
+        for owner in self._changed_owners(release, app, report):
+            rollback = self._last_rollback(app, owner, report)
+            if not (rollback and rollback.rollback_of < release.number < rollback.number):
+                return False
+            # By default, a rollback keeps the secrets.
+            before, during, after = (
+                self._secrets(it, owner)
+                for it in (self._previous(release, owner), release, rollback)
+            )
+            if (before ^ during) & (before ^ after):
+                return False
+        return True
+
+    def _last_rollback(self, app: str, owner: str, report: Report) -> Release | None:
+        reported = (it for it in self._changing(app) if it.number <= report.release)
+        rollbacks = (it for it in reported if it.rollback_of and it.is_published)
+        return next((it for it in rollbacks if owner in it.changed), None)
+
+    def _secrets(self, release: Release | None, owner: str) -> set[str]:
+        if release is None or release.is_purged:
+            return set()
+        return {it.secret for it in self._revision(release.revisions[owner]).overrides if it.secret}
 
     def _reports(self, failure: Failure) -> Iterator[tuple[str, Report]]:
         """An instance that reports nothing belongs to the application with its service's name."""
@@ -130,20 +147,19 @@ class _Releases:
         earlier = (it for it in self._newest_first if it.number < release.number)
         return next((it for it in earlier if it.is_published and owner in it.changed), None)
 
-    def _changed_owner(self, release: Release, app: str, report: Report) -> str:
-        """Whose files have changed for this instance, or "". A first release changes none."""
+    def _changed_owners(self, release: Release, app: str, report: Report) -> Iterator[str]:
+        """The owners whose files have changed for this instance. A first release changes none."""
         rollout = self._rollout(release.number)
         for target in rollout.targets if rollout else ():
             if target.app == app and variant_of(report, target.overridden) in target.unchanged:
-                return ""
+                return
         for owner in (each for each in (app, SHARED) if each in release.changed):
             before = self._previous(release, owner)
             is_stored = before and not (before.is_purged or release.is_purged)
             if before and is_stored and may_list(self._permissions, owner):
                 old, new = (self._revision(each.revisions[owner]) for each in (before, release))
                 if old.content.files and _inputs(old, report) != _inputs(new, report):
-                    return owner
-        return ""
+                    yield owner
 
 
 def _was_served(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from registry.runtime.wall_clock import now_ms
 from support.access.guarded import Guarded, guarded_agent
 from support.agents.programs import LASTING, fleet_of
+from support.leaks.cluster import new_key, write_keys
 from support.timing.waiting import until
 
 FILES = {"web/default.yaml": "pool: 5", "_shared/default.yaml": "domain: a"}
@@ -102,6 +104,32 @@ async def test_what_follows_a_bad_release(steps: str, hint: tuple[str, str] | No
             await next_millisecond()
         found = (await only_cause(agent))["Hint"]
         assert (found and (found["Kind"], found["Name"])) == hint
+
+
+@pytest.mark.parametrize(
+    ("bad", "rollback", "kind"),
+    [
+        ({"Secret": True}, {}, "release"),
+        ({"Secret": True}, {"Secrets": True}, "service"),
+        ({"Application": "_shared"}, {"Only": ["web"]}, "release"),
+        ({"Application": "_shared"}, {}, "service"),
+    ],
+)
+async def test_a_partial_rollback_does_not_clear_a_release(
+    tmp_path: Path, bad: dict[str, Any], rollback: dict[str, Any], kind: str
+) -> None:
+    value = {"Application": "web", "Name": "a", "Value": "1"}
+    async with guarded_agent(secrets={"key_file": write_keys(tmp_path / "k", new_key())}) as agent:
+        await agent.register("n1", "web")
+        for body in {"Files": FILES}, {"Set": [value, value | bad | {"Name": "b"}]}:
+            await agent.ok("PUT release/apply", body=body | {"Now": True})
+        await next_millisecond()
+        check = {"Name": "web-check", "ServiceID": "web", "Status": "critical"}
+        await agent.register("n1", "web", Check=check)
+        await agent.ok("PUT release/apply", body={"Rollback": 1} | rollback)
+        report = {"Node": "n1", "Instance": "web", "Release": 3}
+        await agent.ok("PUT appconfig/web/running", body=report)
+        assert (await only_cause(agent))["Kind"] == kind
 
 
 async def next_millisecond() -> None:
