@@ -32,7 +32,7 @@ _APP = Flag("app", "Only this application.", repeat=True, metavar="name")
 _RETRY = switch("retry", "Allow changes that were rolled back before.")
 _MESSAGE = Flag("m", "The reason, for the list of releases and the timeline.", default="")
 _BASE = Flag("base", "Fail if the plan that printed this value is outdated.", default="")
-_FORCE = switch("force", "Change _shared even if that breaks other applications.")
+_FORCE = switch("force", "Change _shared, or roll back, even if that breaks a configuration.")
 _OF_DIRECTORY = (
     _APP,
     Flag("profile", "Only the files of this profile.", repeat=True, metavar="name"),
@@ -256,7 +256,8 @@ def _release(call: Invocation, body: dict[str, Any], default_message: str) -> in
 
 def plan_and_apply(call: Invocation, body: dict[str, Any]) -> int:
     _review(call, found := _send(call, "plan", body))
-    return _apply(call, {**body, "Base": found["Base"]}, found)
+    # A release in between, even of another profile, must not stop a rollback.
+    return _apply(call, body if "Rollback" in body else {**body, "Base": found["Base"]}, found)
 
 
 def _apply(call: Invocation, body: dict[str, Any], found: Any) -> int:

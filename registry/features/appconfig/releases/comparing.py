@@ -74,7 +74,7 @@ class Comparison(msgspec.Struct):
     #: Each profile alone, each instance with an override, and the variants of the case.
     changed: list[Variant] = []
     unchanged: list[Variant] = []
-    uncovered: list[Variant] = []  # those to which a rollback gives a value that they did not have
+    uncovered: list[Variant] = []  # a rollback gives them a value or an error that is new to them
     fingerprints: tuple[int, ...] = ()  # a sample of those of its changes
     repeated: list[int] = []  # the withdrawn releases whose changes it all has
 
@@ -175,7 +175,8 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
         old_files, new_files = _whole_files(case.old, scope), _whole_files(case.new, scope)
         is_same = (old.digest, old_files, not old_errors) == (new.digest, new_files, not errors)
         (found.unchanged if is_same else found.changed).append(_variant(scope))
-        if case.former and scope in guarded and not is_same and _uncovers(merger, case, scope):
+        may_uncover = case.former and scope in guarded and not is_same
+        if may_uncover and ((errors and not old_errors) or _uncovers(merger, case, scope)):
             found.uncovered.append(_variant(scope))
         if scope in listed and not is_same:
             differences = list(_differences(old, new))

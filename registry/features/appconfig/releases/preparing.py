@@ -80,7 +80,8 @@ from registry.values.quote import first_few
 
 T = TypeVar("T")
 
-_ATTEMPTS: Final = range(3)
+#: Each release of the same application in between costs one. A rollback has to get through.
+_ATTEMPTS: Final = range(10)
 _NAMED_MAX: Final = 5
 #: The limit for the JSON of an override or a secret.
 VALUE_BYTES_MAX: Final = 32 << 10
@@ -488,12 +489,13 @@ class _Planner:
                 plan.errors += found.deletions
             hidden = ["it would break a configuration that the token may not read"]
             errors = found.errors if is_shown else hidden[: len(found.errors)]
-            if is_own:
+            if is_own and not self._draft.was_published:
                 invalid += errors
             elif proposal.is_forced:
-                plan.warnings += errors[:1]
+                plan.warnings += errors if is_own else errors[:1]
             else:
-                invalid += (f"{each} (-force changes {SHARED} anyway)" for each in errors)
+                action = "rolls back" if is_own else f"changes {SHARED}"
+                invalid += (f"{each} (-force {action} anyway)" for each in errors)
             if len(invalid) >= comparing.ERRORS_MAX:
                 plan.has_more = True
                 break

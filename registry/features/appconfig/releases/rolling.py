@@ -294,7 +294,7 @@ def _validate_abort(writer: Permissions, rollout: Rollout) -> None:
     try:
         validate_stopper(writer, rollout)
     except PermissionDenied as error:
-        text = f"Permission denied: {_wait_text(rollout)} (this token may not abort it)"
+        text = f"Permission denied: {_wait_text(rollout)} (aborting needs another token)"
         raise PermissionDenied(text, error.decision) from error
 
 

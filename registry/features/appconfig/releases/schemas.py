@@ -76,7 +76,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
     """Either any of a directory, `Set` and `Unset`, or the number for a `Rollback`, or `Remove`.
 
     A file that the servers have may be in `Digests`. `Only` names the applications to take, and
-    `Profiles` the profiles. `Force` lets `_shared` break applications that are not in the release.
+    `Profiles` the profiles. `Force` lets a rollback or `_shared` break configurations.
     `Now` skips the rollout. `Retry` allows changes that were rolled back. With `Secrets`, a
     rollback also returns to the secrets of that time.
     """

@@ -17,7 +17,7 @@ from registry.features.appconfig.files.content import SHARED, Content, Layer
 
 
 class Scope(NamedTuple):
-    """A group of readers. That of a layer or an override has a profile or an instance, not both."""
+    """A group of readers. The scope of an override has a profile or an instance, never both."""
 
     owner: str  # an application, or `SHARED`
     profile: str = ""

@@ -86,7 +86,7 @@ def validate_approver(permissions: Permissions, owners: Collection[str]) -> None
     except PermissionDenied as error:
         if not (own := [each for each in owners if may_approve(permissions, each)]):
             raise
-        text = f"Permission denied: this token may approve only {first_few(own, 5)}: use -app"
+        text = f"Permission denied: limit the approval to {first_few(own, 5)} (-app)"
         raise PermissionDenied(text, error.decision) from error
 
 

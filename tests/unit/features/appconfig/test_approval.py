@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from registry.cli.command import Invocation
+from registry.cli.release import making
 from registry.features.appconfig.files.content import digest_of
 from registry.features.appconfig.releases import rolling
 from support.access.guarded import Guarded, guarded_agent
@@ -248,9 +250,36 @@ async def test_the_commands_advise_an_approver(
     both = [setting(app, "db", Secret=True)["Set"][0] for app in ("pay", "web")]
     await agent.ok(APPLY, body={"Set": both})
     token = await agent.token(key="config/pay/:write")
-    for verb, text in ("diff", "read-secret"), ("approve", "only pay: use -app"):
+    for verb, text in ("diff", "read-secret"), ("approve", "to pay (-app)"):
         await agent.run_command(token, f"release {verb}", "2")
         assert text in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("profile", "state"), [("dev", "applied"), ("us", "running")])
+async def test_a_forced_rollback_breaks_only_unlisted_profiles_without_approval(
+    agent: Guarded, profile: str, state: str
+) -> None:
+    files = FOLDERS | {"registry.yaml": POLICY + "references: true"}
+    own, shared = f"pay/{profile}.yaml", f"_shared/{profile}.yaml"
+    for more in {own: "b: ${h}", shared: "h: 1\ni: 1"}, {own: "b: 1", shared: "i: 1"}:
+        await released(agent, {"Files": files | more})
+    body = {"Rollback": 1, "Only": ["pay"]}
+    assert "-force rolls back" in (await agent.send(APPLY, body=body)).text
+    assert (await agent.ok(APPLY, body=body | {"Force": True}))["State"] == state
+
+
+async def test_a_release_after_its_plan_does_not_stop_a_rollback(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interfere(call: Invocation, plan: object) -> None:
+        call.client.put("/v1/release/apply", json_body=setting("pay", "dev"))
+
+    for body in {"Files": FOLDERS}, setting("pay", "prod"):
+        await released(agent, body)
+    monkeypatch.setattr(making, "_review", interfere)
+    token = await agent.token(key="config/:write")
+    assert await agent.run_command(token, "release rollback", "1") == 0
+    assert await agent.ok("GET appconfig/pay?profile=prod") == {"a": 1}
 
 
 async def test_set_names_what_covers_its_value(agent: Guarded) -> None:
