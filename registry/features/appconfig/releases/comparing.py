@@ -189,8 +189,9 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
             fingerprints.update(_fingerprint(scope, *each) for each in news or [("", new.digest)])
         elif not is_same and ("," in scope.profile or scope.instance):
             _add_changes(found, scope, list(_differences(old, new)))
-        if validates and scope in new_scopes and len(found.errors) < ERRORS_MAX:
+        if scope in new_scopes:
             found.covered += islice(_covered(scope, old, new), WARNINGS_MAX - len(found.covered))
+        if validates and scope in new_scopes and len(found.errors) < ERRORS_MAX:
             errors = errors or list(merger.violations(case.new, new))
             errors = _new_problems(merger, case, scope, errors) if errors else []
             found.errors += (f"{case.app} ({scope.label}): {each}" for each in errors[:ERRORS_MAX])

@@ -25,7 +25,9 @@ def _lockouts(case: Case) -> Iterator[str]:
             yield _lockout(Scope(owner, group), f"the secrets of {member} too", scope)
         used = {Scope(owner, name) for it in case.variants for name in ("", *it.profiles)}
         used.update(Scope(owner, instance=it.instance) for it in case.variants)
-        yield from (_lockout(each, "its first secret", each) for each in sorted(first & used))
+        if case.app != SHARED:  # that has no reports, but all applications read it
+            first &= used
+        yield from (_lockout(each, "its first secret", each) for each in sorted(first))
 
 
 def _lockout(readers: Scope, what: str, needed: Scope) -> str:

@@ -25,6 +25,8 @@ from registry.values.times import time_of
 
 #: The releases of an application before a failure that are examined.
 _SUSPECTS_MAX: Final = 8
+#: Agents batch reports, so a failure that follows at once can be stored before the report.
+_REPORT_LAG_MS: Final = 1000
 
 
 @HintSource
@@ -62,7 +64,7 @@ class _Releases:
         number, time, key = release.number, time_of(at_ms), folder_of(app).decode()
         if release.rollback_of and (undone := self._previous(release, owner)):
             # Until the instance reports the rollback, the suspect is the release that it undoes.
-            if report.release < number or report.time_ms > failure.time_ms:
+            if report.release < number or report.time_ms > failure.time_ms + _REPORT_LAG_MS:
                 return None
             return Hint("rollback", ABORTED, str(undone.number), time, key)
         if received_ms:

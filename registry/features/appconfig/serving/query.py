@@ -226,9 +226,13 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     def _file(
         self, permissions: Permissions, reader: Reader, revisions: dict[str, Revision]
     ) -> Served:
+        is_guarded = any(each.content.approval for each in revisions.values())
         for owner, revision in reversed(revisions.items()):
             paths = self.file, f"{owner}/{self.file}"
             by_path = (it for it in revision.content.files if not it.name and it.path in paths)
+            if is_guarded:  # the files of other profiles may change without approval
+                active = revision.content.positions(self.profiles)
+                by_path = (it for it in by_path if it.profile in active)
             if file := revision.content.find_file(self.file, self.profiles) or next(by_path, None):
                 # A file with values may have those of any profile.
                 is_whole = file.role == "whole"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.rollouts.fleet import health_of
-from registry.features.appconfig.store.releases import Current, current_release, released
+from registry.features.appconfig.store.releases import CURRENT, Current, current_release
 from registry.features.appconfig.store.reports import REPORTS, Report
 from registry.runtime.wall_clock import now_ms
 from registry.state.acl.declarations import needs
@@ -49,7 +49,7 @@ class OutdatedServices(Query, tag="config-outdated", frozen=True, kw_only=True):
     def run(self, reader: Reader) -> tuple[int, list[str]]:
         found, examined = set[str](), Counter[str]()
         shared = current_release(reader, SHARED)
-        for own in list(released(reader)):
+        for own in list(CURRENT.scan(reader)):  # also removed applications
             lowest, highest = self._expected_releases(own, shared)
             for each in REPORTS.scan(reader, own.owner):
                 if not each.confirms or lowest <= each.release <= highest or each.service in found:

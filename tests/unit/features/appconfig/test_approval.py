@@ -229,6 +229,7 @@ async def test_no_report_decides_whether_a_rollback_waits(agent: Guarded, profil
         ("pay", "us", "read-secret on config/pay/profile/us/"),
         ("_shared", "", "read-secret on config/_shared/default/"),
         ("_shared", "prod", "pay (live) does not get _shared (prod)"),
+        ("_shared", "eu", "read-secret on config/_shared/profile/eu/"),
         ("pay", "dev", ""),
     ],
 )
@@ -280,6 +281,25 @@ async def test_a_release_after_its_plan_does_not_stop_a_rollback(
     token = await agent.token(key="config/:write")
     assert await agent.run_command(token, "release rollback", "1") == 0
     assert await agent.ok("GET appconfig/pay?profile=prod") == {"a": 1}
+
+
+@pytest.mark.parametrize("path", ["ca.pem", "prod.yaml", "optional.conf"])
+async def test_no_file_of_an_unlisted_profile_is_served_to_a_listed_one(
+    agent: Guarded, path: str
+) -> None:
+    await released(agent, {"Files": {"_shared/ca.pem": "good"}})
+    await released(agent, {"Files": FOLDERS})
+    before = await served(agent, query := f"prod&file={path}")
+    rule = f"layout: folders\nfiles: [{{path: {path}, app: pay, profile: dev, format: yaml}}]"
+    await agent.ok(APPLY, body={"Files": FOLDERS | {"registry.yaml": POLICY + rule, path: "e: 1"}})
+    assert await served(agent, query) == before
+    assert (await agent.send(f"GET appconfig/pay?profile=dev&file={path}")).text == "e: 1"
+
+
+async def test_an_approver_sees_what_covers_a_value(agent: Guarded) -> None:
+    for body in {"Files": SPRING}, setting("pay", "db"), setting("pay", "prod", Value="2"):
+        await released(agent, body)
+    assert "takes precedence" in str((await agent.ok("GET release/diff/3"))["Warnings"])
 
 
 async def test_set_names_what_covers_its_value(agent: Guarded) -> None:

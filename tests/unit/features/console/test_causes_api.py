@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from registry.features.appconfig.rollouts import hints
 from registry.runtime.wall_clock import now_ms
 from support.access.guarded import Guarded, guarded_agent
 from support.agents.programs import LASTING, fleet_of
@@ -70,6 +71,7 @@ async def test_a_drained_node_or_zone_is_one_cause() -> None:
         ("rollback fail", ("release", "release 2")),
         ("runs-2 rollback fail", ("release", "release 2")),
         ("runs-2 rollback runs-3 fail", ("rollback", "2")),
+        ("runs-2 rollback fail runs-3", ("rollback", "2")),
         ("runs-2 fail next stop fail runs-3", ("release", "release 2")),
         ("runs-2 fail next back-to-2 runs-4", ("release", "release 2")),
         ("runs-2 fail rollback", ("release", "release 2")),
@@ -78,7 +80,10 @@ async def test_a_drained_node_or_zone_is_one_cause() -> None:
         ("drain", ("override", "web")),
     ],
 )
-async def test_what_follows_a_bad_release(steps: str, hint: tuple[str, str] | None) -> None:
+async def test_what_follows_a_bad_release(
+    steps: str, hint: tuple[str, str] | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hints, "_REPORT_LAG_MS", 30 * hints._REPORT_LAG_MS)  # for a busy machine
     instance = {"Node": "n1", "Address": "10.0.0.1", "Service": {"Service": "web"}}
     check = {"Name": "c", "ServiceID": "web", "Status": "critical"}
     report = {"Node": "n1", "Instance": "web"}

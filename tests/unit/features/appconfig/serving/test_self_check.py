@@ -79,6 +79,15 @@ async def test_the_grace_begins_with_the_end_of_a_rollout(
     assert await warned_of(agent) == ["pay"]
 
 
+async def test_a_removed_application_counts(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await report(agent, Release=2)
+    await agent.ok("PUT release/apply", body={"Remove": ["pay"]})
+    await let_the_grace_pass(monkeypatch)
+    assert await warned_of(agent) == ["pay"]
+
+
 async def test_a_shared_release_does_not_clear_the_finding(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
