@@ -257,7 +257,8 @@ def _release(call: Invocation, body: dict[str, Any], default_message: str) -> in
 def plan_and_apply(call: Invocation, body: dict[str, Any]) -> int:
     _review(call, found := _send(call, "plan", body))
     # A release in between, even of another profile, must not stop a rollback.
-    return _apply(call, body if "Rollback" in body else {**body, "Base": found["Base"]}, found)
+    is_urgent = "Rollback" in body and not body["Retry"]
+    return _apply(call, body if is_urgent else {**body, "Base": found["Base"]}, found)
 
 
 def _apply(call: Invocation, body: dict[str, Any], found: Any) -> int:

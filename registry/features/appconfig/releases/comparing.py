@@ -74,7 +74,7 @@ class Comparison(msgspec.Struct):
     #: Each profile alone, each instance with an override, and the variants of the case.
     changed: list[Variant] = []
     unchanged: list[Variant] = []
-    uncovered: list[Variant] = []  # a rollback gives them a value or an error that is new to them
+    uncovered: list[Variant] = []  # a rollback gives them a new value, or makes their reads fail
     fingerprints: tuple[int, ...] = ()  # a sample of those of its changes
     repeated: list[int] = []  # the withdrawn releases whose changes it all has
 

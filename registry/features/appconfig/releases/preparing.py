@@ -494,8 +494,12 @@ class _Planner:
             elif proposal.is_forced:
                 plan.warnings += errors if is_own else errors[:1]
             else:
-                action = "rolls back" if is_own else f"changes {SHARED}"
-                invalid += (f"{each} (-force {action} anyway)" for each in errors)
+                remedy = (
+                    "`registry release rollback -force` proceeds"
+                    if proposal.rollback
+                    else f"-force changes {SHARED}"
+                )
+                invalid += (f"{each} ({remedy} anyway)" for each in errors)
             if len(invalid) >= comparing.ERRORS_MAX:
                 plan.has_more = True
                 break

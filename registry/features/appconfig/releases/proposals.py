@@ -46,7 +46,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     base: str = ""  # of the plan that was reviewed; "" for any
     allows_deletes: bool = False
     drops_overrides: bool = False
-    is_forced: bool = False  # whether `_shared` may break other applications
+    is_forced: bool = False  # a rollback or `_shared` may break configurations
     restores_secrets: bool = False  # in a rollback
     is_retry: bool = False  # whether it may have changes that were rolled back
     is_immediate: bool = False  # whether it skips the rollout

@@ -161,8 +161,8 @@ class RolloutPlanner:
         if self.draft.shows(self.permissions, app):
             self._warnings += pitfalls(replace(case, variants=reported))
             self._warnings += found.covered if self.proposal.assignments else ()
-            # An emergency rollback gets no advice about the policy.
-            if app in self.draft.new and (waits or not case.former):
+            # A rollback that works at once needs no advice about the policy.
+            if app in self.draft.new and (waits or found.errors or not case.former):
                 self._warnings += _policy_warnings(case, reported)
         if not found.changed:
             return

@@ -15,7 +15,7 @@ from registry.features.appconfig.rollouts.storage import RESULTS, get_rollout, t
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.releases import ABORTED, RELEASES, RUNNING, Release, part_of
 from registry.features.appconfig.store.reports import REPORTERS, REPORTS, Report
-from registry.features.appconfig.store.revisions import Revision
+from registry.features.appconfig.store.revisions import Override, Revision
 from registry.features.appconfig.store.rights import folder_of, may_list
 from registry.state.hints import Finder, FindHints, HintSource
 from registry.storage.store import Reader
@@ -80,7 +80,7 @@ class _Releases:
                 return False
             # By default, a rollback keeps the secrets.
             before, during, after = (
-                self._secrets(it, owner)
+                self._secrets(it, owner, report)
                 for it in (self._previous(release, owner), release, rollback)
             )
             if (before ^ during) & (before ^ after):
@@ -92,10 +92,11 @@ class _Releases:
         rollbacks = (it for it in reported if it.rollback_of and it.is_published)
         return next((it for it in rollbacks if owner in it.changed), None)
 
-    def _secrets(self, release: Release | None, owner: str) -> set[str]:
+    def _secrets(self, release: Release | None, owner: str, report: Report) -> set[str]:
         if release is None or release.is_purged:
             return set()
-        return {it.secret for it in self._revision(release.revisions[owner]).overrides if it.secret}
+        inputs = _inputs(self._revision(release.revisions[owner]), report)
+        return {it.secret for it in inputs if isinstance(it, Override) and it.secret}
 
     def _reports(self, failure: Failure) -> Iterator[tuple[str, Report]]:
         """An instance that reports nothing belongs to the application with its service's name."""

@@ -226,7 +226,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     def _file(
         self, permissions: Permissions, reader: Reader, revisions: dict[str, Revision]
     ) -> Served:
-        is_guarded = any(each.content.approval for each in revisions.values())
+        is_guarded = bool(revisions[self.app].content.approval)
         for owner, revision in reversed(revisions.items()):
             paths = self.file, f"{owner}/{self.file}"
             by_path = (it for it in revision.content.files if not it.name and it.path in paths)
@@ -239,7 +239,8 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
                 prefix = prefix_of(Scope(owner, file.profile)) if is_whole else folder_of(owner)
                 denial = _denial(permissions, [prefix])
                 return denial or Served(file=packed_object(reader, file.digest), digest=file.digest)
-        return _missing(f"{self.app} has no file {self.file!r}: see `registry release plan`")
+        advice = "name its profile, or see" if is_guarded else "see"
+        return _missing(f"{self.app} has no file {self.file!r}: {advice} `registry release plan`")
 
 
 class ReadSourcesAsOf(ReadSources, tag="config-sources-as-of", frozen=True, kw_only=True):

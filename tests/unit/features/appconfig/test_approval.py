@@ -257,7 +257,7 @@ async def test_the_commands_advise_an_approver(
 
 
 @pytest.mark.parametrize(("profile", "state"), [("dev", "applied"), ("us", "running")])
-async def test_a_forced_rollback_breaks_only_unlisted_profiles_without_approval(
+async def test_a_forced_rollback_waits_if_reads_of_a_listed_profile_would_fail(
     agent: Guarded, profile: str, state: str
 ) -> None:
     files = FOLDERS | {"registry.yaml": POLICY + "references: true"}
@@ -265,7 +265,9 @@ async def test_a_forced_rollback_breaks_only_unlisted_profiles_without_approval(
     for more in {own: "b: ${h}", shared: "h: 1\ni: 1"}, {own: "b: 1", shared: "i: 1"}:
         await released(agent, {"Files": files | more})
     body = {"Rollback": 1, "Only": ["pay"]}
-    assert "-force rolls back" in (await agent.send(APPLY, body=body)).text
+    assert "rollback -force" in (await agent.send(APPLY, body=body)).text
+    await report(agent, "prod", "dev")
+    assert "combine dev" in str((await agent.ok(PLAN, body=body))["Warnings"])
     assert (await agent.ok(APPLY, body=body | {"Force": True}))["State"] == state
 
 
@@ -294,6 +296,12 @@ async def test_no_file_of_an_unlisted_profile_is_served_to_a_listed_one(
     await agent.ok(APPLY, body={"Files": FOLDERS | {"registry.yaml": POLICY + rule, path: "e: 1"}})
     assert await served(agent, query) == before
     assert (await agent.send(f"GET appconfig/pay?profile=dev&file={path}")).text == "e: 1"
+
+
+async def test_the_policy_of_others_hides_no_file(agent: Guarded) -> None:
+    for files in {"web/prod.yaml": "a: 1"}, FOLDERS | {"_shared/default.yaml": "s: 1"}:
+        await released(agent, {"Files": files})
+    assert (await agent.send("GET appconfig/web?file=prod.yaml")).text == "a: 1"
 
 
 async def test_an_approver_sees_what_covers_a_value(agent: Guarded) -> None:

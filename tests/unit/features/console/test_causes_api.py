@@ -72,6 +72,7 @@ async def test_a_drained_node_or_zone_is_one_cause() -> None:
         ("runs-2 rollback fail", ("release", "release 2")),
         ("runs-2 rollback runs-3 fail", ("rollback", "2")),
         ("runs-2 rollback fail runs-3", ("rollback", "2")),
+        ("runs-2 rollback fail runs-3-late", None),
         ("runs-2 fail next stop fail runs-3", ("release", "release 2")),
         ("runs-2 fail next back-to-2 runs-4", ("release", "release 2")),
         ("runs-2 fail rollback", ("release", "release 2")),
@@ -83,7 +84,7 @@ async def test_a_drained_node_or_zone_is_one_cause() -> None:
 async def test_what_follows_a_bad_release(
     steps: str, hint: tuple[str, str] | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hints, "_REPORT_LAG_MS", 30 * hints._REPORT_LAG_MS)  # for a busy machine
+    monkeypatch.setattr(hints, "_REPORT_LAG_MS", 0 if "-late" in steps else 30_000)
     instance = {"Node": "n1", "Address": "10.0.0.1", "Service": {"Service": "web"}}
     check = {"Name": "c", "ServiceID": "web", "Status": "critical"}
     report = {"Node": "n1", "Instance": "web"}
@@ -104,7 +105,7 @@ async def test_what_follows_a_bad_release(
     }
     async with guarded_agent() as agent:
         for step in "start", "good", "bad", *steps.split():
-            path, body = requests[step]
+            path, body = requests[step.removesuffix("-late")]
             await agent.ok(f"PUT {path}", body=body)
             await next_millisecond()
         found = (await only_cause(agent))["Hint"]
@@ -115,6 +116,7 @@ async def test_what_follows_a_bad_release(
     ("bad", "rollback", "kind"),
     [
         ({"Secret": True}, {}, "release"),
+        ({"Secret": True, "Profile": "dev"}, {}, "service"),
         ({"Secret": True}, {"Secrets": True}, "service"),
         ({"Application": "_shared"}, {"Only": ["web"]}, "release"),
         ({"Application": "_shared"}, {}, "service"),
