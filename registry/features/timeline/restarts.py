@@ -1,4 +1,4 @@
-"""A new instance that never passes continues the failure of one that it replaces or joins."""
+"""An instance that replaces a failing one, and fails from the start, continues that failure."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def backdate(
         entry.service
         for run in _runs(reader, "service")
         for entry in takewhile(lambda each: each.time_ms >= since_ms, run)
-        if entry.kind == "service"
+        if entry.kind == "service" and (entry.action == "deregistered" or entry.count > 1)
     }
     by_service = defaultdict[str, list[Entry]](list)
     for entry in chain(*_runs(reader, "service", "check")) if restarted else ():
@@ -59,7 +59,6 @@ def _continued(entries: Iterable[Entry]) -> Iterator[tuple[Entry, Entry]]:
     """Each new critical check of a service that continues a failure, and the start of that."""
     failing = defaultdict[_Place, dict[str, Entry]](dict)  # the starts, by the id of the check
     removed = dict[_Place, tuple[int, Entry]]()  # when it left, and the start
-    last: Entry | None = None  # the last failure of a running instance
     for entry in entries:
         checks = failing[place := _place(entry)]
         onset = next(iter(checks.values()), None)
@@ -71,13 +70,11 @@ def _continued(entries: Iterable[Entry]) -> Iterator[tuple[Entry, Entry]]:
         elif entry.kind == "check" and entry.action != CRITICAL:
             checks.pop(entry.check_id, None)
         elif entry.kind == "check" and entry.previous:
-            checks[entry.check_id] = last = entry
+            checks[entry.check_id] = entry
         elif entry.kind == "check":
             if removed and not onset:
                 left_ms, first = removed.pop(place) if place in removed else removed.popitem()[1]
                 onset = first if entry.time_ms - left_ms <= WINDOW_MS else None
-            if last and not onset and entry.time_ms - last.time_ms <= WINDOW_MS:
-                onset = failing[_place(last)].get(last.check_id)
             checks[entry.check_id] = onset or entry
             if onset:
                 yield entry, onset
