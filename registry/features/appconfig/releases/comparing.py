@@ -71,6 +71,7 @@ class Comparison(msgspec.Struct):
     errors: list[str] = []
     deletions: list[str] = []  # errors too, unless deleting is allowed
     covered: list[str] = []  # warnings about new overrides and secrets that have no effect
+    broken: list[str] = []  # warnings about combinations of profiles whose reads begin to fail
     #: Each profile alone, each instance with an override, and the variants of the case.
     changed: list[Variant] = []
     unchanged: list[Variant] = []
@@ -191,6 +192,8 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
             _add_changes(found, scope, list(_differences(old, new)))
         if scope in new_scopes:
             found.covered += islice(_covered(scope, old, new), WARNINGS_MAX - len(found.covered))
+        elif errors and not old_errors and "," in scope.profile:
+            found.broken.append(f"reads of {case.app} ({scope.label}) will fail: {errors[0]}")
         if validates and scope in new_scopes and len(found.errors) < ERRORS_MAX:
             errors = errors or list(merger.violations(case.new, new))
             errors = _new_problems(merger, case, scope, errors) if errors else []
@@ -198,7 +201,7 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
     old_layers, new_layers = (set(it[case.app].content.layers) for it in (case.old, case.new))
     for profile in sorted({each.profile for each in old_layers ^ new_layers}) if validates else ():
         _judge_files(found, merger, case, Scope(case.app, profile))
-    del found.errors[ERRORS_MAX:], found.deletions[ERRORS_MAX:]
+    del found.errors[ERRORS_MAX:], found.deletions[ERRORS_MAX:], found.broken[WARNINGS_MAX:]
     found.fingerprints = tuple(heapq.nsmallest(_FINGERPRINTS_MAX, fingerprints))
     found.repeated = [at for at, own in case.withdrawn.items() if own and fingerprints >= set(own)]
     return found

@@ -159,7 +159,7 @@ class RolloutPlanner:
         if waits := needs_approval(case, found, reported):
             self._unapproved.append(app)
         if self.draft.shows(self.permissions, app):
-            self._warnings += pitfalls(replace(case, variants=reported))
+            self._warnings += found.broken + pitfalls(replace(case, variants=reported))
             self._warnings += found.covered if self.proposal.assignments else ()
             # A rollback that works at once needs no advice about the policy.
             if app in self.draft.new and (waits or found.errors or not case.former):

@@ -304,6 +304,17 @@ async def test_the_policy_of_others_hides_no_file(agent: Guarded) -> None:
     assert (await agent.send("GET appconfig/web?file=prod.yaml")).text == "a: 1"
 
 
+async def test_a_combination_that_breaks_is_named(agent: Guarded) -> None:
+    files = FOLDERS | {"registry.yaml": POLICY + "references: true", "pay/us.yaml": "h: 1"}
+    await released(agent, {"Files": files})
+    await report(agent, "prod", "us")
+    body = {"Files": files | {"pay/prod.yaml": "h: {a: 1}\na: ${h.a}"}}
+    plan = await agent.ok(PLAN, body=body)
+    await agent.ok(APPLY, body=body)
+    for found in plan, await agent.ok("GET release/diff/2"):
+        assert "pay (prod,us) will fail" in str(found["Warnings"])
+
+
 async def test_an_approver_sees_what_covers_a_value(agent: Guarded) -> None:
     for body in {"Files": SPRING}, setting("pay", "db"), setting("pay", "prod", Value="2"):
         await released(agent, body)
