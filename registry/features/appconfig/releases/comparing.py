@@ -192,7 +192,7 @@ def compare(case: Case, room_bytes: int, validates: bool) -> Comparison:
             _add_changes(found, scope, list(_differences(old, new)))
         if scope in new_scopes:
             found.covered += islice(_covered(scope, old, new), WARNINGS_MAX - len(found.covered))
-        elif errors and not old_errors and "," in scope.profile:
+        elif errors and not old_errors and ("," in scope.profile or scope.instance):
             found.broken.append(f"reads of {case.app} ({scope.label}) will fail: {errors[0]}")
         if validates and scope in new_scopes and len(found.errors) < ERRORS_MAX:
             errors = errors or list(merger.violations(case.new, new))

@@ -244,8 +244,8 @@ async def _compared(team: str, stored: StoredRelease, only: str) -> Plan:
             compared = await in_sandbox(team, compare, case, room_bytes, False)
             found.changes += compared.changes
             room_bytes = compared.room_bytes
-            found.warnings += compared.broken + compared.covered
-            found.warnings += await _pitfalls(replace(case, variants=variants))
+            found.warnings += () if stored.lacks_shared else compared.broken
+            found.warnings += compared.covered + await _pitfalls(replace(case, variants=variants))
     found.warnings = list(dict.fromkeys(found.warnings))
     found.has_more |= stored.is_partial or room_bytes < 0
     return found

@@ -69,6 +69,7 @@ class StoredRelease(msgspec.Struct, frozen=True):
     objects: dict[str, bytes]  # the files and documents of both, compressed
     is_partial: bool  # whether the token may not read some of the wanted applications
     variants: dict[str, list[Variant]] = {}  # that instances report now, if it is compared
+    lacks_shared: bool = False  # then references to its values cannot be resolved
 
 
 class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
@@ -113,7 +114,9 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
             for app in apps
             if self.first is not None
         }
-        return 0, StoredRelease(shown, new, old, objects, len(apps) < len(wanted), variants)
+        is_partial = len(apps) < len(wanted)
+        lacks_shared = SHARED not in apps and current_release(reader, SHARED).number > 0
+        return 0, StoredRelease(shown, new, old, objects, is_partial, variants, lacks_shared)
 
     def _affected(self, release: Release, reader: Reader) -> dict[str, str]:
         """The served revisions of `_shared` and of the applications that have yet to approve."""

@@ -315,6 +315,14 @@ async def test_a_combination_that_breaks_is_named(agent: Guarded) -> None:
         assert "pay (prod,us) will fail" in str(found["Warnings"])
 
 
+async def test_a_diff_without_shared_calls_no_reference_broken(agent: Guarded) -> None:
+    files = FOLDERS | {"registry.yaml": POLICY + "references: true"}
+    await released(agent, {"Files": files | {"_shared/default.yaml": "h: 1"}})
+    await report(agent, "prod", "us")
+    await released(agent, {"Files": files | {"pay/prod.yaml": "a: ${h}"}})
+    assert not (await agent.ok("GET release/diff/2"))["Warnings"]
+
+
 async def test_an_approver_sees_what_covers_a_value(agent: Guarded) -> None:
     for body in {"Files": SPRING}, setting("pay", "db"), setting("pay", "prod", Value="2"):
         await released(agent, body)
