@@ -165,11 +165,6 @@ def caller_api(request: ApiRequest) -> Api:
     return agent.api if isinstance(agent, PluginAgent) else _api_of_client(request)
 
 
-async def on_agent_loop(request: ApiRequest, work: Awaitable[T]) -> T:
-    """Await `work` on the agent's event loop, from a plugin's handler of this request."""
-    return await run_on(work, cast("PluginAgent", request.agent).loop)
-
-
 def _api_of_client(
     request: ApiRequest,
     note_age: Callable[[int], None] | None = None,

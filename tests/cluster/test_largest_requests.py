@@ -21,17 +21,11 @@ from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from registry.values import limits
 from support.inputs.largest_requests import Shape, costliest_filter, send, shapes_of, tiny_chunks
-from support.plugins.packages import PLUGINS
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(900)]
 
 MASTER = "5f0c1f0e-9b1d-4c57-8a55-0d3f6c2b7e41"
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": MASTER, "agent": MASTER}}
-
-#: The plugins with routes, and the start of a path of each.
-ROUTES = {
-    "prometheus-sd": "/v1/prometheus/sd",
-}
 
 #: The most that a server's resident memory may grow at any moment. The callers send over 500 MB.
 GROWTH_BYTES_MAX = 150 << 20
@@ -47,11 +41,7 @@ def client_of(agent: AgentProcess) -> Client:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
     root = tmp_path_factory.mktemp("cluster")
-    (plugins := root / "plugins").mkdir()
-    for name in ROUTES:
-        package = f"registry_{name.replace('-', '_')}"
-        (plugins / package).symlink_to(PLUGINS / f"registry-{name}" / package)
-    made = AgentCluster(root, config={"acl": ACL}, arguments=[f"-plugin-dir={plugins}"])
+    made = AgentCluster(root, config={"acl": ACL})
     for agent in made.agents:
         agent.client = client_of(agent)
     with made:
@@ -118,7 +108,7 @@ def test_the_largest_requests_to_each_operation(cluster: AgentCluster) -> None:
     leader, (follower, _) = cluster.leader(), cluster.followers()
     document = leader.client.get("/v1/openapi.json").json()
     paths = document["paths"]
-    assert all(any(path.startswith(start) for path in paths) for start in ROUTES.values())
+    assert any(path.startswith("/spring-config/") for path in paths)  # a plugin
     operations = [(path, method) for path in paths for method in paths[path]]
     counts: list[int] = []
 

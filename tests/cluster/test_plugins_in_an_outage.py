@@ -66,38 +66,35 @@ async def addresses_in_dns(agent: Guarded) -> list[str]:
     return [str(record) for records in answer.answer for record in records]
 
 
+async def applications(agent: Guarded, token: str, query: str = "") -> list[str]:
+    """The names in the list that a client of Eureka gets."""
+    headers = {"X-Consul-Token": token, "Accept": "application/json"}
+    listed = (await agent.http.get(f"/eureka/apps{query}", headers=headers)).raise_for_status()
+    return sorted(each["name"] for each in listed.json()["applications"]["application"])
+
+
 async def test_routes_of_discovery_answer_with_the_permissions_of_the_caller(
     tmp_path: Path,
 ) -> None:
     """The hold time is longer than the client's patience, so no step may wait for a server."""
 
-    async def names(token: str) -> tuple[list[str], list[str]]:
-        groups = await client.ok("GET prometheus/sd", token)
-        headers = {"X-Consul-Token": token, "Accept": "application/json"}
-        listed = (await client.http.get("/eureka/apps", headers=headers)).raise_for_status().json()
-        targets = [each["labels"]["__meta_consul_service"] for each in groups]
-        return targets, sorted(each["name"] for each in listed["applications"]["application"])
-
-    async def ages_s() -> set[int]:
-        paths, headers = ("/v1/prometheus/sd", "/eureka/apps"), {"X-Consul-Token": ROOT}
-        return {int((await client.http.get(p, headers=headers)).headers["Age"]) for p in paths}
-
     async def has_aged() -> bool:
-        return min(await ages_s()) >= 1
+        return await age_s() >= 1
+
+    async def age_s() -> int:
+        answer = await client.http.get("/eureka/apps", headers={"X-Consul-Token": ROOT})
+        return int(answer.headers["Age"])
 
     async with pair(tmp_path, hold="10m") as (server, client, _, stop_server):
         weak = await server.token(service="=web:read", node=":read")
-        expected = {
-            weak: (["web"], ["WEB"]),
-            ROOT: (["consul", "payroll", "web"], ["PAYROLL", "WEB"]),
-        }
+        expected = {weak: ["WEB"], ROOT: ["PAYROLL", "WEB"]}
         assert await addresses_in_dns(client) == ["10.0.0.1"]
-        assert {token: await names(token) for token in expected} == expected
-        assert await ages_s() == {0}
+        assert {token: await applications(client, token) for token in expected} == expected
+        assert await age_s() == 0
         await stop_server()
         assert await addresses_in_dns(client) == ["10.0.0.1"]
-        assert {token: await names(token) for token in expected} == expected
-        assert len(await client.ok("GET prometheus/sd?stale", weak)) == 1
+        assert {token: await applications(client, token) for token in expected} == expected
+        assert await applications(client, weak, "?stale") == ["WEB"]
         await until(has_aged)
 
 
@@ -117,21 +114,8 @@ async def test_spring_gets_its_configuration(tmp_path: Path) -> None:
         assert await read() == {"a": 1}
 
 
-async def test_prometheus_gets_the_view_of_dns_but_no_partial_list(tmp_path: Path) -> None:
-    async with pair(tmp_path, hold="200ms") as (_, client, api, stop_server):
-        await client.ok("PUT agent/service/register", body={"Name": "payroll"})
-        assert await addresses_in_dns(client) == ["10.0.0.1"]
-        await stop_server()
-        await until(lambda: api._actor.agent.views.age_in_outage_s(ROOT))
-        assert len(await client.ok("GET prometheus/sd?service=web")) == 1
-        assert len(await client.ok("GET health/service/payroll?cached")) == 1  # of two
-        assert await client.status("GET prometheus/sd?service=payroll") >= 500
-
-
 async def test_lists_have_a_service_that_came_after_the_last_request(tmp_path: Path) -> None:
-    many = "&".join(f"service=s{number}" for number in range(20))
-    paths = ["/eureka/apps", "/eureka/apps/delta", "/eureka/vips/s7", "/v1/prometheus/sd"]
-    paths += [f"/v1/prometheus/sd?{query}" for query in (many, "passing")]
+    paths = ["/eureka/apps", "/eureka/apps/delta", "/eureka/vips/s7"]
 
     async def have_it() -> list[bool]:
         answers = [await client.http.get(path, headers={"X-Consul-Token": ROOT}) for path in paths]
@@ -163,20 +147,15 @@ async def views_have_caught_up(api: Any, token: str) -> None:
 async def test_routes_do_not_wait_for_a_token_that_changed_before_the_outage(
     tmp_path: Path, down_policy: str
 ) -> None:
-    async def targets(query: str = "") -> list[str]:
-        groups = await client.ok(f"GET prometheus/sd{query}", token)
-        return [each["labels"]["__meta_consul_service"] for each in groups]
 
     async with pair(tmp_path, "10m", down_policy) as (server, client, plain, stop_server):
         token = await server.token(service=":read", node=":read")
-        assert await targets() == ["consul", "payroll", "web"]
-        assert await targets("?service=payroll") == ["payroll"]
+        assert await applications(client, token) == ["PAYROLL", "WEB"]
         await server.change(token, service="=web:read", node=":read")
         await views_have_caught_up(plain, token)
         await stop_server()
         async with asyncio.timeout(10):
-            assert await targets() == await targets("?stale") == ["web"]
-            assert await targets("?service=payroll") == []
+            assert await applications(client, token) == ["WEB"]
             permissions = await plain.using(consistency="cached", token=token).permissions()
             assert not permissions.allows("service", "payroll", "read")
 
@@ -213,7 +192,6 @@ async def test_cached_reads_outlast_the_servers_and_tell_their_age(tmp_path: Pat
         ):
             with pytest.raises(Unavailable):
                 await needs_a_server
-        assert await client.status("GET prometheus/sd?consistent") >= 500
 
 
 async def test_cached_reads_follow_changes_and_revocations(tmp_path: Path) -> None:

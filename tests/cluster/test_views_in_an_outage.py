@@ -179,7 +179,8 @@ def test_an_agent_restarts_and_follows_its_own_services(tmp_path: Path) -> None:
 
 
 def test_stored_views_keep_to_their_tokens(tmp_path: Path) -> None:
-    with AgentCluster(tmp_path, servers=1, clients=1, config=ACL | SHORT_HOLD) as cluster:
+    config = ACL | SHORT_HOLD | {"plugins": {"settings": {"eureka": {"services": ["*"]}}}}
+    with AgentCluster(tmp_path, servers=1, clients=1, config=config) as cluster:
         server, agent = cluster.agents
         rules = 'node_prefix "" { policy = "read" } service_prefix "web" { policy = "read" }'
         put(server, "acl/policy", Name="web", Rules=rules)
@@ -193,7 +194,7 @@ def test_stored_views_keep_to_their_tokens(tmp_path: Path) -> None:
         def records() -> list[int]:  # one for a view, and one for the permissions
             return [stored(agent).count(token_digest(each)) for each in (weak, revoked, ROOT)]
 
-        eventually(lambda: agent.client.get("/v1/prometheus/sd"), "a route of a plugin")
+        eventually(lambda: agent.client.get("/eureka/apps"), "a route of a plugin")
         eventually(lambda: records() == [2, 2, 2], "the file")
         server.client.delete(f"/v1/acl/token/{tokens[1]['AccessorID']}")
         eventually(lambda: records() == [2, 0, 2], "the revocation")
@@ -201,7 +202,7 @@ def test_stored_views_keep_to_their_tokens(tmp_path: Path) -> None:
         cluster.kill()
         start_alone(agent)
 
-        assert b"host1" in agent.client.get("/v1/prometheus/sd").body
+        assert b"host1" in agent.client.get("/eureka/apps").body
         assert nodes(cached(agent, "web", weak)) == ["host1"]
         assert nodes(cached(agent, "web-admin", weak)) == [agent.name]
         assert dig(agent, "payroll.service") == {agent.address}

@@ -30,16 +30,14 @@ def write_keys(path: Path, *keys: str) -> str:
 
 
 def _plugins_with_routes() -> dict[str, object]:
-    found: dict[str, object] = {}
-    for name in ("prometheus-sd", "spring-config"):
-        sys.path.append(str(Path(__file__).parents[3] / "plugins" / f"registry-{name}"))
-        spec = find_spec(import_module(f"registry_{name.replace('-', '_')}").__name__)
-        assert spec is not None
-        assert spec.loader is not None
-        found[name] = module = module_from_spec(spec)  # a copy, because it holds an agent's state
-        spec.loader.exec_module(module)
-        sys.path.pop()
-    return found
+    sys.path.append(str(Path(__file__).parents[3] / "plugins" / "registry-spring-config"))
+    spec = find_spec(import_module("registry_spring_config").__name__)
+    assert spec is not None
+    assert spec.loader is not None
+    module = module_from_spec(spec)  # a copy, because it holds an agent's state
+    spec.loader.exec_module(module)
+    sys.path.pop()
+    return {"spring-config": module}
 
 
 @contextmanager

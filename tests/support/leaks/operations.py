@@ -247,7 +247,6 @@ _PLUGINS = [
     *_gets(KEY, "history/<prefix>?recurse", shows="<key>"),
     *_gets("key:<secret_key>:read-secret", "history/<secret_key>?raw"),
     *_gets(KEY, "history-diff/?recurse&limit=1000&from=<index>", shows="<key>"),
-    *_gets(INSTANCE, "prometheus/sd", shows="<instance>"),
     AccessRow("PUT /v1/history-rollback/<key>?to=<index>", KEY_W),
     AccessRow("DELETE /v1/history/<key>", KEY_W),
     *_gets("operator::read", "operator/versioning"),

@@ -64,14 +64,13 @@ async def test_a_plugin_is_closed_by_default() -> None:
         assert (await agent.send("GET /v1/careless")).text == "denied False"
 
 
-async def test_appconfig_and_prometheus_read_with_the_token_of_the_request(load: Load) -> None:
-    async with guarded_agent(load("prometheus-sd"), tokens={}) as agent:
+async def test_appconfig_reads_with_the_token_of_the_request() -> None:
+    async with guarded_agent(tokens={}) as agent:
         await agent.ok("PUT /v1/release/apply", body={"Files": {"shop/default.yaml": "port: 8080"}})
         token = await agent.token(key=":read", service=":read", node=":read")
-        shown = {"/v1/appconfig/shop": "8080", "/v1/prometheus/sd?service=consul": "test-node"}
         for is_allowed in (True, False):
-            for path, text in shown.items():
-                assert (text in (await agent.send(f"GET {path}", token)).text) == is_allowed
+            answer = await agent.send("GET /v1/appconfig/shop", token)
+            assert ("8080" in answer.text) == is_allowed
             await agent.change(token)
 
 
