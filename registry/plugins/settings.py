@@ -2,7 +2,7 @@
 
 "plugins": {
     "enable": ["eureka", "webhook"],       only these, if any are named
-    "disable": ["dns-check"],              all but these
+    "disable": ["yaml"],                   all but these
     "require": ["backup"],                 the agent needs these
     "order": ["eureka"],                   these first, then the others
     "settings": {"backup": {"keep": 50}}

@@ -52,6 +52,46 @@ async def test_default_check() -> None:
             assert agent.report("default_check")["Errors"] == []
 
 
+async def test_dns_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    def resolve(host: str, *more: Any, **flags: Any) -> list[Any]:
+        if host == "db.test":
+            return [(0, 0, 0, "", (address, 0)) for address in ("10.0.0.1", "2001:db8::1")]
+        if host == "typo.test":
+            raise socket.gaierror(socket.EAI_NONAME, "not known")
+        return system(host, *more, **flags)
+
+    async def register(name: str, settings: dict[str, Any]) -> Any:
+        body = {"Name": name, "Interval": "50ms", "dns": settings}
+        return await agent.http.put("/v1/agent/check/register", json=body)
+
+    async def results() -> dict[str, tuple[str, str]]:
+        checks = (await agent.http.get("/v1/agent/checks")).json()
+        found = {name: (each["Status"], each["Output"]) for name, each in checks.items()}
+        return found if all(output for _, output in found.values()) else {}
+
+    system = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    async with agent_in_process(example("dns_check")) as agent:
+        await register("any", {"name": "db.test"})
+        await register("exact", {"name": "db.test", "expect": ["10.0.0.1", "2001:DB8:0::1"]})
+        await register("more", {"name": "db.test", "expect": ["10.0.0.1"]})
+        await register("missing", {"name": "db.test", "expect": ["10.0.0.9"]})
+        await register("typo", {"name": "typo.test"})
+        await until(results)
+        answer = "db.test resolves to 10.0.0.1, 2001:db8::1"
+        assert await results() == {
+            "any": ("passing", answer),
+            "exact": ("passing", answer),
+            "more": ("warning", f"{answer}; not expected 2001:db8::1"),
+            "missing": ("critical", f"{answer}; missing 10.0.0.9"),
+            "typo": ("critical", "typo.test does not resolve: not known"),
+        }
+        for text, wrong in [("nome", {"nome": "a"}), ("10.0", {"name": "a", "expect": ["10.0"]})]:
+            refused = await register("wrong", wrong)
+            assert (refused.status_code, text in refused.text) == (400, True)
+        assert agent.report("dns_check")["Errors"] == []
+
+
 async def test_dns_services(caplog: pytest.LogCaptureFixture) -> None:
     """Another agent is the name server of the external host."""
 

@@ -94,7 +94,7 @@ def _validate(name: str, parts: Iterable[str]) -> None:
     if not _NAME.fullmatch(name):
         raise CommandError(
             f"Error! {name!r} cannot be the name of a package: lower-case letters, digits and "
-            "single dashes, as in dns-check"
+            "single dashes, as in disk-check"
         )
     if name in {*TAKEN, *builtin_names(), *(command.split()[0] for command in COMMANDS)}:
         raise CommandError(f"Error! {name!r} is used by the registry itself; choose another name")

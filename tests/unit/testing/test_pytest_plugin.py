@@ -16,7 +16,7 @@ from registry.testing.change_recorder import ChangeRecorder
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent, StartCluster
 
-PLUGIN_DIR = Path(__file__).resolve().parents[3] / "plugins" / "registry-dns-check"
+PLUGIN_DIR = Path(__file__).resolve().parents[3] / "examples" / "plugins"
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -134,7 +134,7 @@ def test_a_cluster_of_processes(registry_cluster: StartCluster) -> None:
     cluster.leader().client.put("/v1/kv/a", body=b"1")
     for server in cluster.servers:
         names = [each["Name"] for each in server.client.get("/v1/agent/plugins").json()]
-        assert "registry_dns_check" in names
+        assert "dns_check" in names
         assert server.client.get("/v1/kv/a?raw").body == b"1"
 
 

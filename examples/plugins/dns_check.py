@@ -1,0 +1,54 @@
+"""A check type that looks up a name with the system's resolver.
+
+    registry agent -dev -plugin-dir examples/plugins
+    curl -X PUT localhost:8500/v1/agent/check/register -d '{"Name": "db resolves",
+        "Interval": "30s", "dns": {"name": "db.example.net", "expect": ["10.0.0.5"]}}'
+
+The check is critical if the name does not resolve, or if an address of `expect` is missing. An
+additional address gives a warning. Without `expect`, any answer is passing.
+"""
+
+import asyncio
+import socket
+from dataclasses import dataclass
+from ipaddress import ip_address
+from typing import Any
+
+import msgspec
+
+from registry.hooks import CheckResult, CheckType, hookimpl
+
+
+class Settings(msgspec.Struct, forbid_unknown_fields=True):
+    name: str
+    expect: list[str] = []
+
+
+@dataclass
+class DnsCheck:
+    name: str
+    expected: set[str]
+
+    async def run(self) -> CheckResult:
+        try:
+            records = await asyncio.get_running_loop().getaddrinfo(self.name, None)
+        except socket.gaierror as error:
+            return CheckResult("critical", f"{self.name} does not resolve: {error.strerror}")
+        found = {str(address[0]) for *_, address in records}
+        answer = f"{self.name} resolves to {', '.join(sorted(found))}"
+        if missing := self.expected - found:
+            return CheckResult("critical", f"{answer}; missing {', '.join(sorted(missing))}")
+        if self.expected and (more := found - self.expected):
+            return CheckResult("warning", f"{answer}; not expected {', '.join(sorted(more))}")
+        return CheckResult("passing", answer)
+
+
+def create(definition: Any) -> DnsCheck:
+    """Raises ValueError for invalid settings; the agent then rejects the definition."""
+    settings = msgspec.convert(dict(definition.plugin_settings), Settings)
+    return DnsCheck(settings.name, {str(ip_address(each)) for each in settings.expect})
+
+
+@hookimpl
+def registry_check_types() -> list[CheckType]:
+    return [CheckType(key="dns", type_name="dns", create=create)]
