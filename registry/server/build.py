@@ -94,7 +94,7 @@ from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
 from registry.server.writing.authorization import Authorization, admit_without_token, encryption
 from registry.server.writing.levels import FeatureLevels
-from registry.server.writing.missing import MissingSteps
+from registry.server.writing.missing import refusing_steps
 from registry.server.writing.missing_validators import MissingValidators
 from registry.server.writing.proposals import Proposer
 from registry.server.writing.reencryption import reencryption
@@ -277,8 +277,8 @@ def _write_steps(
 ) -> tuple[list[WriteStep], Validation]:
     """The steps of a client's write on the leader, in their order. `Proposer.finish` follows.
 
-    No plugin or feature sees a write before it is authorized. Validators hold no guard's lock while
-    they work. All that judges or makes a value comes before the encryption.
+    No plugin or feature sees a write before it is authorized. All that judges or makes a value
+    comes before the encryption.
     """
     restore = partial(prepare_restore, core.machine, validate_level=core.levels.validate)
     guards = [step for each in extensions for step in each.guards]
@@ -288,7 +288,7 @@ def _write_steps(
         *(step for each in extensions for step in each.preparations),
     ]
     prepared = tuple(kind for step in preparations for kind in step.commands)
-    missing = MissingSteps(core.driver, access.state, core.network.hello.node)
+    missing = refusing_steps(SCHEMA.needed_steps, [*guards, *preparations], core.network.hello.node)
     validation = Validation(
         machine=core.machine,
         validators=lambda: core.plugins.validators,
@@ -301,7 +301,7 @@ def _write_steps(
         retry_step(SCHEMA.commands),
         access.first_step,
         WriteStep("check level", prepared, core.proposer.check_level),
-        *missing.refusing(SCHEMA.needed_steps, [*guards, *preparations]),
+        *missing,
         WriteStep("validate", (KeyCommand,), validation.run),
         *guards,
         *preparations,

@@ -262,9 +262,6 @@ class NeededStep(NamedTuple):
     name: str  # of the step
     feature: str
     commands: tuple[type[Command], ...]
-    #: Whether one such command needs the step in this state. It runs on the event loop. For a
-    #: command that can do without the step, it raises the `PermissionDenied` that the step would.
-    applies: Callable[[Command, Reader, Permissions], bool] = lambda command, reader, writer: True
 
 
 class Refused(msgspec.Struct, frozen=True, tag=True):

@@ -62,7 +62,7 @@ class Caller(NamedTuple):
         return self._replace(token=token["SecretID"])
 
     def team(self, name: str) -> Caller:
-        keys = f"config/_shared/:read config/_schemas/{name}/:write {name}/:write"
+        keys = f"config/_shared/:read {name}/:write"
         own = f'key_prefix "config/{name}" {{ policy = "write" secrets = "read" }}\n'
         return self.with_rules(name, own + rules(key=keys, service=f"{name}:write", node=":read"))
 
@@ -84,7 +84,6 @@ def settle(quiet: Caller) -> None:
         )
     secret = {"Application": "quiet", "Profile": "prod", "Name": "db.pw", "Secret": True}
     quiet.ok(APPLY, {"Set": [{**secret, "Value": PASSWORD}]})
-    quiet.ok("PUT /v1/kv/config/_schemas/quiet/count", {"type": "integer"})
     quiet.ok("POST /eureka/apps/QUIET", eureka_instance("quiet", "192.0.2.1", "quiet"))
 
 
@@ -108,9 +107,6 @@ def belongings(quiet: Caller) -> dict[str, Any]:
 
 def work(quiet: Caller, number: int) -> None:
     """All of it needs the sandbox, as the attacks do."""
-    quiet.ok("PUT /v1/kv/quiet/count", number)
-    quiet.expect({400}, "PUT /v1/kv/quiet/count", "text")
-    assert quiet.ok("GET /v1/kv/quiet/count?raw") == number
     quiet.ok(APPLY, {"Files": {"quiet-job/default.yaml": f"n: {number}"}})
     assert quiet.ok("GET /v1/appconfig/quiet-job")["n"] == number
 
@@ -195,9 +191,6 @@ def release_costly_and_generated(loud: Caller) -> None:
         form = random.choice(("json", "yaml", "toml", "properties", "env"))
         loud.expect({200, 400, 404, 422}, f"GET /v1/appconfig/{app}?format={form}")
     assert min(statuses[200], statuses[400]) >= 5, statuses
-    loud.ok("PUT /v1/kv/config/_schemas/loud/checked", doubling_schema())
-    reply = loud.send("PUT /v1/kv/loud/checked", {})  # on a busy machine, the follower gives up
-    assert reply.status_code in (200, 400) or "no answer from the leader" in reply.text
 
 
 def flood_versions(loud: Caller) -> None:

@@ -53,26 +53,6 @@ def test_unused_plugins_load_no_large_library(tmp_path: Path) -> None:
     assert not loaded & LARGE_LIBRARIES
 
 
-async def test_schemas_stay_in_force_while_a_server_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Plugins stop first, and the server takes writes until it has left."""
-    leaving, may_leave = asyncio.Event(), asyncio.Event()
-
-    async def leave(*_: object) -> None:
-        leaving.set()
-        await may_leave.wait()
-
-    async with agent_in_process() as agent:
-        await agent.http.put("/v1/kv/config/_schemas/port", json={"type": "integer"})
-        monkeypatch.setattr(agent.node, "_stop_gracefully", leave)
-        agent.node.stop("the test ends")
-        try:
-            await leaving.wait()
-            assert (await agent.http.put("/v1/kv/port", content="80")).status_code == 200
-            assert (await agent.http.put("/v1/kv/port", content="http")).status_code == 400
-        finally:
-            may_leave.set()
-
-
 async def test_requests_that_wait_do_not_count_as_work(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(record, "REQUESTS_MAX", 2)
     monkeypatch.setattr(threads, "OUTSTANDING_MAX", 4)

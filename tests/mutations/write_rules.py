@@ -3,15 +3,13 @@
 from typing import Any
 
 from mutations.rule import Rule
-from registry.features.kv.schemas.guard import SchemaGuard
 from registry.server.build import _refusal_for_1_0, _write_steps
-from registry.server.writing.missing import MissingSteps
+from registry.server.writing.missing import refusing_steps
 from registry.server.writing.retries import _retry
 from registry.server.writing.validation import Validation
 
 _ORDER = "server/writing/test_order.py::"
 _VALIDATE = 'WriteStep("validate", (KeyCommand,), validation.run),'
-_RENEW = 'WriteStep("renew in memory"'
 
 
 def _moved(step: str, *, before: str) -> list[tuple[Any, str, str]]:
@@ -36,13 +34,8 @@ WRITE_RULES = {
         _ORDER + "test_a_token_that_ends_while_a_validator_works_writes_nothing",
     ),
     "validate-before-guards": Rule(
-        "a slow validator holds up the writes of all schemas",
+        "a guard answers before the validators have seen the write",
         _moved(_VALIDATE, before="*access.encryption,"),
-        _ORDER + "test_the_first_check_that_fails_answers",
-    ),
-    "guard-before-encrypt": Rule(
-        "a schema judges the encrypted form of a secret",
-        _moved("*guards,", before=_RENEW),
         _ORDER + "test_the_first_check_that_fails_answers",
     ),
     "encrypt": Rule(
@@ -55,16 +48,10 @@ WRITE_RULES = {
         [(_retry, "is not OVERTAKEN", "is not None")],
         _ORDER + "test_an_overtaken_write_is_encrypted_in_each_attempt_and_validated_once",
     ),
-    "schema-right-again": Rule(
-        "a token removes a schema of other keys that was written while its request waited",
-        [(SchemaGuard._commit, "self._change_refusal(write):", "None:")],
-        "features/kv/test_schemas.py::test_a_removal_is_checked_after_an_earlier_write_of_the_schema",
-    ),
     "missing-step": Rule(
-        "a leader without the feature kv accepts a value that breaks its schema",
-        [(MissingSteps.refusing, "need.name not in names", "False")],
-        "features/kv/test_schemas_disabled.py"
-        "::test_a_write_is_refused_while_the_state_has_a_schema_for_it",
+        "a leader without the feature appconfig proposes a release that it has not prepared",
+        [(refusing_steps, "need.name not in names", "False")],
+        "features/appconfig/test_disabled_leader.py::test_what_the_leader_must_prepare_is_refused",
     ),
     "missing-validator": Rule(
         "a leader accepts a write that needs a validator which only other servers have",

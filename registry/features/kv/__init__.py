@@ -1,1 +1,1 @@
-"""Additions to the KV store: `versions` of keys, and `schemas` for the values below a prefix."""
+"""An addition to the KV store: `versions` of keys."""

@@ -1,4 +1,4 @@
-"""Adds versions of keys and schemas for prefixes: their state, endpoints, guard and leader task."""
+"""Adds versions of keys: their state, endpoints and leader task."""
 
 from __future__ import annotations
 
@@ -16,19 +16,16 @@ if TYPE_CHECKING:
 
 @state_hook
 def registry_state() -> list[ModuleType]:
-    from registry.features.kv.schemas import state
     from registry.features.kv.versions import queries, recording, restoring, shares, storage
 
-    return [state, storage, shares, recording, restoring, queries]
+    return [storage, shares, recording, restoring, queries]
 
 
 @server_hook
 def registry_server(server: ServerParts) -> ServerExtension:
-    from registry.features.kv.schemas.guard import SchemaGuard
     from registry.features.kv.versions.leader import tidy
 
-    guard = SchemaGuard(server.state, server.consensus, server.secret_keys, server.authorize)
-    return ServerExtension(guards=[guard.step()], leader_tasks=[partial(tidy, server.state)])
+    return ServerExtension(leader_tasks=[partial(tidy, server.state)])
 
 
 @http_hook

@@ -9,9 +9,9 @@ from typing import Any, Final, Protocol
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.json_format import guessed, read_json
+from registry.features.appconfig.documents.json_schema import InvalidSchema, Schema, Violation
 from registry.features.appconfig.documents.parsing import reading
 from registry.features.appconfig.documents.values import Secret, Untyped, bare, json_of, secrets_in
-from registry.values.json_schema import InvalidSchema, Schema, Violation
 
 #: The errors that are reported. People mend the first ones and try again.
 ERRORS_MAX: Final = 100

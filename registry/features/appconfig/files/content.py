@@ -119,7 +119,7 @@ def digest_of(data: bytes) -> str:
 
 
 def is_name(name: str) -> bool:
-    return _NAME.fullmatch(name) is not None and name != "_schemas"
+    return _NAME.fullmatch(name) is not None
 
 
 def validate_name(name: str) -> None:

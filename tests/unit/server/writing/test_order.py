@@ -120,18 +120,12 @@ async def test_no_validator_sees_a_write_that_a_later_step_denies(
     agent: Guarded, witness: Witness
 ) -> None:
     await agent.ok("PUT kv/open/secret?secret", body=TEXT)
-    await agent.ok("PUT kv/config/_schemas/kept/", body=True)
     session = (await agent.ok("PUT session/create"))["ID"]
-    token = await agent.token(key="open/:write config/_schemas/:write")
-    schema = operation("config/_schemas/closed/", "true")
+    token = await agent.token(key="open/:write")
     witness.seen.clear()
     for line, body in (
         *((f"PUT kv/open/secret{form}", "a") for form in ("", "?dry-run", f"?acquire={session}")),
         ("PUT txn", [operation("open/secret", "a")]),
-        ("PUT txn", [operation("open/a", "a"), schema]),
-        ("PUT txn", [operation("config/_schemas/open/", "{not json"), schema]),
-        ("DELETE kv/config/_schemas/kept/", None),
-        ("DELETE kv/config/_schemas/?recurse", None),
     ):
         answer = await agent.send(line, token, body)
         assert (answer.status_code, witness.seen) == (403, []), (line, body)
@@ -225,20 +219,14 @@ async def test_an_overtaken_write_is_encrypted_in_each_attempt_and_validated_onc
         assert (await agent.send(f"GET kv/{VAULT}a?raw")).text == TEXT
 
 
-async def test_the_first_check_that_fails_answers(
-    agent: Guarded, witness: Witness, log: list[bytes]
-) -> None:
-    await agent.ok("PUT kv/config/_schemas/app/", body={"type": "integer"})
+async def test_the_first_check_that_fails_answers(agent: Guarded) -> None:
     reader = await agent.token(key=":read")
     for token, value, text in (
         (reader, "refused", "Permission denied"),
-        (ROOT, "refused", "the validator witness refuses"),
-        (ROOT, "no number", "violates its schema"),
+        (ROOT, "refused", "the witness objects"),
+        (ROOT, "accepted", "is read-only"),
     ):
-        assert text in (await agent.send("PUT kv/app/port?secret", token, value)).text
-    assert not witness.wrapped
-    await agent.ok("PUT kv/app/port?secret", body=80)  # so the guard has seen the plain value
-    assert (witness.wrapped, sum(b"app/port" in entry for entry in log)) == (1, 1)
+        assert text in (await agent.send("PUT kv/_appconfig/web", token, value)).text
 
 
 async def test_a_token_that_ends_while_a_validator_works_writes_nothing(
@@ -255,9 +243,9 @@ async def test_a_token_that_ends_while_a_validator_works_writes_nothing(
 
 async def test_a_slow_validator_holds_up_no_other_write(agent: Guarded, witness: Witness) -> None:
     async with asyncio.TaskGroup() as group:
-        waiting = group.create_task(agent.ok("PUT kv/config/_schemas/a", body={"title": "slow"}))
+        waiting = group.create_task(agent.ok("PUT kv/a", body="slow"))
         await until(lambda: bool(witness.seen))
-        await agent.ok("PUT kv/config/_schemas/b", body=True)
+        await agent.ok("PUT kv/b", body="quick")
         await agent.ok("PUT session/create")
         assert not waiting.done()
         witness.may_answer.set()

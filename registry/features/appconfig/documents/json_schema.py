@@ -38,7 +38,6 @@ class Schema:
 
         if not isinstance(document, dict | bool):
             raise InvalidSchema("a schema is an object, true or false")
-        self.document = document
         try:
             self._validator = jsonschema_rs.validator_for(
                 document, mask="the value", offline=True, validate_formats=True
