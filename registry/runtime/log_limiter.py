@@ -30,10 +30,15 @@ class LogLimiter:
         self._keys: set[Hashable] = set()
         self._timer: asyncio.TimerHandle | None = None
 
+    @property
+    def is_full(self) -> bool:
+        """Whether the current period admits no further line."""
+        return self._count >= self._lines_max and self._clock() < self._ends_s
+
     def admits(self, key: Hashable = None) -> bool:
         """Return whether a line may be logged now. Of lines with the same key, only one may."""
         if (now_s := self._clock()) >= self._ends_s:
-            self._end_period()
+            self.end_period()
             self._ends_s = now_s + self._period_s
         if key in self._keys:
             return False
@@ -44,10 +49,11 @@ class LogLimiter:
             return True
         if self._report is not None and self._timer is None:
             loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(self._ends_s - now_s, self._end_period)
+            self._timer = loop.call_later(self._ends_s - now_s, self.end_period)
         return False
 
-    def _end_period(self) -> None:
+    def end_period(self) -> None:
+        """Report the lines beyond the limit now, and admit lines again."""
         if self._report is not None and self._timer is not None:
             self._timer.cancel()
             self._report(self._count - self._lines_max)

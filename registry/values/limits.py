@@ -73,7 +73,7 @@ FILTER_PATTERNS: Final = Limit("regular expressions of a filter", 50_000, "RE2 i
 RULES: Final = Limit("ACL rules", 128 << 10, "characters")
 
 # Output. Longer texts are shortened.
-QUOTED: Final = Limit("value in a log line or audit entry", 2048, "characters")
+QUOTED: Final = Limit("value in a log line", 2048, "characters")
 MESSAGE: Final = Limit("log message or error text", 8192, "characters")
 
 LIMITS: Final = tuple(each for each in tuple(globals().values()) if isinstance(each, Limit))

@@ -11,7 +11,6 @@ import string
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from random import Random
@@ -78,7 +77,7 @@ def eureka_instance(app: str, address: str, vip: str) -> dict[str, Any]:
 
 def settle(quiet: Caller) -> None:
     for number in range(3):
-        quiet.ok("PUT /v1/kv/quiet/kept?reason=early", number)
+        quiet.ok("PUT /v1/kv/quiet/kept", number)
         quiet.ok(
             APPLY, {"Files": {"quiet/default.yaml": f"a: {number}", "quiet/prod.yaml": "b: 1"}}
         )
@@ -109,15 +108,6 @@ def work(quiet: Caller, number: int) -> None:
     """All of it needs the sandbox, as the attacks do."""
     quiet.ok(APPLY, {"Files": {"quiet-job/default.yaml": f"n: {number}"}})
     assert quiet.ok("GET /v1/appconfig/quiet-job")["n"] == number
-
-
-def early_audit_lines(folder: Path) -> dict[str, list[str]]:
-    """By the name of their file."""
-    found = {}
-    for path in folder.glob("audit*"):
-        with suppress(FileNotFoundError):  # it was rotated
-            found[path.name] = [it for it in path.read_text().splitlines() if '"early"' in it]
-    return {name: lines for name, lines in found.items() if lines}
 
 
 # The attacks
@@ -204,11 +194,8 @@ def take_traffic(loud: Caller) -> None:
         loud.expect({status}, "POST /eureka/apps/LOUD", eureka_instance("loud", "192.0.2.66", vip))
 
 
-def flood_and_search(nobody: Caller) -> None:
+def search_and_plan(nobody: Caller) -> None:
     """`tests/security/test_neighbours.py` compares the work of the searches."""
-    topics = "&".join(f"topic=key:{at:0200}" for at in range(250))
-    for _ in range(1400):
-        nobody.expect({400}, f"GET /v1/stream?{topics}")
     right, wrong = (nobody.ok(f"GET /v1/internal/ui/search?text={it}") for it in ("kept", "kelp"))
     assert right == wrong
     for files in costly_directories():
@@ -233,10 +220,6 @@ def cluster(tmp_path: Path) -> Iterator[AgentCluster]:
         "plugins": {"settings": {"eureka": {"services": ["*"]}}},
     }
     made = AgentCluster(tmp_path, config=config)
-    for server in made.servers:
-        path = str(tmp_path / server.name / "audit.json")
-        sink = {"path": path, "rotate_bytes": 1 << 20, "rotate_max_files": 2}
-        server.write_config("audit.json", {"audit": {"enabled": True, "sink": {"main": sink}}})
     try:
         yield made.start(wait=False)
     finally:
@@ -255,15 +238,13 @@ def terms(root: Caller, cluster: AgentCluster) -> set[str]:
     return {root.at(it).ok("GET /v1/agent/self")["Stats"]["raft"]["term"] for it in cluster.servers}
 
 
-def test_a_quiet_team_is_not_harmed(cluster: AgentCluster, root: Caller, tmp_path: Path) -> None:
+def test_a_quiet_team_is_not_harmed(cluster: AgentCluster, root: Caller) -> None:
     leader, (first, second) = root.server, cluster.followers()
     quiet, loud = root.team("quiet"), root.team("loud")
     reader = root.with_rules("reader", rules(key="config/loud:read"))
     settle(quiet)
     wait_until(lambda: addresses(root) == ["192.0.2.1"] * 2, "the instance")
-    folder = tmp_path / leader.name
-    wait_until(lambda: len(early_audit_lines(folder).get("audit.json", ())) == 6, "audit lines")
-    before, term, lines = belongings(quiet), terms(root, cluster), early_audit_lines(folder)
+    before, term = belongings(quiet), terms(root, cluster)
     assert len(before["history/quiet/kept"]["Versions"]) == 3
 
     with ThreadPoolExecutor(5) as pool:
@@ -272,7 +253,7 @@ def test_a_quiet_team_is_not_harmed(cluster: AgentCluster, root: Caller, tmp_pat
             pool.submit(release_costly_and_generated, loud.at(second)),
             pool.submit(flood_versions, loud),
             pool.submit(take_traffic, loud.at(first)),
-            pool.submit(flood_and_search, root._replace(token="")),
+            pool.submit(search_and_plan, root._replace(token="")),
         ]
         rounds = 0
         while wait(attacks, timeout=1).not_done:
@@ -287,7 +268,5 @@ def test_a_quiet_team_is_not_harmed(cluster: AgentCluster, root: Caller, tmp_pat
         assert belongings(quiet.at(server)) == before
         assert addresses(root.at(server)) == ["192.0.2.1"] * 2
     assert len(loud.ok("GET /v1/history/loud/big/?recurse&limit=200")["Versions"]) < 136
-    kept = {"audit-kept.json": lines["audit.json"]}
-    wait_until(lambda: early_audit_lines(folder) == kept, "the early lines, after their rotation")
     assert_shared_gets_no_secret(root, quiet)
     assert (cluster.leader(), terms(root, cluster)) == (leader, term)

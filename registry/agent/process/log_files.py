@@ -154,13 +154,10 @@ class LogFile:
         self.path.rename(self._archive_path(number))
 
     def _prune(self) -> None:
-        for path in self._surplus():
-            path.unlink(missing_ok=True)
-
-    def _surplus(self) -> list[Path]:
-        """The archives beyond `max_files`, oldest first."""
+        """Delete the archives beyond `max_files`."""
         numbers = sorted(self._archives(), reverse=True) if self.max_files else []
-        return [self._archive_path(each) for each in reversed(numbers[max(0, self.max_files) :])]
+        for number in numbers[max(0, self.max_files) :]:
+            self._archive_path(number).unlink(missing_ok=True)
 
     def _archive_path(self, number: int) -> Path:
         return self.path.with_name(f"{self.path.stem}-{number}{self.path.suffix}")

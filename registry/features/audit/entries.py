@@ -1,16 +1,16 @@
 """The lines of the audit log, and what they may contain.
 
 A line never has a body or a credential. Of the URL it has only the parts that are known to be
-harmless, because clients put secrets into URLs, on purpose or by mistake.
+harmless, because clients put secrets into URLs, on purpose or by mistake. Each text and each list
+is cut, so that a line has at most 8 kB.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
-from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from registry.http.api import encode_json
 from registry.http.operations import valid_text
@@ -19,12 +19,14 @@ from registry.http.routing import Match
 from registry.http.subjects import Subject
 from registry.redaction import redact_urls
 from registry.values.acl import HIDDEN
-from registry.values.limits import QUOTED, escaped_json
+from registry.values.limits import escaped_json
 
-#: Most values of a parameter, and most subjects. The largest stream and transaction have fewer.
-_ITEMS_MAX: Final = 320
-#: The texts of a long list share this many characters.
-_LIST_CHARACTERS: Final = 16 * QUOTED.maximum
+T = TypeVar("T")
+
+#: The size of one text, and of the parameters or the subjects. They count as they are written: an
+#: escaped character takes six bytes.
+_TEXT_BYTES_MAX: Final = 256
+_LIST_BYTES_MAX: Final = 2048
 
 #: A shorter token may be an ordinary word. Hiding that word in a key would reveal the token.
 _SEARCHED_TOKEN_LENGTH_MIN: Final = 16
@@ -54,50 +56,77 @@ def shown_endpoint(path: str, match: Match | None) -> str:
     return _UUID.sub(rf"\1-{HIDDEN}", path) if any(form.has_secret_ids for form in forms) else path
 
 
-def shown_parameters(query: Parameters, method: str, match: Match) -> Iterator[tuple[str, str]]:
-    """Yield the parameters that the operation declares. A repeated one is `topic`, `topic[1]` …"""
+def shown_parameters(query: Parameters, method: str, match: Match) -> dict[str, str]:
+    """Return the parameters that the operation declares. A repeated one is `topic`, `topic[1]` …
+
+    The repetitions come last, so that they cannot push another parameter out of the line.
+    """
+    firsts: dict[str, str] = {}
+    repetitions: dict[str, str] = {}
     for operation in match.endpoint.operations.get(method, ()):
         for parameter in operation.all_parameters():
             if parameter.location == "query" and (name := parameter.name) in query:
                 values = [HIDDEN] if _SECRET_PARAMETER.search(name) else query.get_all(name)
-                for number, value in enumerate(islice(dict.fromkeys(values), _ITEMS_MAX)):
-                    yield f"{name}[{number}]" if number else name, value
+                firsts[name], *others = dict.fromkeys(values)
+                repetitions |= {f"{name}[{n}]": value for n, value in enumerate(others, start=1)}
+    return firsts | repetitions
 
 
 def shown_subjects(subjects: Iterable[Subject]) -> list[str]:
     """Return the paths; a prefix ends in `*`."""
-    return [path + "*" * is_prefix for path, is_prefix in islice(subjects, _ITEMS_MAX)]
+    return [path + "*" * is_prefix for path, is_prefix in subjects]
 
 
 def cleaned(fields: Mapping[str, Any], token: str) -> dict[str, Any]:
-    """Return the fields with texts that are valid UTF-8, limited in length and without `token`."""
+    """Return the fields with texts that are valid UTF-8, limited in size and without `token`."""
+    shown: dict[str, Any] = {}
+    for name, value in fields.items():
+        if name == "query_params":
+            pairs = _first_items((key, _cleaned_text(text, token)) for key, text in value.items())
+            more = len(value) - len(pairs)
+            shown[name] = dict(pairs) | ({"…": f"({more} more)"} if more else {})
+        elif isinstance(value, list):
+            texts = _first_items(_cleaned_text(text, token) for text in value)
+            more = len(value) - len(texts)
+            shown[name] = texts + ([f"…({more} more)"] if more else [])
+        elif isinstance(value, dict):
+            shown[name] = cleaned(value, token)
+        else:
+            shown[name] = _cleaned_text(value or "", token)
+    return shown
 
-    def clean(text: str, count: int = 1) -> str:
-        if len(token) >= _SEARCHED_TOKEN_LENGTH_MIN:
-            text = text.replace(token, HIDDEN)
-        share = min(QUOTED.maximum, _LIST_CHARACTERS // count)
-        # A client that joins or escapes a URL wrongly moves its token into the path or a value.
-        shown = redact_urls(text[:share], HIDDEN)
-        if len(text) > share:
-            shown += f"…({len(text)} characters)"
-        return valid_text(shown)
 
-    def clean_any(value: Any) -> Any:
-        if isinstance(value, dict):
-            return cleaned(value, token)
-        if isinstance(value, list):
-            return [clean(each, len(value)) for each in value]
-        return clean(value or "")
+def _cleaned_text(text: str, token: str) -> str:
+    if len(token) >= _SEARCHED_TOKEN_LENGTH_MIN:
+        text = text.replace(token, HIDDEN)
+    # A client that joins or escapes a URL wrongly moves its token into the path or a value.
+    shown = valid_text(redact_urls(text[:_TEXT_BYTES_MAX], HIDDEN))
+    is_cut = len(text) > _TEXT_BYTES_MAX
+    while (size := len(_encoded(shown)) - len('""')) > _TEXT_BYTES_MAX:
+        shown, is_cut = shown[: len(shown) * _TEXT_BYTES_MAX // size], True
+    return f"{shown}…({len(text)} characters)" if is_cut else shown
 
-    return {name: clean_any(value) for name, value in fields.items()}
+
+def _first_items(items: Iterable[T]) -> list[T]:
+    """Return the items from the start that fit into `_LIST_BYTES_MAX`."""
+    fitting, size = [], 0
+    for item in items:
+        size += len(_encoded(item)) + len(",")
+        if size > _LIST_BYTES_MAX:
+            break
+        fitting.append(item)
+    return fitting
+
+
+def _encoded(value: object) -> bytes:
+    return escaped_json(encode_json(value).decode()).encode()
 
 
 def event_line(kind: str, payload: Mapping[str, Any]) -> bytes:
     """Return one line of the log, with the current time."""
     now = datetime.now(UTC)
     payload = {"version": "1", "type": kind, "timestamp": now, **payload}
-    line = encode_json({"created_at": now, "event_type": "audit", "payload": payload})
-    return escaped_json(line.decode()).encode() + b"\n"
+    return _encoded({"created_at": now, "event_type": "audit", "payload": payload}) + b"\n"
 
 
 def gap_line(lost: int) -> bytes:

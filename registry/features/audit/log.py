@@ -21,8 +21,7 @@ from registry.features.audit.entries import (
     shown_parameters,
     shown_subjects,
 )
-from registry.features.audit.files import AuditFile
-from registry.features.audit.writer import AuditWriter
+from registry.features.audit.writer import AuditWriter, open_sink
 from registry.http.api import ApiResponse, decode_path, text_response
 from registry.http.errors import DENIED_HEADER
 from registry.http.pipeline import CallNext, IncomingRequest, sent_token
@@ -30,6 +29,8 @@ from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
 from registry.http.routing import Match, Router, clean_path
 from registry.http.subjects import Subject
 from registry.membership.addresses import format_address
+from registry.runtime.log_limiter import LogLimiter
+from registry.values.acl import ANONYMOUS_ACCESSOR
 
 START, COMPLETE = AUDIT_STAGES
 
@@ -39,26 +40,37 @@ NOT_LOGGED: Final = "The audit log cannot be written, so the request was not exe
 #: `/v1/status/leader` must still get a response.
 ACCESSOR_TIMEOUT_S: Final = 0.5
 
+#: The refusals of requests without a valid token that are logged in one period.
+REFUSALS_MAX, PERIOD_S = 60, 60.0
+
+_UNKNOWN: Final = {"accessor_id": "", "error": "unknown token"}
 _UNRESOLVED: Final = {"accessor_id": "", "error": "the token could not be resolved"}
 
 
 class AuditLog:
-    """An `Interceptor` that logs every request that no filter excludes, also rejected ones."""
+    """An `Interceptor` that logs every request that no filter excludes, also rejected ones.
+
+    Refusals without a valid token are limited. Only the response shows a refusal, so while the
+    limit is reached, the first line of such a request waits for it. An enforced sink cannot wait:
+    it gets all lines.
+    """
 
     def __init__(self, agent: AgentFacade) -> None:
         self._agent = agent
         self._sinks: tuple[AuditWriter, ...] = ()
+        self._refusals = LogLimiter(REFUSALS_MAX, PERIOD_S, report=self._report_omitted)
 
     async def open(self) -> None:
         for name, sink in self._agent.config.audit.sink.items():
             try:
-                file = await asyncio.to_thread(AuditFile, sink)
+                file = await asyncio.to_thread(open_sink, sink)
             except OSError as error:
                 reason = f"cannot write {sink.path}: {error.strerror}"
                 raise ConfigError(reason, field=f"audit.sink[{name}].path") from error
             self._sinks += (AuditWriter(sink.name or name, sink, file, self._agent.metrics),)
 
     async def close(self) -> None:
+        self._refusals.end_period()
         sinks, self._sinks = self._sinks, ()
         for sink in sinks:
             await sink.close()
@@ -87,10 +99,14 @@ class AuditLog:
             hidden = token if auth["accessor_id"] else ""
             return event_line("HTTPEvent", cleaned(event | more | {"stage": stage}, hidden))
 
+        lacks_token = not token or auth is _UNKNOWN or auth["accessor_id"] == ANONYMOUS_ACCESSOR
+        is_limited = lacks_token and self._refusals.is_full
+        first = line(START) if START in stages else b""
+        prompt = [sink for sink in self._sinks if sink.is_enforced or not is_limited]
         declared: dict[Subject, None] = {}
         outcome: dict[str, Any] = {"status": "", "error": "cancelled; the outcome is unknown"}
         try:
-            if START in stages and not await self._deliver(line(START)):
+            if first and not all([await sink.deliver(first) for sink in prompt]):
                 response = text_response(NOT_LOGGED, 503)
             else:
                 response = await call_next(replace(incoming, declared=declared))
@@ -99,16 +115,26 @@ class AuditLog:
                 auth = event["auth"] = await self._auth(token)
             return response
         finally:
-            if COMPLETE in stages:
-                if declared:
-                    request["subjects"] = shown_subjects(declared)
-                last = line(COMPLETE, response=outcome)
-                for sink in self._sinks:
+            if declared:
+                request["subjects"] = shown_subjects(declared)
+            last = line(COMPLETE, response=outcome) if COMPLETE in stages else b""
+            is_omitted = lacks_token and _is_refusal(outcome) and self._omits_refusal(is_limited)
+            for sink in self._sinks:
+                if sink not in prompt and not is_omitted:
+                    sink.add(first + last)
+                elif sink in prompt and last:
                     sink.add(last)
 
-    async def _deliver(self, line: bytes) -> bool:
-        delivered = [await sink.deliver(line) for sink in self._sinks]
-        return all(delivered)
+    def _omits_refusal(self, is_limited: bool) -> bool:
+        """Count a refusal. A request that began below the limit has its first line, and stays."""
+        if self._refusals.is_full and not is_limited:
+            return False
+        return not self._refusals.admits()
+
+    def _report_omitted(self, count: int) -> None:
+        for sink in self._sinks:
+            if not sink.is_enforced:
+                sink.add(event_line("OmittedRefusals", {"count": count}))
 
     def _stages(self, method: str, path: str) -> Sequence[str]:
         """Return the stages of this request that no filter excludes."""
@@ -125,7 +151,7 @@ class AuditLog:
             async with asyncio.timeout(ACCESSOR_TIMEOUT_S):
                 permissions = await self._agent.acting_as(token).permissions()
         except TokenNotFound:
-            return {"accessor_id": "", "error": "unknown token"}
+            return _UNKNOWN
         except (RegistryError, TimeoutError):
             return _UNRESOLVED
         if permissions.accessor:
@@ -144,7 +170,7 @@ class AuditLog:
             "host": incoming.headers.get("host"),
         }
         if match is not None and query is not NO_PARAMETERS:
-            request["query_params"] = dict(shown_parameters(query, incoming.method, match))
+            request["query_params"] = shown_parameters(query, incoming.method, match)
         if reason := query.get("reason"):
             request["reason"] = reason
         return request
@@ -152,6 +178,12 @@ class AuditLog:
 
 def _matches(text: str, patterns: Sequence[str]) -> bool:
     return any(fnmatchcase(text, pattern) for pattern in patterns)
+
+
+def _is_refusal(outcome: dict[str, Any]) -> bool:
+    """A 404 is the ordinary answer for a missing key."""
+    status: str = outcome["status"]
+    return status.startswith("4") and status != "404"
 
 
 def _outcome(response: ApiResponse) -> dict[str, Any]:

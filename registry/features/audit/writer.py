@@ -8,13 +8,15 @@ import threading
 from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from queue import SimpleQueue
 from typing import Final
 
+from registry.agent.process.log_files import LogFile
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AuditSink
 from registry.features.audit.entries import gap_line
-from registry.features.audit.files import AuditFile
+from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent.audit")
 
@@ -24,6 +26,19 @@ BATCH_BYTES_MAX: Final = 256 << 10
 QUEUE_BYTES_MAX: Final = 16 << 20
 #: How long an enforced request, or the end of the agent, waits for the disk.
 DISK_TIMEOUT_S: Final = 5.0
+
+
+def open_sink(sink: AuditSink) -> LogFile:
+    """Open the private file of a sink. It may wait for the disk, and raises `OSError`."""
+    return LogFile(
+        Path(sink.path),
+        max_bytes=sink.rotate_bytes,
+        max_age_s=sink.rotate_duration_ns / SECOND,
+        max_files=sink.rotate_max_files,
+        warn=lambda text: logger.warning("%s", text),
+        mode=int(sink.mode, 8),
+        is_durable=sink.delivery_guarantee == "enforced",
+    )
 
 
 @dataclass(slots=True)
@@ -46,8 +61,9 @@ class AuditWriter:
     the process alive.
     """
 
-    def __init__(self, name: str, sink: AuditSink, file: AuditFile, metrics: Metrics) -> None:
+    def __init__(self, name: str, sink: AuditSink, file: LogFile, metrics: Metrics) -> None:
         self._name, self._sink, self._file, self._metrics = name, sink, file, metrics
+        self.is_enforced = sink.delivery_guarantee == "enforced"
         self._batch_bytes_max = min(BATCH_BYTES_MAX, sink.rotate_bytes or BATCH_BYTES_MAX)
         self._loop = asyncio.get_running_loop()
         self._batches: deque[_Batch] = deque()  # the thread has the first one
@@ -59,7 +75,7 @@ class AuditWriter:
     async def deliver(self, line: bytes) -> bool:
         """Add a line. Returns False if the sink is enforced and the line is not on the disk."""
         batch = self.add(line)
-        if self._sink.delivery_guarantee != "enforced":
+        if not self.is_enforced:
             return True
         return batch is not None and await batch.wait()
 

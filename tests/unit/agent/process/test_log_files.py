@@ -16,7 +16,7 @@ import pytest
 
 from registry.agent.process import logs
 from registry.config.values import AuditSink
-from registry.features.audit.files import AuditFile
+from registry.features.audit.writer import open_sink
 
 DAY_S = 86400
 
@@ -59,7 +59,7 @@ def test_the_age_of_an_audit_file_includes_earlier_runs(tmp_path: Path) -> None:
     old = '{"created_at":"2020-01-02T03:04:05.123456789Z"}\n'
     (tmp_path / "a.json").write_text(old)
     sink = AuditSink(path=str(tmp_path / "a.json"), rotate_duration_ns=DAY_S * 10**9)
-    with closing(AuditFile(sink)) as file:
+    with closing(open_sink(sink)) as file:
         file.append(b"new\n")
     assert texts(tmp_path) == [old, "new\n"]
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
-import os
 from pathlib import Path
 from typing import Any
 
@@ -23,8 +23,12 @@ def section(path: Path | str, **sink: Any) -> dict[str, Any]:
     return {"enabled": True, "sink": {"main": {"path": str(path), **sink}}}
 
 
+def payloads(path: Path) -> list[Any]:
+    return [json.loads(line)["payload"] for line in path.read_text().splitlines()]
+
+
 def events(path: Path, prefix: str = "/v1/kv/") -> list[Any]:
-    found = [json.loads(line)["payload"] for line in path.read_text().splitlines()]
+    found = [each for each in payloads(path) if each["type"] == "HTTPEvent"]
     return [each for each in found if each["request"]["endpoint"].startswith(prefix)]
 
 
@@ -121,31 +125,78 @@ def test_wrong_settings_are_named(text: str, error: str) -> None:
         load_flags(parse_agent_flags(["-dev", f"-hcl=audit {{ enabled = true {text} }}"]))
 
 
+def transaction(key: str, count: int) -> list[Any]:
+    value = base64.b64encode(b"1").decode()
+    return [{"KV": {"Verb": "set", "Key": f"{n}{key}", "Value": value}} for n in range(count)]
+
+
+#: Each of these characters takes six bytes in JSON.
+ESCAPED = "%01" * 1000
+LONG_HEADERS = {"User-Agent": '"' * 5000}
+
+
+@pytest.mark.parametrize("token", [{}, AS_ROOT], ids=["anonymous", "root"])
 @pytest.mark.parametrize(
-    ("method", "url", "has_token"),
+    ("method", "url", "body"),
     [
-        ("GET", "/v1/stream?" + "&".join(f"topic={n}{'x' * 200}" for n in range(250)), False),
-        ("PUT", "/v1/kv/@", False),
-        ("PUT", "/v1/kv/@", True),
-        ("GET", "/v1/kv/loud/@", True),
-        ("PUT", "/v1/kv/loud/noise/@", True),
+        ("GET", "/v1/stream?" + "&".join(f"topic={n}{'x' * 200}" for n in range(250)), None),
+        ("GET", "/v1/health/service/a?" + "&".join(f"tag={n}" for n in range(900)), None),
+        ("PUT", f"/v1/kv/{ESCAPED}?reason={ESCAPED}&dc={ESCAPED}&cas={ESCAPED}", None),
+        ("PUT", "/v1/kv/" + "%ff%7f%f0%9f%98%80" * 100, None),
+        ("GET", f"/{ESCAPED}/{ESCAPED}", None),
+        ("PUT", "/v1/txn", transaction("\x01" * 500, 64)),
+        ("PUT", "/v1/txn?" + "&".join(f"reason={n}{'x' * 500}" for n in range(50)), None),
     ],
-    ids=["long", "anonymous", "refused", "reads", "writes"],
+    ids=["topics", "tags", "escapes", "bytes", "unknown", "transaction", "reasons"],
 )
-async def test_a_flood_rotates_only_itself_away(
-    tmp_path: Path, method: str, url: str, has_token: bool
+async def test_no_request_makes_a_long_line(
+    tmp_path: Path, method: str, url: str, body: Any, token: dict[str, str]
 ) -> None:
-    audit = section(tmp_path / "audit.json", rotate_bytes=20_000, rotate_max_files=1)
-    async with guarded_agent(audit=audit) as agent:
-        quiet = await agent.issue('key "quiet" { policy = "write" }')
-        loud = await agent.issue('key_prefix "loud/" { policy = "write" }')
-        await agent.http.get("/v1/kv/quiet", headers=quiet.headers)
-        await agent.http.put("/v1/kv/loud/deed", headers=loud.headers)
-        for number in range(80 if "@" in url else 5):
-            headers = loud.headers if has_token else {}
-            await agent.http.request(method, url.replace("@", str(number)), headers=headers)
-    kept = tmp_path / "audit-kept.json"
-    assert len(events(kept, "/v1/kv/quiet")) == 2
-    assert events(kept, "/v1/kv/loud/deed")[-1]["response"] == {"status": "200"}
-    assert (kept.stat().st_size <= 20_000, kept.stat().st_mode & 0o777) == (True, 0o600)
-    assert len(os.listdir(tmp_path)) == 3
+    async with guarded_agent(audit=section(tmp_path / "log")) as agent:
+        await agent.http.request(method, url, json=body, headers=LONG_HEADERS | token)
+    lines = [each for each in (tmp_path / "log").read_bytes().splitlines() if b'\\"\\"' in each]
+    assert len(lines) == 2
+    assert max(map(len, lines)) <= 8000
+
+
+async def test_a_line_says_what_was_cut_and_an_ordinary_one_is_whole(tmp_path: Path) -> None:
+    path, reasons = tmp_path / "log", "&".join(f"reason={n}{'x' * 999}" for n in range(10))
+    async with guarded_agent(audit=section(path)) as agent:
+        await agent.http.put("/v1/txn", json=transaction("/app/setting", 64), headers=AS_ROOT)
+        await agent.http.put("/v1/txn", json=transaction("x" * 200, 64), headers=AS_ROOT)
+        await agent.http.delete(f"/v1/kv/a?{reasons}&recurse", headers=AS_ROOT)
+    _, ordinary, _, large = (each["request"] for each in events(path, "/v1/txn"))
+    assert ordinary["subjects"] == [f"/v1/kv/{n}/app/setting" for n in range(64)]
+    assert large["subjects"][-2:] == ["/v1/kv/8" + "x" * 200, "…(55 more)"]
+    padded = events(path)[-1]["request"]
+    assert padded["reason"] == "0" + "x" * 255 + "…(1000 characters)"
+    assert "recurse" in padded["query_params"]
+
+
+@pytest.mark.parametrize(
+    ("token", "guarantee", "logged"),
+    [
+        ("", "best-effort", 60),
+        ("unknown", "best-effort", 60),
+        ("anonymous", "best-effort", 60),
+        ("valid", "best-effort", 70),
+        ("", "enforced", 70),
+    ],
+)
+async def test_only_refusals_without_a_token_are_limited(
+    tmp_path: Path, token: str, guarantee: str, logged: int
+) -> None:
+    path = tmp_path / "log"
+    async with guarded_agent(audit=section(path, delivery_guarantee=guarantee)) as agent:
+        holder = await agent.issue()
+        headers = {"X-Consul-Token": holder.secret if token == "valid" else token}
+        for _ in range(70):
+            assert (await agent.http.put("/v1/kv/flood", headers=headers)).status_code == 403
+        assert (await agent.http.put("/v1/kv/known", headers=holder.headers)).status_code == 403
+        assert (await agent.http.get("/v1/agent/members")).status_code == 200
+    assert len(events(path, "/v1/kv/flood")) == 2 * logged
+    assert len(events(path, "/v1/kv/known")) == 2
+    stages = [each["stage"] for each in events(path, "/v1/agent/members")]
+    assert stages == ["OperationStart", "OperationComplete"]
+    omitted = [each["count"] for each in payloads(path) if each["type"] == "OmittedRefusals"]
+    assert sum(omitted) == 70 - logged

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import json
 import threading
-import time
 from pathlib import Path
 
 import pytest
 
+from registry.agent.process.log_files import LogFile
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AuditSink
-from registry.features.audit.entries import gap_line
-from registry.features.audit.files import AuditFile
-from registry.features.audit.writer import QUEUE_BYTES_MAX, AuditWriter
+from registry.features.audit.writer import QUEUE_BYTES_MAX, AuditWriter, open_sink
 
 
 def files_in(directory: Path) -> list[Path]:
@@ -26,7 +24,7 @@ def lost(metrics: Metrics) -> float:
 
 async def test_files_rotate_by_size_and_the_oldest_are_deleted(tmp_path: Path) -> None:
     sink = AuditSink(path=str(tmp_path / "a.json"), rotate_bytes=4, rotate_max_files=2, mode="640")
-    writer = AuditWriter("a", sink, AuditFile(sink), Metrics())
+    writer = AuditWriter("a", sink, open_sink(sink), Metrics())
     for number in range(9):
         writer.add(b"%d\n" % number)
     await writer.close()
@@ -37,7 +35,7 @@ async def test_files_rotate_by_size_and_the_oldest_are_deleted(tmp_path: Path) -
 
 def test_files_rotate_by_age_and_a_torn_line_is_ended(tmp_path: Path) -> None:
     (tmp_path / "a.json").write_text("torn")
-    file = AuditFile(AuditSink(path=str(tmp_path / "a.json"), rotate_duration_ns=1))
+    file = open_sink(AuditSink(path=str(tmp_path / "a.json"), rotate_duration_ns=1))
     file.append(b"new\n")
     file.close()
     assert [each.read_text() for each in files_in(tmp_path)] == ["torn\n", "new\n"]
@@ -46,7 +44,7 @@ def test_files_rotate_by_age_and_a_torn_line_is_ended(tmp_path: Path) -> None:
 async def test_after_a_failure_the_file_says_how_many_lines_are_lost(tmp_path: Path) -> None:
     path, metrics = tmp_path / "a.json", Metrics()
     sink = AuditSink(path=str(path), delivery_guarantee="enforced")
-    writer = AuditWriter("a", sink, AuditFile(sink), metrics)
+    writer = AuditWriter("a", sink, open_sink(sink), metrics)
     path.unlink()
     path.mkdir()
     assert [await writer.deliver(line) for line in (b"1\n", b"2\n")] == [False, False]
@@ -61,34 +59,10 @@ async def test_a_hanging_disk_blocks_nothing_and_the_queue_is_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     sink, metrics, released = AuditSink(path="/dev/null"), Metrics(), threading.Event()
-    monkeypatch.setattr(AuditFile, "append", lambda self, lines: released.wait())
-    writer = AuditWriter("a", sink, AuditFile(sink), metrics)
+    monkeypatch.setattr(LogFile, "append", lambda self, lines: released.wait())
+    writer = AuditWriter("a", sink, open_sink(sink), metrics)
     for _ in range(7):
         await writer.deliver(bytes(QUEUE_BYTES_MAX // 4))
     assert lost(metrics) == 3
     released.set()
     await writer.close()
-
-
-def test_kept_lines_outlast_restarts_but_not_their_age(tmp_path: Path) -> None:
-    sink = AuditSink(path=str(tmp_path / "a.json"), rotate_bytes=1000, rotate_max_files=1)
-    old, recent = b'{"created_at":"2001-01-01T00:00:00Z","payload":{}}\n', gap_line(1)
-    for lines in (old + recent, *[b"torn" * 250 + b"\n"] * 4):
-        file = AuditFile(sink)
-        file.append(lines)
-        file.close()
-    assert (tmp_path / "a-kept.json").read_bytes() == recent
-
-
-def test_kept_lines_outlast_a_jump_of_the_clock(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    file = AuditFile(
-        AuditSink(path=str(tmp_path / "a.json"), rotate_bytes=1000, rotate_max_files=1)
-    )
-    for lines in (recent := gap_line(1), *[b"torn" * 250 + b"\n"] * 3):
-        file.append(lines)
-    monkeypatch.setattr(time, "time", lambda: time.time_ns() / 1e9 + 8 * 86_400)
-    file.append(b"later\n")
-    file.close()
-    assert (tmp_path / "a-kept.json").read_bytes() == recent
