@@ -35,7 +35,7 @@ R = TypeVar("R")
 #: The folders of `registry.features`, in the order in which they contribute.
 FEATURES: list[str] = [
     "acl",
-    "kv",  # the order of listeners must stay as in 1.0
+    "kv",
     "overrides",  # it changes the catalog, which the next ones follow
     "appconfig",
     "audit",

@@ -200,7 +200,7 @@ class PluginAgent:
 
     def __init__(self, request: ApiRequest) -> None:
         agent = request.agent
-        self.loop, self.has_written = asyncio.get_running_loop(), False
+        self.has_written = False
         self.api = _api_of_client(request, self._note_age)
         #: The greatest age of the request's cached reads; None without any.
         self.age_ms: int | None = None

@@ -27,7 +27,6 @@ from registry.plugins.fields import struct_error
 from registry.plugins.front_ends import IsolatedFrontEnd
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
 from registry.plugins.redacted_settings import redacted_settings
-from registry.plugins.removed_hooks import import_error_text, removal_text
 from registry.plugins.self_checks import missing_self_check
 from registry.plugins.server_protocols import IsolatedServerProtocol
 from registry.plugins.service_sources import IsolatedSource
@@ -203,7 +202,6 @@ class Plugins:
         for name in given:
             if name not in self._records:
                 raise self._unknown(name, self._records.keys() - {BUILTIN}, SETTINGS_KEY)
-            _validate_no_removed_hook(self._records[name])
             if name not in types:
                 raise ConfigError("this plugin has no settings", field=f"{SETTINGS_KEY}.{name}")
         judged = {}
@@ -224,11 +222,8 @@ class Plugins:
         now have their settings are added. This calls plugins, so it may take a while. Until it
         returns, other threads see the old contributions.
 
-        Raises `ConfigError` if a plugin uses a removed hook, and at the first call if a required
-        plugin has failed.
+        Raises `ConfigError` at the first call if a required plugin has failed.
         """
-        for record in self._records.values():
-            _validate_no_removed_hook(record)
         is_running = self._settings is not None
         self._replace_settings(settings, is_running=is_running)
         self._collect_permissions()
@@ -576,13 +571,12 @@ class Plugins:
             found.name, found.source, found.version, on_event=self.events.publish
         )
         try:
-            plugin = importing.call_now("load", _imported, found, limit_s=LOAD_LIMIT_S)
+            plugin = importing.call_now("load", found.load, limit_s=LOAD_LIMIT_S)
         except RegistryError as error:
             if not importing.errors:
                 importing.failed("load", str(error))
             record = self._record(found.name, found.source, found.version)
             record.errors, record.errors_total = importing.errors, importing.errors_total
-            record.removed_hook = import_error_text(error.__cause__)
             return
         finally:
             importing.threads.close()
@@ -593,24 +587,6 @@ class Plugins:
         )
 
 
-def _imported(found: FoundPlugin) -> object:
-    try:
-        return found.load()
-    except (ImportError, AttributeError) as error:
-        if text := import_error_text(error):
-            raise ConfigError(text) from error
-        raise
-
-
-def _validate_no_removed_hook(record: PluginRecord) -> None:
-    """The plugin may have guarded requests or writes, so an agent must not serve without it."""
-    if record.removed_hook:
-        raise ConfigError(
-            f"the plugin {record.name!r} needs version 1: {record.removed_hook}. "
-            "Update the plugin, or add it to plugins.disable to start without it"
-        )
-
-
 def _wants_builtin(selection: PluginSelection, name: str) -> bool:
     return name == BUILTIN or name not in selection.disable
 
@@ -618,12 +594,7 @@ def _wants_builtin(selection: PluginSelection, name: str) -> bool:
 def _record_hook_errors(plugin: object, marked: list[str], record: PluginRecord) -> None:
     """Record likely mistakes: hooks that do not exist, and hooks without a mark."""
     for name in marked:
-        if name in HOOK_NAMES:
-            continue
-        if text := removal_text(name):
-            record.removed_hook = text
-            record.failed(name, text)
-        else:
+        if name not in HOOK_NAMES:
             near = difflib.get_close_matches(name, HOOK_NAMES, 1)
             hint = f"; did you mean {near[0]}?" if near else ""
             record.failed(name, f"there is no hook of this name{hint}")

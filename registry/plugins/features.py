@@ -7,7 +7,6 @@ An exception is a bug of the registry, and stops the start. Code of others must 
 The layers `state`, `server`, `agent` and `http` each declare one, in their module `extensions`.
 Features import these modules before the agent opens its ports, so they import only types.
 One more is needed earlier than that: `registry.agent.consul_import`.
-The command line uses `registry.plugins.migration`.
 """
 
 from __future__ import annotations

@@ -124,8 +124,6 @@ class PluginRecord:
     needs_restart: list[str] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
     errors_total: int = 0
-    #: What to use instead, if the plugin uses a hook that no longer exists.
-    removed_hook: str | None = None
     calls: int = 0
     seconds: float = 0.0
     breakers: dict[str, Breaker] = field(default_factory=dict)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from html import escape
 from typing import TYPE_CHECKING, Any
 
@@ -72,13 +71,6 @@ async def _ask_leader(handler: CallHandler, request: Request, body: object = Non
     return await request.state.context.call(handler, body, token=request.state.api_request.token)
 
 
-async def _full_report(call: Callable[..., Awaitable[Report]], **options: str) -> Report:
-    try:
-        return await call(INSPECT, None, **options)
-    except NotFound:  # a leader of version 1.0
-        return await call(REPORT, None, **options)
-
-
 async def _findings(context: PluginContext) -> list[Finding]:
     """The leader checks the backups. The other servers check that it makes any."""
     schedule: Schedule = context.state
@@ -95,7 +87,7 @@ async def _findings(context: PluginContext) -> list[Finding]:
 
 
 async def _panel(request: PanelRequest) -> str:
-    report = await _full_report(request.context.call)  # the client has the panel's permission
+    report = await request.context.call(INSPECT, None)  # the client has the panel's permission
     cells = (map(escape, row) for row in rows(report))
     return "<table>" + "".join(f"<tr><th>{a}</th><td>{b}</td></tr>" for a, b in cells) + "</table>"
 
@@ -142,9 +134,7 @@ def registry_http_routes() -> list[HttpRoute]:
 
     async def status(request: Request) -> Response:
         """Return the last backup, the last failure since then, and when the next one is due."""
-        report = await _full_report(
-            request.state.context.call, token=request.state.api_request.token
-        )
+        report = await _ask_leader(INSPECT, request)
         return Response(msgspec.json.encode(report), media_type="application/json")
 
     async def back_up(request: Request) -> Response:

@@ -67,7 +67,7 @@ def rows(report: Report) -> Iterator[tuple[str, str]]:
     yield "Next backup", _time(report.next_time_ms)
     if count := report.unpruned:
         advice = "delete them when you no longer need them"
-        yield "Never pruned", f"{count} of the files, of version 1.0 or an ended series: {advice}"
+        yield "Never pruned", f"{count} of the files, of an ended series: {advice}"
 
 
 def _now(arguments: argparse.Namespace) -> int:

@@ -28,7 +28,6 @@ class Directory:
         name = re.escape(datacenter)
         start = rf"{name}-\d{{8}}T\d{{6}}\.\d{{3}}Z-"
         self._snapshot = re.compile(start + _NAME_END)
-        self._without_series = re.compile(rf"{start}\d+\.snap")  # of version 1.0
         self._partial = re.compile(rf"\.{name}\.term-(\d+)\.partial")
 
     def partial_path(self, term: int) -> Path:
@@ -78,13 +77,11 @@ class Directory:
         return len(old)
 
     def count_unpruned(self, latest: Path) -> int:
-        """The number of snapshots of version 1.0, and of series that `latest` has ended."""
+        """The number of snapshots of the series that `latest` has ended."""
         if (last := self._snapshot.fullmatch(latest.name)) is None:
             return 0
         series = last["series"].removesuffix("-extra")
-        ended = sum(each["series"].removesuffix("-extra") != series for each in self._snapshots())
-        names = os.listdir(self._path)
-        return ended + sum(bool(self._without_series.fullmatch(name)) for name in names)
+        return sum(each["series"].removesuffix("-extra") != series for each in self._snapshots())
 
     def is_newest(self, file: Path) -> bool:
         """Whether the file exists, and no snapshot here has a later time."""

@@ -234,19 +234,6 @@ async def test_backups_that_have_stopped_are_a_finding_until_the_plugin_is_disab
             assert bool(await findings(agent, "plugins")) != bool(disable)
 
 
-async def test_the_status_counts_the_files_of_version_1_0(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    (old := tmp_path / "dc1-20200101T000000.000Z-5.snap").touch()
-    async with agent_with(section(tmp_path, keep=1)) as agent:
-        await back_up(agent, await next_backup(agent))
-        assert await run("status", agent) == 0
-        assert "Never pruned  1 of the files" in capsys.readouterr().out
-        assert Directory(tmp_path, "dc1").count_unpruned(old) == 0
-        old.unlink()
-        assert (await status_of(agent))["Unpruned"] == 0
-
-
 async def test_a_file_that_is_not_checked_in_time_is_a_problem(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -268,7 +255,9 @@ async def test_with_access_control_it_needs_no_token_but_its_clients_do(tmp_path
         assert (await agent.send("POST backup")).status_code == 200
 
 
-async def test_a_blank_server_deletes_no_backup_and_names_the_good_one(tmp_path: Path) -> None:
+async def test_a_blank_server_deletes_no_backup_and_names_the_good_one(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     async with agent_with(section(tmp_path, keep=1)) as agent:
         good = await back_up(agent, first := await next_backup(agent))
     async with agent_with(section(tmp_path, keep=1)) as agent:
@@ -281,6 +270,8 @@ async def test_a_blank_server_deletes_no_backup_and_names_the_good_one(tmp_path:
         (await agent.http.put("/v1/snapshot", content=good.read_bytes())).raise_for_status()
         assert await next_backup(agent, first) > empty  # the newest file has the data again
         assert (await status_of(agent))["Unpruned"] == 4
+        assert await run("status", agent) == 0
+        assert "Never pruned  4 of the files" in capsys.readouterr().out
         assert await findings(agent) == ""
 
 

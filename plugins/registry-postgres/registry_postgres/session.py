@@ -113,7 +113,7 @@ class Session:
         return [name for name in statements.TABLES if name not in has_key]
 
     async def create_tables(self) -> None:
-        """Create what is missing. Earlier versions of the plugin had fewer tables."""
+        """Create the schema and the tables that are missing."""
         if not (missing := await self.missing_tables()):
             return
         script = f'SET LOCAL search_path = "{self._schema}";'

@@ -294,14 +294,6 @@ async def test_dead_and_silent_hosts_are_skipped(
         assert await asyncio.wait_for(log.claim("a", 600), 20) == 1
 
 
-async def test_tables_of_the_former_version_get_items(
-    opened: Open, admin: asyncpg.Connection
-) -> None:
-    await opened(schema="former").claim("a", 600)
-    await admin.execute("DROP TABLE former.registry_items")
-    assert await opened(schema="former").put("key", b"1", epoch=1)
-
-
 async def test_a_put_checks_the_epoch_again_after_it_waited_for_the_lock(
     log: PostgresLog, admin: asyncpg.Connection
 ) -> None:

@@ -35,7 +35,7 @@ from registry.cli.init.cluster import (
     host_files,
     new_id,
 )
-from registry.cli.init.tokens import Revocations, digest
+from registry.cli.init.tokens import Revocations
 from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME
 from registry.client import Settings
 from registry.runtime.certificates import new_authority, new_key
@@ -99,8 +99,6 @@ class ClusterDirectory:
         replaced = {each.name for each in hosts}
         kept = [each for each in cluster.servers if each.name not in replaced]
         validate_hosts([*kept, *hosts])
-        if (known := self.revocations()).unrecorded:  # or the new hosts would count among them
-            self.save_revocations(known)
         servers = (*kept, *(each for each in hosts if each.is_server))
         self._write_hosts(msgspec.structs.replace(cluster, servers=servers), hosts)
 
@@ -166,14 +164,9 @@ class ClusterDirectory:
 
     def revocations(self) -> Revocations:
         """Raises `CommandError`."""
-        if self._revocations.exists():
-            return read_json(self._revocations, Revocations)
-        # Version 1.0 kept each token in this folder until it had created it.
-        if not (folder := self.admin / "pending-tokens").exists():
+        if not self._revocations.exists():
             return Revocations()
-        pending = [read_json(it, dict[str, Any]).get("SecretID") for it in folder.glob("*.json")]
-        created = (each for each in self.tokens().values() if each["SecretID"] not in pending)
-        return Revocations(unrecorded=frozenset(map(digest, created)))
+        return read_json(self._revocations, Revocations)
 
     def save_revocations(self, known: Revocations) -> None:
         replace_private_file(self._revocations, msgspec.json.encode(known, order="sorted"))

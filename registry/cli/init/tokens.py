@@ -27,8 +27,6 @@ class Revocations(msgspec.Struct, frozen=True):
     """What a directory knows of deleted tokens, by `digest`."""
 
     deleted: frozenset[str] = frozenset()
-    #: Created by version 1.0, which kept no record.
-    unrecorded: frozenset[str] = frozenset()
 
 
 def digest(token: Fields) -> str:
@@ -41,10 +39,8 @@ def create_tokens(
     """Return the names that stay revoked, and the new `known`. Raises the errors of `Client`."""
     record = set(find_policy(server, _RECORD).get("Rules", "").split()) - {"#"}
     existing, revoked = tokens_by_secret(server), []
-    deleted, unrecorded = known.deleted - {digest(wanted[it]) for it in revived}, known.unrecorded
+    deleted = known.deleted - {digest(wanted[it]) for it in revived}
     present = {digest(token) for token in wanted.values() if token["SecretID"] in existing}
-    if not record and present & unrecorded:  # the state is that of 1.0, and not a blank one
-        record, unrecorded = set(unrecorded), frozenset()
     missing = (record | deleted) - present
     for name, token in wanted.items():
         if digest(token) in missing and name not in revived:
@@ -55,4 +51,4 @@ def create_tokens(
         ensure_token(server, token, existing)
         record.add(digest(token))
     ensure_policy(server, _RECORD, "".join(f"# {each}\n" for each in sorted(record)), _DESCRIPTION)
-    return revoked, Revocations(deleted | {digest(wanted[it]) for it in revoked}, unrecorded)
+    return revoked, Revocations(deleted | {digest(wanted[it]) for it in revoked})

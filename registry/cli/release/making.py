@@ -191,7 +191,7 @@ def remove(call: Invocation) -> int:
     """Stops serving the configuration of an application. A rollback brings it back."""
     app = call.only_argument("APP")
     body = {"Remove": [app], "Message": call["m"] or f"Remove {app}", "Force": call["force"]}
-    return plan_and_apply(call, body)
+    return _plan_and_apply(call, body)
 
 
 def _scope(call: Invocation, what: str) -> tuple[dict[str, str], list[str]]:
@@ -251,10 +251,10 @@ def _review(call: Invocation, found: Any, *, lists_all_files: bool = False) -> N
 
 
 def _release(call: Invocation, body: dict[str, Any], default_message: str) -> int:
-    return plan_and_apply(call, body | _common(call, default_message))
+    return _plan_and_apply(call, body | _common(call, default_message))
 
 
-def plan_and_apply(call: Invocation, body: dict[str, Any]) -> int:
+def _plan_and_apply(call: Invocation, body: dict[str, Any]) -> int:
     _review(call, found := _send(call, "plan", body))
     # A release in between, even of another profile, must not stop a rollback.
     is_urgent = "Rollback" in body and not body["Retry"]

@@ -10,7 +10,6 @@ from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
 from registry.hooks import SelfCheck, hookimpl
 from registry.http.extensions import HttpExtension, http_hook
-from registry.plugins.migration import Migrate, migration_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
 
@@ -20,13 +19,6 @@ if TYPE_CHECKING:
     from registry.agent.telemetry.server_gauges import StateGauge
     from registry.plugin_api import Configurations
     from registry.storage.store import Reader
-
-
-@migration_hook
-def registry_migration() -> Migrate:
-    from registry.features.appconfig.migration import Migration
-
-    return Migration
 
 
 @state_hook

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from registry.cli.acl.ensure import find_policy, tokens_by_secret
+from registry.cli.acl.ensure import tokens_by_secret
 from registry.cli.init.directory import ClusterDirectory
 from registry.client import Client, Settings
 from registry.testing.agent_thread import agent_thread
@@ -80,7 +80,6 @@ def test_a_revoked_token_returns_only_on_request(
 ) -> None:
     cli("init", "-server=a=10.0.0.1")
     secret = secret_of("a", kind)
-    admin.put("/v1/acl/token", json_body={"SecretID": secret})  # as 1.0 did: without a record
     assert cli(*CREATE).status == 0
     revoke(admin, secret)
     admin.put("/v1/snapshot", body=admin.get("/v1/snapshot").body)
@@ -106,30 +105,6 @@ def test_a_known_revocation_outlasts_a_restore(cli: RunCommand, admin: Client) -
     assert secret_of("gone") not in tokens_by_secret(admin)
     cli(*CREATE, "-revive=gone")
     assert cli(*CREATE).err == ""
-
-
-@pytest.mark.parametrize("loses_servers", [False, True])
-def test_a_token_that_was_revoked_under_1_0_stays_so(
-    cli: RunCommand, admin: Client, loses_servers: bool
-) -> None:
-    if record := find_policy(admin, "registry-init-record"):
-        admin.delete(f"/v1/acl/policy/{record['ID']}")
-    blank = admin.get("/v1/snapshot").body
-    cli("init", "-server=a=10.0.0.1", "-client=gone", "-client=waits")
-    (pending := HOSTS.parent / "admin" / "pending-tokens").mkdir()
-    (pending / "1.json").write_text(json.dumps({"SecretID": secret_of("waits")}))
-    for kind in ("agent", "dns"):
-        admin.put("/v1/acl/token", json_body={"SecretID": secret_of("a", kind)})
-    cli("init", "-add", "-client=new")
-    if loses_servers:
-        snapshot = admin.get("/v1/snapshot").body
-        admin.put("/v1/snapshot", body=blank)
-        assert cli(*CREATE).status == 0
-        admin.put("/v1/snapshot", body=snapshot)
-    for _ in range(2):
-        assert "-revive=gone" in cli(*CREATE).err
-    tokens = tokens_by_secret(admin)
-    assert [secret_of(each) in tokens for each in ("gone", "waits", "new")] == [False, True, True]
 
 
 def declare(name: str, key: str, secret: str) -> None:

@@ -223,7 +223,6 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "release export": ("app", SERVER_FLAGS),
     "release init": ("", SERVER_FLAGS),
     "release list": ("app format", SERVER_FLAGS),
-    "release migrate": ("app apply detach format", SERVER_FLAGS),
     "release pause": ("format m", SERVER_FLAGS),
     "release plan": (OF_DIRECTORY, SERVER_FLAGS),
     "release promote": ("format m", SERVER_FLAGS),

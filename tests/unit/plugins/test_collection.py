@@ -421,33 +421,6 @@ def test_an_unknown_hook_is_reported_and_the_others_are_used(plugins: Plugins) -
     ]
 
 
-@pytest.mark.parametrize(
-    "code",
-    [
-        "from registry.hooks import DnsFilter",
-        "from registry import hooks\nFILTER = hooks.DnsFilter()",
-        "from registry.hooks import hookimpl\n@hookimpl\ndef registry_dns_filters(): ...",
-    ],
-    ids=["its type", "an attribute", "the hook"],
-)
-def test_a_removed_hook_stops_the_start_with_the_replacement(
-    code: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    (tmp_path / "old.py").write_text(code)
-    plugins = Plugins.load([tmp_path], builtins={})
-    (error,) = reported(plugins, "old")["Errors"]
-    advice = ": the hook registry_dns_filters was removed in 2.0; use a prepared query"
-    assert advice in error
-    assert "Traceback" not in caplog.text
-    refusal = f"'old'.*{advice}.*plugins.disable"
-    with pytest.raises(ConfigError, match=refusal):
-        plugins.validated_settings({"old": {"rack": 1}})
-    with pytest.raises(ConfigError, match=refusal):
-        plugins.configure({})
-    plugins.narrow(PluginSelection(disable=("old",)))
-    plugins.configure({})
-
-
 def test_a_hook_without_a_mark_is_reported(plugins: Plugins) -> None:
     class Plugin:
         def registry_check_types(self) -> list[CheckType]:

@@ -35,7 +35,7 @@ def instance(word: str, share: str) -> InstanceHealth:
         pytest.param("a b u n", "50%", "eu/a", "a", id="own-zone"),
         pytest.param("a b u n", "50%", "EU/A", "a", id="any-case"),
         pytest.param("a b- u0 n", "", "eu/a", "a n", id="not-asked"),
-        pytest.param("a b", "yes", "eu/a", "a b", id="invalid-share-from-1.0"),
+        pytest.param("a b", "yes", "eu/a", "a b", id="invalid-share"),
         pytest.param("a b n", "50%", "/", "a b n", id="client-nowhere"),
         pytest.param("a a- b", "50%", "eu/a", "a", id="at-the-share"),
         pytest.param("a a- b u", "51%", "eu/a", "a b", id="below-the-share"),

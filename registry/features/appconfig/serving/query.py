@@ -191,8 +191,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         if not revisions[self.app].content.files:  # it may have secrets already
             return _missing(
                 f"there is no configuration for {self.app}: release its files with `registry "
-                f"release apply DIRECTORY`. Keys below config/{self.app}/ are no longer served; "
-                "to migrate them, see `registry docs from-1.0`"
+                "release apply DIRECTORY`"
             )
         content = revisions[self.app].content
         files = (each for each in content.files if each.role in ("values", "whole"))

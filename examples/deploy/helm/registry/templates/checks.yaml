@@ -70,10 +70,6 @@
     {{- fail (printf "%s must stay %s: install another release, and restore a snapshot there" $key (get $running $key)) }}
     {{- end }}
   {{- end }}
-  {{- /* Only the chart 1.0 has bootstrap_expect in this file. */}}
-  {{- if and (eq $engine "raft") (lt $replicas (int $running.bootstrap_expect)) }}
-  {{- fail (printf "server.replicas must stay %d in this upgrade: the pods of the chart 1.0 cannot give up their votes. Lower it in the next one" (int $running.bootstrap_expect)) }}
-  {{- end }}
   {{- if not (or $.Values.secrets.existingSecret (lookup "v1" "Secret" $namespace (printf "%s-secrets" $name))) }}
   {{- fail (printf "the Secret %s-secrets is missing, and new keys would not fit the running cluster: restore it, or set secrets.existingSecret" $name) }}
   {{- end }}

@@ -18,7 +18,7 @@ data:
   # It needs no restart. The leader reloads it, and removes surplus servers that could not leave.
   15-size.json: |
     {"bootstrap_expect": {{ $server.replicas }}, "autopilot": {"min_quorum": {{ $server.replicas }}}}
-  # For the checks of the next upgrade, and for pods of the chart 1.0.
+  # For the checks of the next upgrade.
   {{- include "registry.config" $role | nindent 2 }}
 ---
 apiVersion: v1
