@@ -20,7 +20,6 @@ class LookupRequest(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     client: str = ""  # its IP address, for lookups that sort by distance
     locality: Locality = Locality()  # of the client
-    only_passing: bool = False  # the front end's setting; a lookup may have its own
 
 
 class LookupResult(msgspec.Struct, frozen=True, kw_only=True):

@@ -137,9 +137,7 @@ def move_to(scene: Scene, number: int) -> None:
     register(scene.far, "f", f"10.0.2.{number}", "far")
 
 
-UNKNOWN = (
-    "none.query any-none.query none.node none.service x.db.service none.ingress db.service.dc9"
-)
+UNKNOWN = "none.query any-none.query none.node none.service x.db.service db.service.dc9"
 CONSTANT = {
     **dict.fromkeys(UNKNOWN.split(), "NXDOMAIN"),
     **dict.fromkeys(("db.virtual", "dc", "dc1.dc", "admin.port"), "NOERROR"),

@@ -189,6 +189,13 @@ async def test_no_record_fails_the_restore(
     await put(ours, "config", {"Kind": "terminating-gateway", "Name": "t", "Meta": {"a": "b"}})
     listener = {"Port": 1, "Protocol": "http", "Services": [{"Name": "*"}]}
     await put(ours, "config", {"Kind": "ingress-gateway", "Name": "i", "Listeners": [listener]})
+    for entry in (  # Consul would refuse to write these
+        {"Kind": "service-splitter", "Name": "odd", "Splits": [{"Weight": 90}]},
+        {"Kind": "service-router", "Name": "odd", "Routes": [{"Destination": {"Service": "b"}}]},
+        {"Kind": "service-resolver", "Name": "odd", "Redirect": {"Service": "b"}},
+        {"Kind": "service-resolver", "Name": "b", "Redirect": {"Service": "odd"}},
+    ):
+        await put(ours, "config", entry)
     for number, pattern in enumerate(("(?<a>b)", "(?P<a>b)")):
         template = {"Type": "name_prefix_match", "Regexp": pattern}
         text = '${ match( -1 ) }$${a}"${agent.segment}\\'
@@ -200,6 +207,7 @@ async def test_no_record_fails_the_restore(
     (found,) = (await consul.get("/v1/catalog/service/odd")).json()
     assert (found["ServiceMeta"], found["ServicePort"]) == ({"a": "b"}, 80)
     assert {*keys} < {*(await consul.get("/v1/kv/?keys")).json()}
+    assert (await consul.get("/v1/config/service-splitter/odd")).json()["Splits"][0]["Weight"] == 90
     assert "dc2" in (await consul.get("/v1/query/t1b/explain")).text
 
 

@@ -1,7 +1,6 @@
 """Rules of the replicated state, of reads, and of the leader's tasks."""
 
 from mutations.rule import Rule, Seed
-from registry.features.mesh import entries
 from registry.server.digests import findings
 from registry.server.expiry import SessionExpiry, SessionTimers
 from registry.server.leader import Housekeeping
@@ -64,17 +63,6 @@ STATE_RULES = {
                 instance_topics,
                 "(connect_topic(name), *map(topic, proxies))",
                 "(*map(topic, proxies),)",
-            )
-        ],
-        _WATCHERS,
-    ),
-    "gateway-gone": Rule(
-        "an ingress read has only the index of the remaining gateways",
-        [
-            (
-                entries.IngressHealth.topics,
-                '(_kind_topic("ingress-gateway"), *gateways)',
-                "(*gateways,)",
             )
         ],
         _WATCHERS,

@@ -70,20 +70,12 @@ async def test_another_case_does_not_show_the_entries_of_a_hidden_service() -> N
             is_filtered = response.headers.get("X-Consul-Results-Filtered-By-ACLs")
             return response.status_code, response.text.replace(name, ""), is_filtered
 
-        for gateway, service in (("open", "hidden"), ("hidden", "open")):
-            listeners = [{"Port": 1, "Services": [{"Name": service}]}]
-            await put("/v1/config", Kind="ingress-gateway", Name=gateway, Listeners=listeners)
-            await put("/v1/catalog/register", Node="n", Address="a", Service={"Service": gateway})
+        await put("/v1/config", Kind="ingress-gateway", Name="hidden")
         holder = await agent.issue(
             'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
             'service "hidden" { policy = "deny" }'
         )
-        for path in (
-            "health/ingress",
-            "catalog/gateway-services",
-            "internal/ui/gateway-services-nodes",
-            "config/ingress-gateway",
-        ):
-            for headers in (holder.headers, AS_ROOT):
-                hidden, missing = [await seen(path, each, headers) for each in ("HIDDEN", "NONE")]
-                assert (hidden != missing) == (headers is AS_ROOT), path
+        path = "config/ingress-gateway"
+        for headers in (holder.headers, AS_ROOT):
+            hidden, missing = [await seen(path, each, headers) for each in ("HIDDEN", "NONE")]
+            assert (hidden != missing) == (headers is AS_ROOT)

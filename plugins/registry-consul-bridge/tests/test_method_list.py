@@ -52,6 +52,13 @@ async def test_a_refusal_names_the_method_and_the_missing_feature() -> None:
                 await bridge.call(name)
 
 
+async def test_a_read_of_ingress_gateways_is_refused_and_not_answered_with_the_service() -> None:
+    async with bridged() as bridge:
+        assert await bridge.call("Health.ServiceNodes", ServiceName="web", Ingress=False)
+        with pytest.raises(CallError, match="ingress gateways is not served: the service mesh"):
+            await bridge.call("Health.ServiceNodes", ServiceName="web", Ingress=True)
+
+
 async def test_the_refusal_of_a_watch_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a client agent repeats the call at once, and fills its log."""
     waits: list[float] = []

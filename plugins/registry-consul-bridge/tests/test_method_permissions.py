@@ -55,7 +55,6 @@ READS = (
     *_rows("Coordinate.Node Internal.NodeInfo Session.NodeSessions", Node="<node>"),
     *_rows("Catalog.ServiceNodes Health.ServiceNodes", ServiceName="<service>"),
     *_rows("Health.ServiceChecks", ServiceName="<service>"),
-    *_rows("Catalog.GatewayServices", ServiceName="<gateway>"),
     *_rows("ConfigEntry.Get ConfigEntry.List", Kind="ingress-gateway", Name="<gateway>"),
     *_rows("ConfigEntry.ResolveServiceConfig", Name="<service>"),
     *_rows("Coordinate.ListDatacenters Coordinate.ListNodes Session.List PreparedQuery.List"),

@@ -2,7 +2,7 @@
 
     NODE.node[.DC].DOMAIN                        [TAG.]SERVICE.service[.DC].DOMAIN
     QUERY.query[.DC].DOMAIN                      _SERVICE._TAG[.service][.DC].DOMAIN
-    HEXADECIMAL.addr[.DC].DOMAIN                 SERVICE.connect[.DC].DOMAIN, .ingress
+    HEXADECIMAL.addr[.DC].DOMAIN                 SERVICE.connect[.DC].DOMAIN
     PORT.port.SERVICE.service[.DC].DOMAIN        where PORT is the name of one of several ports
     _QUERY._ANY.query[.DC].DOMAIN                SERVICE.virtual[.DC].DOMAIN
 
@@ -32,7 +32,6 @@ class LookupKind(Enum):
     NODE = "node"
     SERVICE = "service"
     CONNECT = "connect"
-    INGRESS = "ingress"
     VIRTUAL = "virtual"
     QUERY = "query"
     ADDRESS = "addr"

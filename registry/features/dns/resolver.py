@@ -296,8 +296,8 @@ class _Search:
                 case LookupKind.QUERY:
                     reply = yield from self._find(lookup)
                     return structs.replace(reply, depends_on_subnet=True)
-                case LookupKind.INGRESS | LookupKind.CONNECT:
-                    return (yield from self._mesh(lookup))
+                case LookupKind.CONNECT:
+                    return (yield from self._connect(lookup))
                 case LookupKind.VIRTUAL:  # no service has a virtual address
                     return self._no_data()
                 case _:
@@ -362,12 +362,11 @@ class _Search:
             return Reply(authority=[self.soa])
         return Reply([AnswerRecord(each) for each in answers], additional=additional)
 
-    def _mesh(self, lookup: Lookup) -> Steps[Reply]:
+    def _connect(self, lookup: Lookup) -> Steps[Reply]:
         """Like Consul, ignore the labels before the service, unless they are part of its name."""
         if "." in lookup.name and not is_listed((yield from _dotted(lookup)), lookup.name):
             lookup = replace(lookup, name=lookup.name.rpartition(".")[2])
-        search = self._find if lookup.kind is LookupKind.INGRESS else self._service
-        return (yield from search(lookup))
+        return (yield from self._service(lookup))
 
     def _service(self, lookup: Lookup) -> Steps[Reply]:
         lookup, found = yield from choose_reading(lookup, self.rules)
@@ -414,7 +413,6 @@ class _Search:
             name=lookup.name.lower(),
             client=client,
             locality=self.rules.locality,
-            only_passing=self.rules.only_passing,
         )
         found: LookupResult = yield Find(lookup.kind.value, request, lookup.datacenter)
         if not found.instances:

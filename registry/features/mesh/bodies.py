@@ -1,4 +1,4 @@
-"""Reads the settings of configuration entries from request bodies, and shows them.
+"""Reads the settings of configuration entries from request bodies.
 
 Clients may have converted a body from another format, so it is read leniently. Field names are
 case-insensitive, with or without underscores. Numbers and texts are converted into each other, a
@@ -11,7 +11,7 @@ unless they are always shown, and durations as texts.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from math import isfinite
 from typing import Any, Final
@@ -231,20 +231,3 @@ LENIENT_BODY: Final[Dialect] = Dialect(
 def _unset(field: Setting) -> Any:
     """Return the value that is shown for a field which is not set."""
     return None if field.many else LENIENT_BODY.read(field.kind, None, "")
-
-
-def redacted_settings(kind: str, settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of a stored entry in order.
-
-    Entries from snapshots of 0.x lack some fields that are always shown, and have durations in
-    nanoseconds.
-    """
-    rendered: dict[str, Any] = {}
-    for field in SETTINGS[kind]:
-        if field.name in settings:
-            value = settings[field.name]
-            is_ns = field.kind == "duration" and isinstance(value, int)
-            rendered[field.name] = format_duration(value) if is_ns else value
-        elif field.is_always_rendered:
-            rendered[field.name] = _unset(field)
-    return rendered

@@ -49,7 +49,7 @@ _BAD_BODY = ErrorResponse(400, "Bad request: Request decoding failed: …")
     json_body({"oneOf": [entries.entry_schema(kind) for kind in entries.ENTRY_KINDS]}),
     WRITTEN,
     _BAD_BODY,
-    *rejections(*entries.VALIDATION_ERRORS),
+    *rejections(entries.NAME_MISSING),
 )
 async def put(request: ApiRequest) -> bool:
     """Write a configuration entry."""
@@ -91,9 +91,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     return read_response(query, meta, entries.entry_object(meta.value))
 
 
-@routes.delete(
-    "/v1/config/", *_ENTRY, KNOWN_DATACENTER, CAS, _UNKNOWN_KIND, *rejections(*entries.CONFLICTS)
-)
+@routes.delete("/v1/config/", *_ENTRY, KNOWN_DATACENTER, CAS, _UNKNOWN_KIND)
 async def delete(request: ApiRequest) -> dict[str, str] | bool:
     """Delete an entry. With `cas`, return whether it was deleted."""
     kind, slash, name = valid_text(request.argument).partition("/")

@@ -1,4 +1,4 @@
-"""Adds configuration entries, the reads that follow gateways, and the CA roots."""
+"""Adds configuration entries and the CA roots."""
 
 from __future__ import annotations
 
@@ -24,16 +24,13 @@ def registry_state() -> list[ModuleType]:
 @agent_hook
 def registry_agent(config: AgentConfig) -> AgentExtension:
     from registry.features.mesh.gauges import entry_gauges
-    from registry.features.mesh.lookup import find_gateways
     from registry.features.mesh.metrics import METRICS
 
-    return AgentExtension(
-        lookups={"ingress": find_gateways}, state_gauges=[entry_gauges], metrics=METRICS
-    )
+    return AgentExtension(state_gauges=[entry_gauges], metrics=METRICS)
 
 
 @http_hook
 def registry_http(agent: AgentFacade) -> HttpExtension:
-    from registry.features.mesh import ca_roots, entry_endpoints, gateway_endpoints
+    from registry.features.mesh import ca_roots, entry_endpoints
 
-    return HttpExtension(routes=[entry_endpoints.routes, gateway_endpoints.routes, ca_roots.routes])
+    return HttpExtension(routes=[entry_endpoints.routes, ca_roots.routes])

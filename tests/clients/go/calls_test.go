@@ -621,7 +621,6 @@ func TestConfigEntries(t *testing.T) {
 		"terminating-gateway": &api.TerminatingGatewayConfigEntry{Kind: api.TerminatingGateway, Name: "out",
 			Services: []api.LinkedService{{Name: "external"}}},
 	}
-	// An entry may need the entries before it.
 	order := []string{"proxy-defaults", "service-defaults", "service-resolver", "service-splitter",
 		"service-router", "ingress-gateway", "terminating-gateway"}
 	equal(t, len(order), len(written))

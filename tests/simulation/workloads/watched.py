@@ -44,17 +44,6 @@ def _proxy(slot: int, number: int) -> list[_Request]:
     return [_register(Service=service) if number else _deregister(name)]
 
 
-def _gateway(slot: int, number: int) -> list[_Request]:
-    name, kind = f"gateway{slot}", "ingress-gateway"
-    if not number:
-        return [("DELETE", f"config/{kind}/{name}", "")]
-    listener = {"Port": 80, "Protocol": "tcp", "Services": [{"Name": "watched"}]}
-    return [
-        ("PUT", "config", json.dumps({"Kind": kind, "Name": name, "Listeners": [listener]})),
-        _register(Service={"Service": name, "Kind": kind, "Port": number}),
-    ]
-
-
 CATALOG, HEALTH = "/v1/catalog/service/watched?", "/v1/health/service/watched?"
 
 CHANGES: dict[str, _Changer] = {
@@ -65,5 +54,4 @@ CHANGES: dict[str, _Changer] = {
     CATALOG: _instance,
     HEALTH: _instance,
     "/v1/health/connect/watched?": _proxy,
-    "/v1/health/ingress/watched?": _gateway,
 }

@@ -18,7 +18,7 @@ import msgspec
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
-from registry.agent.lookups import InstanceLookup, LookupResult
+from registry.agent.lookups import LookupResult
 from registry.config.values import AgentConfig, DnsConfig
 from registry.errors import NoPath
 from registry.features.dns.records import RECORD_FIELDS, AnswerRecord, Record, WireName
@@ -34,7 +34,6 @@ from registry.features.dns.resolver import (
     resolve,
 )
 from registry.features.dns.rules import Rules
-from registry.features.mesh import plugin as mesh
 from registry.features.queries import plugin as queries
 from registry.state.base import Query, ReadOptions, ReadResult
 from support.agents.state import Replica
@@ -43,10 +42,7 @@ from support.agents.state import Replica
 NOW_S = 1_700_000_000
 
 
-_LOOKUPS: dict[str, InstanceLookup] = {
-    **mesh.registry_agent.function(AgentConfig()).lookups,
-    **queries.registry_agent.function(AgentConfig()).lookups,
-}
+_LOOKUPS = queries.registry_agent.function(AgentConfig()).lookups
 
 
 @dataclass(slots=True)

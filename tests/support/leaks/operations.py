@@ -42,7 +42,7 @@ NODE, NODE_W = "node:<node>:read", "node:<node>:write"
 SERVICE, SERVICE_W = "service:<service>:read", "service:<service>:write"
 LOCAL, LOCAL_W = "service:<local>:read", "service:<local>:write"
 SESSION, SESSION_W = "session:<node>:read", "session:<node>:write"
-INSTANCE, GATEWAY = f"{NODE} {SERVICE}", f"service:<gateway>:read {SERVICE}"
+INSTANCE = f"{NODE} {SERVICE}"
 AGENT_W, ACL_W, OPERATOR_W = "agent:<agent>:write", "acl::write", "operator::write"
 
 _OPEN = [
@@ -119,9 +119,6 @@ _CATALOG = [
         "catalog/connect/<service> health/connect/<service>",
         shows="<proxy>",
     ),
-    *_gets(f"{GATEWAY} {NODE}", "health/ingress/<service>", shows="<gateway>"),
-    *_gets(GATEWAY, "catalog/gateway-services/<gateway>", shows="<service>"),
-    *_gets(f"{GATEWAY} {NODE}", "internal/ui/gateway-services-nodes/<gateway>", shows="<service>"),
     *_gets(SERVICE, "config/service-defaults", shows="<service>"),
     *_gets(SERVICE, "config/service-defaults/<service>"),
     *_gets("", "internal/ui/summary"),
@@ -436,7 +433,7 @@ READ_TRICKS = [
     *_gets("key:<secret_key>:read", "history/<secret_key> kv/<secret_key>"),
     *_gets(NODE, "catalog/services?filter=Node==%22<node>%22", shows="<node>"),
     *_gets(SERVICE, "internal/ui/nodes?filter=Services.Service==%22<service>%22", shows="<node>"),
-    *_gets(SERVICE, "health/ingress/<SERVICE> health/checks/<SERVICE>", shows="<node>"),
+    *_gets(SERVICE, "health/checks/<SERVICE>", shows="<node>"),
     *_gets(NODE, "session/node/<NODE> coordinate/node/<NODE>", shows="<node>"),
     *_gets("", "acl/token/self"),
 ]

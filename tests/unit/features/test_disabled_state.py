@@ -14,15 +14,7 @@ from registry.state.base import Command
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.access.guarded import Guarded
 
-PATHS = (
-    "/v1/query",
-    "/v1/query/kept/execute",
-    "/v1/config/ingress-gateway/in",
-    "/v1/health/ingress/web",
-    "/v1/catalog/gateway-services/in",
-)
-NAMES = ("kept.query.consul.", "web.ingress.consul.")
-LISTENERS = [{"Port": 81, "Protocol": "tcp", "Services": [{"Name": "web"}]}]
+PATHS = ("/v1/query", "/v1/query/kept/execute", "/v1/config/service-defaults/web")
 
 
 async def write(agent: InProcessAgent, command: Command) -> object:
@@ -46,28 +38,24 @@ async def addresses(agent: InProcessAgent, name: str) -> list[str] | str:
 async def test_the_state_of_disabled_features_is_applied_and_kept() -> None:
     async with agent_in_process(config={"plugins": {"disable": ["queries", "mesh"]}}) as agent:
         http = agent.http
-        for address, service in (
-            ("192.0.2.1", {"Service": "web"}),
-            ("192.0.2.2", {"Service": "in", "Kind": "ingress-gateway"}),
-        ):
-            body = {"Node": service["Service"], "Address": address, "Service": service}
-            assert (await http.put("/v1/catalog/register", json=body)).json() is True
+        body = {"Node": "web", "Address": "192.0.2.1", "Service": {"Service": "web"}}
+        assert (await http.put("/v1/catalog/register", json=body)).json() is True
         session = (await http.put("/v1/session/create", json={"Node": "web", "Checks": []})).json()
 
         web = ServiceQuery(service="web")
         for name, bound_to in (("kept", ""), ("bound", session["ID"])):
             query = PreparedQuery(name=name, service=web, session=bound_to)
             assert isinstance(await write(agent, CreateQuery(query=query)), str)
-        entry = SetConfigEntry(kind="ingress-gateway", name="in", settings={"Listeners": LISTENERS})
+        entry = SetConfigEntry(kind="service-defaults", name="web", settings={"Protocol": "tcp"})
         assert await write(agent, entry) is True
         await http.put(f"/v1/session/destroy/{session['ID']}")
 
         assert await statuses(agent) == {404}
-        assert [await addresses(agent, name) for name in NAMES] == ["NXDOMAIN", "NXDOMAIN"]
+        assert await addresses(agent, "kept.query.consul.") == "NXDOMAIN"
         snapshot = (await http.get("/v1/snapshot")).content
 
     async with agent_in_process() as agent:
         assert (await agent.http.put("/v1/snapshot", content=snapshot)).status_code == 200
         assert [each["Name"] for each in (await agent.http.get("/v1/query")).json()] == ["kept"]
         assert await statuses(agent) == {200}
-        assert [await addresses(agent, name) for name in NAMES] == [["192.0.2.1"], ["192.0.2.2"]]
+        assert await addresses(agent, "kept.query.consul.") == ["192.0.2.1"]

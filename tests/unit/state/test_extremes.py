@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from registry.errors import OutOfRange, RegistryError
 from registry.features.console.state.overview import LockWaits
-from registry.features.mesh.entries import GatewayServices, IngressHealth, ListConfigEntries
+from registry.features.mesh.entries import ListConfigEntries
 from registry.features.queries.state import ExplainQuery, ListQueries
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
@@ -48,7 +48,6 @@ EVERYTHING: tuple[Query, ...] = (
     AllHealth(),
     ChecksInState(state="any"),
     NodeHealth(),
-    IngressHealth(service="web"),
     KvList(),
     KvKeys(separator=b"/"),
     SessionList(),
@@ -56,7 +55,6 @@ EVERYTHING: tuple[Query, ...] = (
     ListQueries(),
     ListCoordinates(),
     GetAutopilot(),
-    GatewayServices(gateway="web"),
     *(
         ListConfigEntries(kind=kind)
         for kind in ("service-router", "ingress-gateway", "proxy-defaults", "")

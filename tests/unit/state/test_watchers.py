@@ -42,10 +42,7 @@ from registry.features.dns.names_below import DottedServices, HasNamesBelow
 from registry.features.kv.versions import queries as versions
 from registry.features.leases.state import GetLease
 from registry.features.mesh.entries import (
-    GatewayHealth,
-    GatewayServices,
     GetConfigEntry,
-    IngressHealth,
     ListConfigEntries,
 )
 from registry.features.overrides.state import ReadOverrides
@@ -186,10 +183,6 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     SumUpServices: asked(SumUpServices, name=("", *SOME_SERVICES)),
     AllHealth: (AllHealth(), AllHealth(names=("WEB", "db"), passing_only=True)),
     NodeHealth: asked(NodeHealth, node=("", *NODES[1:])),
-    IngressHealth: asked(
-        IngressHealth, service=("web", "db"), passing_only=(False, True), node_meta=RACKS
-    ),
-    GatewayHealth: asked(GatewayHealth, gateway=("gateway", "web")),
     ListQueries: asked(ListQueries),
     GetQuery: asked(GetQuery, id=[query_id(number) for number in range(1, 4)]),
     ExplainQuery: asked(ExplainQuery, name=("web", "by-db", query_id(1))),
@@ -203,7 +196,6 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     GetCoordinates: asked(GetCoordinates, node=NODES[1:]),
     GetConfigEntry: asked(GetConfigEntry, kind=("ingress-gateway",), name=("gateway", "web")),
     ListConfigEntries: asked(ListConfigEntries, kind=("ingress-gateway", "service-defaults")),
-    GatewayServices: asked(GatewayServices, gateway=("gateway", "web")),
     GetAutopilot: asked(GetAutopilot),
     StoreGet: asked(StoreGet, plugin=("p",), key=("a", "ab")),
     StoreList: asked(StoreList, plugin=("p",), prefix=("", "ab")),

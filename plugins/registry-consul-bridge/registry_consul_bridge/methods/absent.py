@@ -22,7 +22,7 @@ WATCH_DELAY_S: Final = 10.0
 #: The reason -> the methods, by family.
 _REFUSED: Final = {
     NO_MESH: {
-        "Catalog": "VirtualIPForService",
+        "Catalog": "GatewayServices VirtualIPForService",
         "ConnectCA": "ConfigurationGet ConfigurationSet",
         "DiscoveryChain": "Get",
         "FederationState": "Get List ListMeshGateways",

@@ -92,9 +92,3 @@ async def node_service_list(call: Call) -> Any:
     # An agent's own service always has this map. JSON leaves it out if it is empty.
     found = await reply.struct("Services", lambda service: {"TaggedAddresses": {}, **service})
     return {"NodeServices": found, **reply.meta}
-
-
-@methods.add("Catalog.GatewayServices")
-async def gateway_services(call: Call) -> Any:
-    reply = await call.get("/v1/catalog/gateway-services/", service_name(call))
-    return await reply.listing("Services")

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
+from .absent import NO_MESH, refuse
 from .call import Call, CallError, Methods
 from .catalog import AS_REGISTERED, service_name, tag_parameters
 
@@ -11,8 +12,6 @@ methods = Methods()
 
 #: The values of `HealthFilterType`. Agents from 1.19 on leave this filtering to the server.
 _ALL, _NOT_CRITICAL, _PASSING = range(3)
-
-_KINDS: Final = {"Connect": "/v1/health/connect/", "Ingress": "/v1/health/ingress/"}
 
 
 @methods.add("Health.NodeChecks")
@@ -35,13 +34,15 @@ async def checks_in_state(call: Call) -> Any:
 
 @methods.add("Health.ServiceNodes")
 async def service_nodes(call: Call) -> Any:
-    paths = (path for flag, path in _KINDS.items() if call.argument(flag, bool))
+    if call.argument("Ingress", bool):
+        await refuse("Health.ServiceNodes of ingress gateways", NO_MESH, call)
+    path = "/v1/health/connect/" if call.argument("Connect", bool) else "/v1/health/service/"
     parameters = tag_parameters(call)
     if (wanted := call.argument("HealthFilterType", int)) == _PASSING:
         parameters.append(("passing", ""))
     elif wanted not in (_ALL, _NOT_CRITICAL):
         raise CallError(f"unknown HealthFilterType {wanted}")
-    reply = await call.get(next(paths, "/v1/health/service/"), service_name(call), parameters)
+    reply = await call.get(path, service_name(call), parameters)
     if wanted == _NOT_CRITICAL:
         return {"Nodes": await reply.rows(_unless_critical), **reply.meta}
     return await reply.listing("Nodes")

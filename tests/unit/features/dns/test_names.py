@@ -39,7 +39,6 @@ LONG = "a" * 63
         ("port.web.service.consul", Lookup(LookupKind.SERVICE, "web", "port")),
         ("v1.http.port.web.service.consul", Lookup(LookupKind.SERVICE, "web", "v1.http.port")),
         ("web.connect.consul", Lookup(LookupKind.CONNECT, "web")),
-        ("web.ingress.dc2.consul", Lookup(LookupKind.INGRESS, "web", "", "dc2")),
         ("near.est.query.consul", Lookup(LookupKind.QUERY, "near.est")),
         ("a_b.query.consul", Lookup(LookupKind.QUERY, "a_b")),
         ("my_svc.service.consul", Lookup(LookupKind.SERVICE, "my_svc")),

@@ -103,7 +103,6 @@ TXT = 'n1.node.consul. 0 TXT "rack=r1"'
         ("0a00000g.addr.consul", "A", ["NXDOMAIN"], []),
         ("none.query.consul", "A", ["NXDOMAIN"], []),
         ("web.connect.consul", "A", ["NXDOMAIN"], []),
-        ("web.ingress.consul", "A", ["NXDOMAIN"], []),
     ],
 )
 def test_answers(

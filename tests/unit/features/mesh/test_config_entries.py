@@ -1,4 +1,4 @@
-"""Configuration entries: storing them, compare-and-set, and the services behind gateways."""
+"""Configuration entries: storing them, and compare-and-set."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import pytest
 
 from registry.features.mesh.entries import (
     DeleteConfigEntry,
-    GatewayServices,
     GetConfigEntry,
     ListConfigEntries,
     SetConfigEntry,
@@ -69,29 +68,3 @@ def test_listing_and_deleting(replica: Replica) -> None:
     assert topics & seen
     assert replica.apply(DeleteConfigEntry(kind=KIND, name="a")) is True
     assert replica.index_of(ListConfigEntries(kind=KIND)) == 4
-
-
-def test_services_behind_gateways(replica: Replica) -> None:
-    replica.apply(
-        SetConfigEntry(
-            kind="terminating-gateway",
-            name="out",
-            settings={"Services": [{"Name": "legacy", "SNI": "x"}, "nonsense"]},
-        )
-    )
-    replica.apply(
-        SetConfigEntry(kind="service-defaults", name="web", settings={"Protocol": "http"})
-    )
-    listener = {"Port": 80, "Protocol": "http", "Services": [{"Name": "web", "Hosts": ["h"]}]}
-    replica.apply(
-        SetConfigEntry(kind="ingress-gateway", name="in", settings={"Listeners": [listener]})
-    )
-    [legacy] = replica.ask(GatewayServices(gateway="out"))
-    assert (legacy.service, legacy.gateway_kind, legacy.sni) == (
-        "legacy",
-        "terminating-gateway",
-        "x",
-    )
-    [web] = replica.ask(GatewayServices(gateway="in"))
-    assert (web.service, web.port, web.hosts) == ("web", 80, ("h",))
-    assert replica.ask(GatewayServices(gateway="none")) == []

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from registry.features.mesh import entry_endpoints
-from registry.features.mesh.entries import SetConfigEntry
+from registry.features.mesh.entries import ENTRY_KINDS
 from registry.testing.handlers import Handlers
 from registry.testing.serving import make_facade
 
@@ -161,10 +161,6 @@ EMPTY: dict[str, Any] = {"MeshGateway": {}, "Expose": {}}
 async def test_bodies_are_normalized(
     api: Handlers, kind: str, given: dict[str, Any], shown: dict[str, Any]
 ) -> None:
-    if kind in ("service-router", "service-splitter"):
-        for name in ("web", "other"):
-            await put(api, "service-defaults", name, Protocol="http")
-        await put(api, "service-resolver", Subsets={"a": {}})
     assert await kept(api, kind, **given) == shown
 
 
@@ -265,24 +261,15 @@ async def test_invalid_bodies(api: Handlers, body: bytes, reason: str) -> None:
     assert response.body.decode() == f"Bad request: Request decoding failed: {reason}"
 
 
-async def test_entries_are_validated(api: Handlers) -> None:
-    assert await put(api, "service-splitter") == (500, "no splits configured")
-    assert await put(api, "service-defaults", "") == (500, "serviceName is required")
-    assert await put(api, "service-router", "") == (500, "Name is required")
+@pytest.mark.parametrize("kind", [each for each in ENTRY_KINDS if each != "proxy-defaults"])
+async def test_an_entry_needs_a_name(api: Handlers, kind: str) -> None:
+    assert await put(api, kind, "") == (500, "serviceName is required")
+    assert await put(api, kind, "web") == (200, "true")
 
 
-async def test_conflicting_entries_are_rejected(api: Handlers) -> None:
-    refused = (
-        'discovery chain "web" uses a protocol "tcp" '
-        "that does not permit advanced routing or splitting behavior"
-    )
-    assert await put(api, "service-router") == (500, refused)
-    await put(api, "service-defaults", Protocol="http")
-    assert await put(api, "service-router") == (200, "true")
-    response = await api.request("DELETE", "/v1/config/service-defaults/web")
-    assert (response.status, response.body.decode()) == (500, refused)
-    assert await api.json("DELETE", "/v1/config/service-router/web") == {}
-    assert await api.json("DELETE", "/v1/config/service-defaults/web") == {}
+async def test_the_meaning_of_an_entry_is_not_checked(api: Handlers) -> None:
+    splits = [{"Weight": 90, "ServiceSubset": "unknown"}]
+    assert await kept(api, "service-splitter", Splits=splits) == {"Splits": splits}
 
 
 async def test_proxy_defaults_have_a_fixed_name(api: Handlers) -> None:
@@ -298,12 +285,3 @@ async def test_writes_with_an_unknown_datacenter_succeed(api: Handlers) -> None:
     assert await api.json("DELETE", "/v1/config/service-defaults/web?dc=nowhere") == {}
     response = await api.request("GET", "/v1/config/service-defaults?dc=nowhere")
     assert (response.status, response.body) == (500, b"No path to datacenter")
-
-
-async def test_entries_of_earlier_versions_are_shown(api: Handlers) -> None:
-    old = {"ConnectTimeout": 15_000_000_000, "Redirect": {"Service": "x"}}
-    for kind, settings in (("service-resolver", old), ("service-defaults", {})):
-        await api.facade.write(SetConfigEntry(kind=kind, name="old", settings=settings))
-    assert (await api.json("GET", "/v1/config/service-resolver/old"))["ConnectTimeout"] == "15s"
-    [shown] = await api.json("GET", "/v1/config/service-defaults")
-    assert shown["Protocol"] == ""

@@ -42,7 +42,6 @@ URLS: dict[str, tuple[str, ...]] = {
         "/v1/appconfig/web?instance=s1&node=n1&masked",
     ),
     "/v1/catalog/connect/{service}": ("/v1/catalog/connect/web",),
-    "/v1/catalog/gateway-services/{gateway}": ("/v1/catalog/gateway-services/gateway",),
     "/v1/catalog/node-services/{node}": ("/v1/catalog/node-services/n1",),
     "/v1/catalog/node/{node}": (
         "/v1/catalog/node/n1",
@@ -62,7 +61,6 @@ URLS: dict[str, tuple[str, ...]] = {
     "/v1/coordinate/nodes": ("/v1/coordinate/nodes",),
     "/v1/health/checks/{service}": ("/v1/health/checks/web?node-meta=rack:1",),
     "/v1/health/connect/{service}": ("/v1/health/connect/web?passing",),
-    "/v1/health/ingress/{service}": ("/v1/health/ingress/web",),
     "/v1/health/node/{node}": ("/v1/health/node/n1",),
     "/v1/health/service/{service}": (
         "/v1/health/service/web?passing&tag=v1",
@@ -70,9 +68,6 @@ URLS: dict[str, tuple[str, ...]] = {
     ),
     "/v1/health/services": ("/v1/health/services", "/v1/health/services?service=web&passing"),
     "/v1/health/state/{state}": ("/v1/health/state/any", "/v1/health/state/critical"),
-    "/v1/internal/ui/gateway-services-nodes/{gateway}": (
-        "/v1/internal/ui/gateway-services-nodes/gateway",
-    ),
     "/v1/internal/ui/node/{node}": ("/v1/internal/ui/node/n1",),
     "/v1/internal/ui/nodes": ("/v1/internal/ui/nodes",),
     "/v1/internal/ui/search": ("/v1/internal/ui/search?text=a",),

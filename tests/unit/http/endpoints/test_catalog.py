@@ -9,7 +9,6 @@ import msgspec
 import pytest
 
 from registry.features.console.endpoints import catalog as internal_ui
-from registry.features.mesh import entry_endpoints, gateway_endpoints
 from registry.http.endpoints import catalog, coordinate, health
 from registry.testing.handlers import Handlers, header
 from registry.testing.serving import make_facade
@@ -19,7 +18,7 @@ REGISTER, DEREGISTER = "/v1/catalog/register", "/v1/catalog/deregister"
 
 @pytest.fixture
 def api() -> Handlers:
-    families = (catalog, health, coordinate, entry_endpoints, gateway_endpoints, internal_ui)
+    families = (catalog, health, coordinate, internal_ui)
     return Handlers(make_facade(), *(family.routes for family in families))
 
 
@@ -175,10 +174,9 @@ async def test_invalid_utf8_in_a_name_is_no_internal_error(api: Handlers, path: 
     assert b"internal error" not in response.body
 
 
-@pytest.mark.parametrize("path", ["health/ingress/web?", "catalog/services?filter=Node==n&"])
-async def test_a_cached_read_without_a_view_is_always_a_miss(api: Handlers, path: str) -> None:
+async def test_a_cached_read_without_a_view_is_always_a_miss(api: Handlers) -> None:
     for _ in range(3):
-        response = await api.request("GET", f"/v1/{path}cached")
+        response = await api.request("GET", "/v1/catalog/services?filter=Node==n&cached")
         assert (response.status, header(response, "X-Cache")) == (200, "MISS")
 
 
@@ -318,19 +316,6 @@ async def test_datacenter_of_a_coordinate_from_query_or_body(api: Handlers) -> N
     assert (response.status, response.body) == (500, b"No path to datacenter")
     response = await api.request("PUT", "/v1/coordinate/update?dc=dc1", json=body)
     assert response.status == 200
-
-
-# Mesh gateways.
-
-
-async def test_services_behind_a_gateway(api: Handlers) -> None:
-    entry = {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "web"}]}
-    await api.json("PUT", "/v1/config", json=entry)
-    [found] = await api.json("GET", "/v1/catalog/gateway-services/out")
-    assert (found["Service"]["Name"], found["GatewayKind"]) == ("web", "terminating-gateway")
-    await register(api, Service=WEB)
-    [summary] = await api.json("GET", "/v1/internal/ui/gateway-services-nodes/out")
-    assert (summary["Name"], summary["InstanceCount"]) == ("web", 1)
 
 
 # What the web UI reads.

@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from registry.features.mesh.entries import IngressHealth, SetConfigEntry
 from registry.state.base import Query
-from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.commands import Register
 from registry.state.catalog.health import (
     AllHealth,
     ChecksInState,
@@ -155,21 +154,3 @@ def test_reads_of_the_whole_catalog(replica: Replica) -> None:
     [only] = replica.ask(NodeHealth(node="c"))
     assert ([each.name for each in only.services], len(only.checks)) == (["web", "db"], 2)
     assert replica.ask(NodeHealth(node="none")) == []
-
-
-def test_ingress_gateways_of_a_service(replica: Replica) -> None:
-    query = IngressHealth(service="web")
-    assert replica.ask(query) == []
-    listeners = [{"Port": 1, "Protocol": "tcp", "Services": [{"Name": "web"}]}]
-    waiting = set(query.topics(replica.machine.reader))
-    seen: set[Topic] = set()
-    replica.machine.topics.listen(seen.update)
-    replica.apply(
-        SetConfigEntry(kind="ingress-gateway", name="door", settings={"Listeners": listeners})
-    )
-    assert waiting & seen
-    replica.apply(node("a", service=Service(name="door", kind="ingress-gateway")))
-    assert [each.service.name for each in replica.ask(query)] == ["door"]
-    assert replica.index_of(query) == replica.index
-    replica.apply(Deregister(node="a", service_id="door"))
-    assert replica.ask(query) == []
