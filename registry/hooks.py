@@ -465,8 +465,7 @@ class KvValidator(msgspec.Struct, frozen=True, kw_only=True):
     of the request in order: one, or those of a transaction, *including those outside the prefix*.
     It returns to accept them, and raises `WriteRefused` to refuse them all. It may be async, or
     block, for 2 seconds at most. `on_failure` decides about writes while the plugin itself fails,
-    or is disabled after too many failures: "allow" accepts them, "refuse" refuses them. It
-    also decides while the leader lacks a validator of this name that another server has.
+    or is disabled after too many failures: "allow" accepts them, "refuse" refuses them.
     """
 
     name: str

@@ -95,7 +95,6 @@ from registry.server.views.subscriptions import Subscriptions
 from registry.server.writing.authorization import Authorization, admit_without_token, encryption
 from registry.server.writing.levels import FeatureLevels
 from registry.server.writing.missing import refusing_steps
-from registry.server.writing.missing_validators import MissingValidators
 from registry.server.writing.proposals import Proposer
 from registry.server.writing.reencryption import reencryption
 from registry.server.writing.retries import retry_step
@@ -292,7 +291,6 @@ def _write_steps(
     validation = Validation(
         machine=core.machine,
         validators=lambda: core.plugins.validators,
-        missing=core.missing_validators,
         secret_keys=parts.secret_keys,
         authorize=access.first_step,
         later=[*guards, *preparations, *access.encryption],
@@ -345,8 +343,6 @@ class _Core:
         self.members.changes.subscribe(network.member_changed)
         self.acl_mode_check = AclModeCheck(facts.node_name, machine.reader)
         self.levels = FeatureLevels(driver, machine.reader, self.members, facts)
-        self.missing_validators = MissingValidators(driver, facts.node_name, self._stored_name)
-        self.members.changes.subscribe(self.missing_validators.member_changed)
         self.proposer = Proposer(driver, machine, self.levels, recorder)
         requests = [kind for kind in SCHEMA.commands if issubclass(kind, AgentRequest)]
         self.proposer.subscribe(requests, self._request_sync)

@@ -53,12 +53,6 @@ WRITE_RULES = {
         [(refusing_steps, "need.name not in names", "False")],
         "features/appconfig/test_disabled_leader.py::test_what_the_leader_must_prepare_is_refused",
     ),
-    "missing-validator": Rule(
-        "a leader accepts a write that needs a validator which only other servers have",
-        [(Validation.run, "self.missing.announced", "False")],
-        "server/writing/test_missing_validators.py"
-        "::test_writes_under_its_prefix_are_refused_until_the_leader_has_it",
-    ),
     "former-leader": Rule(
         "a leader of 1.0 does not validate what a newer server forwards",
         [(_refusal_for_1_0, "not core.plugins.validators", "True")],

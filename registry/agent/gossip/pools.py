@@ -26,14 +26,11 @@ from registry.membership.agent_tags import (
     RESTART_GRACE_S_MAX,
     RESTART_TAG,
     read_server,
-    with_cluster,
 )
 from registry.membership.serf.key_queries import PLAIN_TEXT
-from registry.membership.serf.messages import encode_tags
 from registry.membership.serf.queries import NewQuery
 from registry.membership.serf.values import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from registry.membership.shell.pool import GossipPool
-from registry.membership.swim.wire import META_BYTES_MAX
 from registry.runtime.tasks import task_group
 from registry.values.certificate_expiry import EXPIRY_TAGS
 from registry.values.coordinates import Coordinate
@@ -164,13 +161,6 @@ class Pools:
             if not value:
                 del tags[tag]
             self.lan.set_tags(tags)
-
-    def room_for(self, tag: str) -> int:
-        """The bytes that this tag's value may have, so that all tags which can come later fit."""
-        later = {OUTDATED_TAG: "1", **dict.fromkeys(EXPIRY_TAGS.values(), "0" * 11), tag: ""}
-        later[RESTART_TAG] = str(RESTART_GRACE_S_MAX)
-        tags = with_cluster({**self.lan.local_member().tags, **later}, "0" * 36, "0" * 36)
-        return max(0, META_BYTES_MAX - len(encode_tags(tags)) - 2)  # a long value's header
 
     def announce_expiries(self, tags: Mapping[str, str]) -> None:
         """Replace the tags that warn of this agent's certificates."""

@@ -60,7 +60,6 @@ from registry.server.extensions import server_hook
 from registry.server.host import CallTable, Host, ServerPlugins
 from registry.server.skipping import log_failure, read_skipped
 from registry.server.upgrading import continue_from_1_0
-from registry.server.writing.missing_validators import VALIDATORS_TAG, validators_tag
 from registry.state import cluster
 from registry.state.freeze import freeze_of
 from registry.state.level import validate_state_level
@@ -203,7 +202,6 @@ class ServerRole(AgentRole):
         self.server.machine.topics.listen(enter_cluster)
         for member in self.pools.members():
             self.server.member_changed(member)
-        self._announce_validators(self._plugins)
         self.pools.forced_leaves.subscribe(self._withdraw)
         self.server.machine.topics.listen(self._come_back)
 
@@ -220,12 +218,6 @@ class ServerRole(AgentRole):
 
     def use_plugins(self, plugins: Plugins) -> None:
         self.server.use_plugins(_server_plugins(self._config, plugins))
-        if self.pools.has_started:
-            self._announce_validators(plugins)
-
-    def _announce_validators(self, plugins: Plugins) -> None:
-        room = self.pools.room_for(VALIDATORS_TAG)
-        self.pools.announce(VALIDATORS_TAG, validators_tag(plugins.kv_validators(), room))
 
     def backend_of_requests(self, config: AgentConfig) -> Backend:
         limit = RateLimit(config.limits.rpc_rate, config.limits.rpc_max_burst, time.monotonic)

@@ -14,7 +14,12 @@ from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.core import core_checks
-from registry.agent.self_checks.settings import differences, secret_settings, shared_settings
+from registry.agent.self_checks.settings import (
+    differences,
+    secret_settings,
+    shared_settings,
+    validator_settings,
+)
 from registry.calls.base import Call
 from registry.calls.findings import (
     AllFindingsCall,
@@ -155,7 +160,9 @@ class SelfChecks:
         due = (each for each in checks if leads or each.where == "server")
         results = await asyncio.gather(*(_run(each, agent) for each in due))
         found = [each for result in results for each in result]
-        return OwnFindings(found, shared_settings(agent.config, server.network.rpc.security), leads)
+        settings = shared_settings(agent.config, server.network.rpc.security)
+        settings |= validator_settings(agent.plugins.kv_validators())
+        return OwnFindings(found, settings, leads)
 
 
 async def _run(check: SelfCheck, agent: AgentFacade) -> list[Finding]:

@@ -1,4 +1,4 @@
-"""The security settings and keys on which all servers must agree: each of them may lead."""
+"""The security settings, keys and validators on which all servers must agree: each may lead."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ from operator import attrgetter
 from msgspec.structs import asdict
 
 from registry.config.values import AgentConfig
+from registry.hooks import KvValidator
 from registry.rpc.security import RpcSecurity
 from registry.values.findings import Finding
+from registry.values.quote import quote
 
 #: Findings show the values of these, so none may be secret.
 _SHOWN = (
@@ -33,12 +35,15 @@ _SHOWN = (
 )
 
 _AUTHORITIES, _KEYS, _PRIMARY = "their authorities", "their gossip keys", "the primary gossip key"
+_VALIDATORS = "their validators"
 
 _GOSSIP_REMEDY = "Finish the key rotation. `registry keyring -list` shows its progress."
 _REMEDIES = {
     _AUTHORITIES: "Give all servers the same `ca_file`, and run `registry reload` on each.",
     _KEYS: _GOSSIP_REMEDY,
     _PRIMARY: _GOSSIP_REMEDY,
+    _VALIDATORS: "Only the leader's validators check writes. Install their plugins on every "
+    "server, and list them in `plugins.require`.",
 }
 _REMEDY = "Give all servers the same value, and restart those that change, one at a time."
 
@@ -54,6 +59,12 @@ def shared_settings(config: AgentConfig, security: RpcSecurity) -> dict[str, str
         _KEYS: _digest(keys),
         _PRIMARY: _digest(keys[:1]),
     }
+
+
+def validator_settings(validators: Iterable[KvValidator]) -> dict[str, str]:
+    """Return the validators of a server in the form of `shared_settings`."""
+    described = sorted(f"{each.name} (prefix {quote(each.prefix)})" for each in validators)
+    return {_VALIDATORS: ", ".join(described) or "none"}
 
 
 def secret_settings(config: AgentConfig) -> dict[str, str]:

@@ -11,9 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from registry.errors import Rejected
 from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused
-from registry.server.writing.missing_validators import MissingValidators
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state import base
 from registry.state.base import Command, Refused
@@ -40,7 +38,6 @@ class Validation:
     machine: StateMachine
     #: A reload of plugins may change them.
     validators: Callable[[], Sequence[KvValidator]]
-    missing: MissingValidators
     #: As in `registry.server.extensions.ServerParts`.
     secret_keys: Callable[[Command], Collection[bytes]]
     #: The step that admitted the write. It runs again: the token may lose permissions meanwhile.
@@ -49,7 +46,7 @@ class Validation:
     later: Sequence[WriteStep]
 
     def run(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
-        if self.validators() or self.missing.announced:
+        if self.validators():
             return self._validate(write, proceed)
         return proceed(write)
 
@@ -58,12 +55,6 @@ class Validation:
         assert isinstance(command, KeyCommand)
         writes = command.key_writes()
         shown = public_writes(writes, command.origin, self.secret_keys(command))
-        for lacking in self.missing.refusing(self.validators()):
-            if any(_concerns(each, lacking.prefix) for each in shown):
-                raise Rejected(
-                    f"the server {lacking.server} has a validator for this write that the leader, "
-                    f"{self.missing.node_name}, lacks: install its plugin on every server"
-                )
         if writes not in write.validated:
             asked = [v for v in self.validators() if any(_concerns(w, v.prefix) for w in shown)]
             if asked and (denied := await self._later_denial(write)):

@@ -35,14 +35,17 @@ def security_of(keys: Mapping[str, Any]) -> RpcSecurity:
 
 
 def member(
-    data_dir: Path, keys: Mapping[str, Any], joins: InProcessAgent | None
+    data_dir: Path,
+    keys: Mapping[str, Any],
+    joins: InProcessAgent | None,
+    plugins: Mapping[str, object] | None = None,
 ) -> AbstractAsyncContextManager[InProcessAgent]:
     """Return an agent that is named like its directory."""
     config = {"node_name": data_dir.name, "leave_on_terminate": False, **keys}
     if joins is not None:
         other = joins.node.config
         config["start_join"] = [f"{other.advertise_addr}:{other.ports.serf_lan}"]
-    return agent_in_process(config=config, arguments=(), data_dir=data_dir)
+    return agent_in_process(plugins, config=config, arguments=(), data_dir=data_dir)
 
 
 @asynccontextmanager

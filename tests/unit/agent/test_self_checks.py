@@ -27,7 +27,7 @@ from registry.calls.findings import (
 )
 from registry.config.values import AgentConfig
 from registry.errors import PermissionDenied, Unavailable
-from registry.hooks import Finding, PluginContext, SelfCheck, hookimpl
+from registry.hooks import Finding, KvValidator, PluginContext, SelfCheck, hookimpl
 from registry.runtime.wall_clock import now_ms
 from registry.server.acl.authorizer import ResolvedToken
 from registry.server.cluster import agent_syncs
@@ -326,6 +326,28 @@ async def test_servers_that_differ_fail_and_stop(
         await stack.aclose()
         text = str(await a.until(PATH, lambda it: "No leader has answered" in str(it)))
         assert "The server b is not checked" in text
+
+
+async def test_servers_must_have_the_same_validators(tmp_path: Path) -> None:
+    class Ports:
+        @hookimpl
+        def registry_kv_validators(self) -> list[KvValidator]:
+            return [KvValidator(name="ports", prefix="ports/", validate=lambda writes: None)]
+
+    first = {"server": True, "bootstrap": True, "autopilot": {"server_stabilization_time": "1h"}}
+    async with (
+        member(tmp_path / "a", first, None, {"ports": Ports()}) as a,
+        member(tmp_path / "b", {"server": True}, a, {"ports": Ports()}),
+    ):
+        agent, servers = Guarded(a), "operator/raft/configuration"
+        await agent.until(servers, lambda it: len(it["Servers"]) == 2)
+        await agent.until(PATH, lambda it: it == [])
+        async with member(tmp_path / "c", {"server": True}, a):
+            (finding,) = await agent.until(PATH, lambda it: "differ" in str(it))
+    assert finding["Text"] == (
+        'The servers differ in their validators: ports (prefix "ports/") on a, b; none on c.'
+    )
+    assert "plugins.require" in finding["Remedy"]
 
 
 def test_keys_are_compared_without_being_shown() -> None:
