@@ -122,10 +122,14 @@ def pairs_flag(name: str, about: str, *, metavar: str = "key=value") -> Flag:
 class ParsedFlags:
     """Values by flag name, for every flag of the table. Unset flags have their default, or `[]`."""
 
-    __slots__ = ("arguments", "given", "values")
+    __slots__ = ("arguments", "given", "trailing", "values")
 
-    def __init__(self, values: dict[str, Any], given: frozenset[str], arguments: list[str]) -> None:
-        self.values, self.given, self.arguments = values, given, arguments
+    def __init__(
+        self, values: dict[str, Any], given: frozenset[str], leading: list[str], trailing: list[str]
+    ) -> None:
+        self.values, self.given, self.arguments = values, given, leading + trailing
+        #: The arguments after the end of the flags. With `anywhere`, only `--` ends the flags.
+        self.trailing = trailing
 
     def __getitem__(self, name: str) -> Any:
         return self.values[name]
@@ -178,7 +182,7 @@ def parse_flags(
         else:
             values[flag.place] = converted
         given.add(name)
-    return ParsedFlags(values, frozenset(given), passed + rest)
+    return ParsedFlags(values, frozenset(given), passed, rest)
 
 
 def _convert(flag: Flag, value: str) -> Any:

@@ -354,11 +354,11 @@ while True:
 
 def test_rollouts_to_programs_that_restart(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scheduler, "EARLY_RUN_S", 0.3)
-    flags = "-app=shop -profile=prod,eu -env=DB_POOL -settle=0 -register -health-interval=1s"
+    flags = "shop -profile=prod,eu -env=DB_POOL -settle=0 -register -health-interval=1s"
     sidecar = [sys.executable, "-m", "registry", "appconfig", "exec", *flags.split()]
     program = [sys.executable, "-S", "-c", SLOW_STARTER]
     with fleet_of(
-        site, [[*sidecar, f"-port={it}", *program, str(it)] for it in free_ports(5)]
+        site, [[*sidecar, f"-port={it}", "--", *program, str(it)] for it in free_ports(5)]
     ) as fleet:
         fleet.rolls_back("many", "rejected it", grace="1h")
         fleet.rolls_back("0", "failed a check")

@@ -57,7 +57,7 @@ def running(*words: str) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def sidecar(command: str, port: int) -> list[str]:
-    flags = f"-app=web -profile=prod -settle=0 -register -port={port} -health-interval=1s"
+    flags = f"web -profile=prod -settle=0 -register -port={port} -health-interval=1s"
     return [sys.executable, "-m", "registry", "appconfig", command, *flags.split()]
 
 
@@ -97,7 +97,7 @@ def test_nginx_reloads_under_render(agent: Client, tmp_path: Path) -> None:
     files = "-file=nginx.conf=nginx.conf", "-file=site.conf=sites/site.conf"
     commands = f"-check={nginx} -t -c {{}}/nginx.conf", f"-reload={nginx} -c nginx.conf -s reload"
     serve("return 200 one")
-    once = [sys.executable, "-m", "registry", "appconfig", "render", "-app=web", *files]
+    once = [sys.executable, "-m", "registry", "appconfig", "render", "web", *files]
     subprocess.run(once, check=True)
     with (
         running(*shlex.split(nginx), "-c", "nginx.conf"),
@@ -134,7 +134,7 @@ def test_exec_signals_for_files_and_restarts_for_variables(agent: Client) -> Non
     words = "-env=DB_*", "-env-prefix=APP_", "-file=note.xml=note", "-reload-signal=HUP"
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
-        running(*sidecar("exec", listener.getsockname()[1]), *words, "bash", "-c", PRINTS),
+        running(*sidecar("exec", listener.getsockname()[1]), *words, "--", "bash", "-c", PRINTS),
     ):
         wait_for_line("started a 1")
         change("a", "2")
@@ -153,7 +153,7 @@ def test_a_failed_reload_of_a_single_render_restores_the_files(agent: Client) ->
     """Otherwise the next run would find nothing to do, and succeed."""
     release(agent, {"default.yaml": "a: 1"})
     Path("out").write_text("old")
-    words = "appconfig", "render", "-app=web", "-out=out", "-reload=touch tried; false"
+    words = "appconfig", "render", "web", "-out=out", "-reload=touch tried; false"
     assert subprocess.call([sys.executable, "-m", "registry", *words]) == 1
     assert Path("tried").exists()
     assert Path("out").read_text() == "old"

@@ -71,7 +71,7 @@ def check_program(agent: AgentProcess, tmp_path: Path) -> None:
     """The program gets the configuration, is restarted after a change, and receives signals."""
     registry = [sys.executable, "-m", "registry", "appconfig"]
     rendered = subprocess.run(
-        [*registry, "render", "-app=web", "-profile=prod", "-format=env"],
+        [*registry, "render", "web", "-profile=prod", "-format=env"],
         capture_output=True,
         check=True,
     )
@@ -86,7 +86,7 @@ def check_program(agent: AgentProcess, tmp_path: Path) -> None:
             lambda: f"{expected}; there is {log.read_text()!r}; said {said.read_text()!r}",
         )
 
-    options = ["-app=web", "-profile=prod", "-settle=50ms", "-grace=20s"]
+    options = ["web", "-profile=prod", "-settle=50ms", "-grace=20s"]
     options += ["-env=DB_HOST,LEVEL", "-cache=off"]
     with said.open("wb") as errors:
         process = subprocess.Popen(

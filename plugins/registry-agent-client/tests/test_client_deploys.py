@@ -58,7 +58,7 @@ if __name__ == "__main__":
 
 UVICORN = "uvicorn asgi:app --port=PORT --log-level=warning --timeout-worker-healthcheck=600"
 GUNICORN = "gunicorn --bind=127.0.0.1:PORT --timeout=0 --graceful-timeout=600"
-SIDECAR = "registry appconfig exec -app=NAME -register -port=PORT -health-interval=1s -drain=DRAIN"
+SIDECAR = "registry appconfig exec NAME -register -port=PORT -health-interval=1s -drain=DRAIN"
 
 
 @pytest.fixture(autouse=True)
@@ -143,7 +143,9 @@ def test_a_rolling_deploy_fails_no_request(name: str) -> None:
         pytest.param(f"{GUNICORN} wsgi:app", id="gunicorn-wsgi"),
         pytest.param(f"{GUNICORN} --preload -c hooks.py wsgiref.simple_server:demo_app", id="hook"),
         pytest.param("wsgi", id="no-handler"),
-        pytest.param(f"{SIDECAR} {sys.executable} -m http.server -b 127.0.0.1 PORT", id="sidecar"),
+        pytest.param(
+            f"{SIDECAR} -- {sys.executable} -m http.server -b 127.0.0.1 PORT", id="sidecar"
+        ),
     ],
 )
 def test_an_instance_leaves_before_its_port_closes(agent: Client, name: str, command: str) -> None:
@@ -169,7 +171,7 @@ def test_a_server_stops_without_its_agent(name: str, monkeypatch: pytest.MonkeyP
 
 def test_a_sidecar_leaves_its_successor_registered(agent: Client, name: str) -> None:
     agent.put("/v1/release/apply", json_body={"Files": {f"{name}/default.yaml": "a: 1"}})
-    command = f"{SIDECAR} -instance=NAME {sys.executable} -m http.server -b 127.0.0.1 PORT"
+    command = f"{SIDECAR} -instance=NAME -- {sys.executable} -m http.server -b 127.0.0.1 PORT"
     with serving(command, name, "0s") as (old, old_port):
         wait_for_ports(agent, name, old_port)
         with SyncRegistry() as registry, registry.service(name, id=name, ttl="1h"):

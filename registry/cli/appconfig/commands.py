@@ -21,7 +21,7 @@ from registry.cli.appconfig.source import Missing, Source, Unusable
 from registry.cli.appconfig.supervisor import NOT_EXECUTABLE, NOT_FOUND, Changed, Events, Supervisor
 from registry.cli.appconfig.target import Target
 from registry.cli.appconfig.variables import VariableRules, without_credentials
-from registry.cli.command import Invocation, command, fails_as
+from registry.cli.command import Invocation, UsageError, command, fails_as
 from registry.cli.processes import handled_by
 from registry.errors import RegistryError
 
@@ -33,18 +33,19 @@ _ONCE_WAIT_S = 60
 _LEAVE_S = 5
 
 
-@command("appconfig render [options]", *options.SHARED, *options.RENDER)
+@command("appconfig render [options] APP", *options.SHARED, *options.RENDER, flags_anywhere=True)
 def render(call: Invocation) -> None:
     """Prints the merged configuration of an application, or writes it and whole files of its
     release. With -follow, it keeps the files current, and reports as -instance.
 
-    $ registry appconfig render -app=web -profile=prod -format=yaml
-    $ registry appconfig render -app=proxy -follow -file=nginx.conf=/etc/nginx/nginx.conf \\
+    $ registry appconfig render web -profile=prod -format=yaml
+    $ registry appconfig render proxy -follow -file=nginx.conf=/etc/nginx/nginx.conf \\
     $   -check='nginx -t -c {}/nginx.conf' -reload='nginx -s reload'
     """
-    call.validate_argument_count(0)
+    if not (app := call.only_argument("APP")):
+        raise UsageError("Missing APP argument")
     options.validate_render(call)
-    instance = options.instance_of(call, follows=call["follow"])
+    instance = options.instance_of(call, app, follows=call["follow"])
     target = options.target_of(call, None, _say, starts_program=False)
     sidecar = _sidecar(call, target, instance, call["release"])
     if call["follow"]:
@@ -72,7 +73,11 @@ def _follow(call: Invocation, sidecar: Sidecar, instance: Instance) -> None:
 
 
 @command(
-    "appconfig exec [options] [--] program...", *options.SHARED, *options.EXEC, takes_program=True
+    "appconfig exec [options] APP -- program...",
+    *options.SHARED,
+    *options.EXEC,
+    takes_program=True,
+    flags_anywhere=True,
 )
 def run(call: Invocation) -> int:
     """Runs a program with the configuration of an application, in files or in variables:
@@ -80,15 +85,16 @@ def run(call: Invocation) -> int:
     allow. After each change, the program is restarted or reloaded. The exit status is the
     program's. With -instance, it reports the release that the program runs.
 
-    $ registry appconfig exec -app=web -profile=prod -env='DB_*,PORT' -- ./server
-    $ registry appconfig exec -app=web -out=yaml=web.yaml -reload-signal=HUP -- ./server
+    $ registry appconfig exec web -profile=prod -env='DB_*,PORT' -- ./server
+    $ registry appconfig exec web -out=yaml=web.yaml -reload-signal=HUP -- ./server
     """
     options.validate_exec(call)
+    app = call.arguments[0]
     base = {} if call["pristine"] else without_credentials(os.environ)
     allowed = [pattern for each in call["env"] for pattern in each]
     wants_variables = allowed or call["env-prefix"] or not (call["out"] or call["file"])
     rules = VariableRules(allowed, call["env-prefix"], base) if wants_variables else None
-    instance = options.instance_of(call, follows=not call["once"])
+    instance = options.instance_of(call, app, follows=not call["once"])
     sidecar = _sidecar(call, options.target_of(call, rules, _say, starts_program=True), instance)
     with _exit_on_sigterm(128 + signal.SIGTERM):
         first = _start(sidecar, _patience_s(call), reports=True, survives_rejection=True)
@@ -99,7 +105,7 @@ def run(call: Invocation) -> int:
 def _supervise(
     call: Invocation, sidecar: Sidecar, instance: Instance, base: dict[str, str], first: Changed
 ) -> int:
-    name, *arguments = call.arguments
+    name, *arguments = call.flags.trailing
     events: Events = Events()
     supervisor = Supervisor(
         # Find a program without a path in our own PATH, not in one from the configuration.

@@ -47,7 +47,6 @@ def _list(name: str, metavar: str, about: str, convert: Callable[[str], Any] = s
 
 
 SHARED = (
-    _text("app", "name", "The application. Required."),
     _list("profile", "name", "A profile"),
     _text("instance", "id", "The id of the service instance, for its overrides and rollouts."),
     _text("node", "name", "The node of the instance, if the agent does not hold it."),
@@ -120,16 +119,16 @@ def validate_render(call: Invocation) -> None:
 
 
 def validate_exec(call: Invocation) -> None:
-    if not call.arguments:
-        raise UsageError("Missing program")
+    if not (program := call.flags.trailing):
+        raise UsageError("Missing program: give it after --")
+    if len(call.arguments) != len(program) + 1 or not call.arguments[0]:
+        raise UsageError("Give one APP argument before --")
     _need(call, "reload reload-signal", "out", "file")
     if call["reload"] and call["reload-signal"]:
         raise UsageError("Give -reload or -reload-signal, not both")
 
 
-def instance_of(call: Invocation, *, follows: bool) -> Instance:
-    if not (app := call["app"]):
-        raise UsageError("Missing -app flag")
+def instance_of(call: Invocation, app: str, *, follows: bool) -> Instance:
     _need(call, "port address health", "register")
     _need(call, "register", "port", "health")
     name, service = call["instance"], None

@@ -213,7 +213,7 @@ def server(cache: Path) -> Iterator[Any]:
 
 
 def flags(server: Any, *words: str) -> list[str]:
-    return ["-app=web", f"-http-addr=127.0.0.1:{server.server_port}", *words]
+    return ["web", f"-http-addr=127.0.0.1:{server.server_port}", *words]
 
 
 def run(server: Any, name: str, *words: str) -> int:
@@ -222,7 +222,7 @@ def run(server: Any, name: str, *words: str) -> int:
 
 def arguments(server: Any, *words: str) -> Invocation:
     command = load("appconfig exec")
-    parsed = parse_flags(command.all_flags, flags(server, *words))
+    parsed = parse_flags(command.all_flags, flags(server, *words), anywhere=True)
     return Invocation(command, parsed, parsed.arguments)
 
 
@@ -328,7 +328,7 @@ SECRETS, CANARY = {"X-Registry-Secrets": "true"}, {"X-Registry-Canary": "true"}
 
 def test_it_waits_for_the_agent(server: Any) -> None:
     server.answers = [None, AWAY, (200, 5, "a", '{"A":"6"}')]
-    assert run(server, "exec", "-once", "-env=A", "sh", "-c", "exit $A") == 6
+    assert run(server, "exec", "-once", "-env=A", "--", "sh", "-c", "exit $A") == 6
 
 
 @pytest.mark.parametrize(
@@ -349,7 +349,9 @@ def test_it_waits_for_the_agent(server: Any) -> None:
 def test_what_starts_after_an_answer_and_then_without_the_agent(
     server: Any, flag: str, answer: object, headers: dict[str, str], statuses: list[int]
 ) -> None:
-    start = partial(run, server, "exec", "-once", "-wait=0", "-env=A", flag, "sh", "-c", "exit $A")
+    start = partial(
+        run, server, "exec", "-once", "-wait=0", "-env=A", flag, "--", "sh", "-c", "exit $A"
+    )
     server.answers = [(200, 5, "a", '{"A":"5"}'), answer]
     assert start() == 5
     server.headers = headers
@@ -359,14 +361,18 @@ def test_what_starts_after_an_answer_and_then_without_the_agent(
 def test_the_last_good_result_is_private(server: Any, cache: Path) -> None:
     start = partial(run, server, "exec", "-once", "-wait=0")
     server.answers = [(200, 5, "a", "{}")]
-    assert [start("true"), start("true"), start("-profile=other", "true")] == [0, 0, 1]
+    assert [start("--", "true"), start("--", "true"), start("-profile=other", "--", "true")] == [
+        0,
+        0,
+        1,
+    ]
     (file,) = cache.iterdir()
     assert file.stat().st_mode & 0o777 == 0o600
     file.chmod(0o666)
-    assert start("true") == 1
+    assert start("--", "true") == 1
     file.chmod(0o600)
     file.write_text("{")
-    assert start("true") == 1
+    assert start("--", "true") == 1
 
 
 @pytest.mark.parametrize(
@@ -392,7 +398,7 @@ def test_the_host_says_which_variables_a_release_sets(
     monkeypatch.setenv("DB_USER", "host")
     for name in ("REGISTRY_HTTP_TOKEN", "CONSUL_HTTP_TOKEN", "CONSUL_HTTP_AUTH", "CONSUL_TOKEN"):
         monkeypatch.setenv(name, "user:hunter2")
-    assert run(server, "exec", "-once", "-check=env", *words, "env") == 0
+    assert run(server, "exec", "-once", "-check=env", *words, "--", "env") == 0
     out, err = capfd.readouterr()
     assert re.findall("(?m)^(.*)=released$", out) == expected.split()
     assert "DB_USER=host" in out
@@ -410,8 +416,8 @@ def test_the_host_says_which_variables_a_release_sets(
         ("exec -env=LD_* true", "can run code"),
         ("exec -env-prefix=L true", "such as APP_"),
         ("exec -env-prefix=npm_config_ true", "can run code"),
-        ("exec -reload-signal=HUP true", "needs -out or -file"),
-        ("exec -register true", "needs -port or -health"),
+        ("exec -reload-signal=HUP -- true", "needs -out or -file"),
+        ("exec -register -- true", "needs -port or -health"),
         ("render -follow", "needs -out or -file"),
         ("render -follow -file=a", "NAME=PATH"),
         ("render -out=a -file=b=a", "a path of its own"),
@@ -453,23 +459,36 @@ def test_a_failure_changes_no_file(
     assert (sorted(map(str, Path().rglob("*"))), Path("a").read_text()) == (["a", "sub"], "old")
 
 
+def test_the_words_after_the_dashes_belong_to_the_program(server: Any) -> None:
+    server.answers = [(200, 5, "a", "{}")]
+    program = ["sh", "-c", 'test "$*" = "-h -once -- y" && exit 7', "sh", "-h", "-once", "--", "y"]
+    assert run(server, "exec", "-once", "--", *program) == 7
+    assert server.asked[0][0].startswith("/v1/appconfig/web?")
+
+
 @pytest.mark.parametrize(
-    ("words", "program"),
+    ("words", "message"),
     [
-        (["--", "env", "-u", "X", "--", "y"], ["env", "-u", "X", "--", "y"]),
-        (["env", "-u", "X"], ["env", "-u", "X"]),
-        (["-grace", "500ms", "--", "env"], ["env"]),
+        ("render", "Missing APP argument"),
+        ("render web shop", "Too many arguments"),
+        ("exec web", "Missing program"),
+        ("exec web ./server", "Missing program"),
+        ("exec -- ./server 8080", "Give one APP argument before --"),
+        ("exec web shop -- ./server", "Give one APP argument before --"),
     ],
 )
-def test_the_program_on_the_command_line(server: Any, words: list[str], program: list[str]) -> None:
-    assert arguments(server, *words).arguments == program
+def test_a_command_line_without_one_application_or_a_program_is_refused(
+    words: str, message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["appconfig", *words.split()]) == 1
+    assert message in capsys.readouterr().err
 
 
 def test_options(server: Any, capsys: pytest.CaptureFixture[str]) -> None:
     given = arguments(server, "-grace=1.5m", "--settle=0", "-stop-signal=int", "-once")
     assert [given[name] for name in ("grace", "settle", "stop-signal")] == [90e9, 0, 2]
     for wrong in ("-grace=soon", "-stop-signal=NONE"):
-        assert run(server, "exec", wrong, "true") == 1
+        assert run(server, "exec", wrong, "--", "true") == 1
     assert "expected a signal such as TERM" in capsys.readouterr().err
 
 

@@ -59,7 +59,7 @@ CLIENT_FLAGS = {
 TERMS = "bake grace now service steps timeout"
 OF_DIRECTORY = f"allow-deletes app drop-overrides force format profile retry {TERMS}"
 SIDECAR_FLAGS = (
-    "address app cache cache-dir check command-timeout file flat format health health-interval "
+    "address cache cache-dir check command-timeout file flat format health health-interval "
     "instance mode node out port profile register reload settle typed wait"
 )
 SERVER_FLAGS = CLIENT_FLAGS | {"datacenter", "stale", "namespace", "partition"}

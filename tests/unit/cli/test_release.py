@@ -175,7 +175,7 @@ def test_plan_apply_and_rollback(registry: RunCommand) -> None:
     assert '"db?pool=6" -> "db?pool=${pool}"' in broken.out
 
     assert registry("release", "rollback", str(first)).status == 0
-    assert json.loads(registry("appconfig", "render", "-app=shop").out) == {"pool": 5}
+    assert json.loads(registry("appconfig", "render", "shop").out) == {"pool": 5}
     listed = registry("release", "list", "-app=shop").out.splitlines()
     assert listed[1].endswith(f"Roll back to release {first}")
     assert "# shop/default.yaml\npool: 6\n" in registry("release", "show", str(first + 1)).out
@@ -238,8 +238,8 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
     first = json.loads(apply(1, "-format=json").out)["Number"]
     agent.client.put("/v1/agent/service/register", json_body={"Name": "tried"})
     Path("pool").touch()
-    words = ["appconfig", "exec", "-app=tried", "-instance=tried", "-settle=0"]
-    words += ["-env=POOL", "-cache=off", "sh", "-c", "echo $POOL >pool; exec sleep 600"]
+    words = ["appconfig", "exec", "tried", "-instance=tried", "-settle=0"]
+    words += ["-env=POOL", "-cache=off", "--", "sh", "-c", "echo $POOL >pool; exec sleep 600"]
     with command_process(agent, *words) as program:
         try:
             wait_until(lambda: reported() == first, "the first report")
@@ -268,7 +268,7 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
     assert "rolled back" in registry("release", "list", "-app=tried").out.splitlines()[1]
 
     apply(4, "-now")
-    assert registry("appconfig", "render", "-app=tried", "-instance=tried", "-report").status == 0
+    assert registry("appconfig", "render", "tried", "-instance=tried", "-report").status == 0
     assert reported() == first + 3
 
 

@@ -42,7 +42,7 @@ WORKING = [
     "release apply config -now -m First",
     "release plan config",
     "release status windows",
-    "appconfig render -app=windows -out=yaml=out.yaml",
+    "appconfig render windows -out=yaml=out.yaml",
     "snapshot save state.snap",
     "tls ca create",
 ]

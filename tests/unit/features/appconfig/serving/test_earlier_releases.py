@@ -29,9 +29,7 @@ async def test_a_stored_release_is_read_with_what_was_shared_then(
         file = await get(agent, "web?release=1&file=default.yaml&index=99999")
         assert (file.text, file.headers["X-Registry-Release"]) == ("web: 1", "1")
         assert (
-            await agent.run_command(
-                ROOT, "appconfig render", "-app=web", "-release=1", "-format=yaml"
-            )
+            await agent.run_command(ROOT, "appconfig render", "web", "-release=1", "-format=yaml")
             == 0
         )
         assert capsys.readouterr().out.endswith("web: 1\n")
