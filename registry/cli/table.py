@@ -169,7 +169,7 @@ GROUPS = {
     "acl token": "Manage tokens",
     "appconfig": "Use the merged configuration of an application",
     "catalog": "Query the catalog",
-    "config": "Work with Consul's configuration entries",
+    "config": "Work with Consul's configuration entries (for applications, see release)",
     "from-consul": "Move a running Consul datacenter to this program",
     "to-consul": "Go back to Consul",
     "kv": "Work with the key-value store",

@@ -71,7 +71,11 @@ def read(call: Invocation) -> None:
 )
 def list_(call: Invocation) -> None:
     """Lists the names of all configuration entries of a kind."""
-    [kind] = _required_flags(call, "kind")
+    if not (kind := call["kind"]):
+        raise CommandError(
+            "Must specify the -kind parameter\n"
+            f"For the configuration of applications, see `{PROGRAM} release`."
+        )
     with fails_as(f'Error listing config entries for kind "{kind}"'):
         entries = call.client.get(
             key_path("/v1/config", kind), {"filter": call["filter"] or None}

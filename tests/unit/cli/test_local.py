@@ -602,7 +602,12 @@ def test_a_configuration_entry_with_hcl_blocks(registry: RunCommand, tmp_path: P
     [
         pytest.param(["read", "-name=a"], "Must specify the -kind parameter", id="kind"),
         pytest.param(["delete", "-kind=a"], "Must specify the -name parameter", id="name"),
-        pytest.param(["list"], "Must specify the -kind parameter", id="list"),
+        pytest.param(
+            ["list"],
+            "Must specify the -kind parameter\nFor the configuration of applications, see "
+            "`registry release`.\n",
+            id="list",
+        ),
         pytest.param(["list", "-kind=x"], 'Error listing config entries for kind "x"', id="listed"),
         pytest.param(["write"], "Must provide exactly one positional argument", id="write"),
         pytest.param(
