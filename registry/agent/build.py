@@ -18,7 +18,6 @@ from collections.abc import (
     Callable,
     Coroutine,
     Iterator,
-    Mapping,
 )
 from contextlib import suppress
 from functools import partial
@@ -37,10 +36,10 @@ from registry.agent.consul_import import consul_import
 from registry.agent.data_directory import prepare_data_directory
 from registry.agent.encryption.expiry import ExpiryWarnings
 from registry.agent.encryption.fingerprints import LoadedFiles
-from registry.agent.extensions import SyncParts, agent_hook
+from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.coordinates import CoordinateSync
-from registry.agent.gossip.events import NEW_LEADER, PREFIX, SYNC, GossipEvents, concerns
+from registry.agent.gossip.events import NEW_LEADER, PREFIX, GossipEvents, concerns
 from registry.agent.identity import node_id, server_id
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.sourced import SourcedServices
@@ -219,8 +218,8 @@ class AgentParts:
         if data_dir and awaits_consul(config.data_dir):
             self.local.is_held.set()
         self._own_backend = OwnBackend(role.backend, tokens) if config.acl.enabled else role.backend
-        parts = SyncParts(self.local, self._own_backend, self._service_files, lambda: self.facade)
-        steps = [create(parts) for each in self._extensions for create in each.sync_steps]
+        creators = (create for each in self._extensions for create in each.sync_steps)
+        steps = [create(lambda: self.facade) for create in creators]
         if resolver is not None and not config.server:
             steps.append(PrefetchTokens(resolver, self._heartbeat_tokens))
         self.proof = AgentProof(config.node_name, uuid.uuid4().hex)
@@ -369,17 +368,12 @@ class AgentParts:
     def _validate_files(self) -> None:
         self.reloader.validate_files()
 
-    def _service_files(self) -> Mapping[str, str]:
-        return self.reloader.loaded.service_files
-
     # Events that concern several parts
 
     def _user_event(self, event: UserEvent) -> None:
         name, payload = event.name, event.payload
         if name == NEW_LEADER:
             self._reports.leader_announced()
-        elif name == SYNC and payload.lower() == self.facade.node_name.lower().encode():
-            self.sync.trigger_full_soon()
         elif name.startswith(PREFIX):
             self._events.receive_gossip(name, payload)
 

@@ -12,9 +12,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.agent.api.actor import Actor
     from registry.agent.facade import AgentFacade
     from registry.agent.local.anti_entropy import SyncStep
-    from registry.agent.local.state import LocalState
     from registry.agent.lookups import InstanceLookup
-    from registry.agent.protocols import Backend
     from registry.agent.telemetry.server_gauges import MeasureState
     from registry.config.values import AgentConfig
     from registry.plugin_api import Configurations, Leases, Overrides, Timeline
@@ -23,21 +21,6 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.values.catalog import Check
     from registry.values.metric_specs import MetricSpec
 
-#: Returns the file that defines each service, by service id.
-ServiceFiles = Callable[[], Mapping[str, str]]
-
-
-@dataclass(frozen=True, slots=True)
-class SyncParts:
-    """What a step of the full sync can use."""
-
-    local: LocalState
-    #: Acts with the agent's own token.
-    backend: Backend
-    service_files: ServiceFiles
-    #: Returns the facade, which exists before the first sync.
-    agent: Callable[[], AgentFacade]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentExtension:
@@ -45,8 +28,8 @@ class AgentExtension:
 
     #: Each runs from the start of the front ends until the agent stops. A failure ends the agent.
     tasks: Sequence[Callable[[AgentFacade], Coroutine[None, None, None]]] = ()
-    #: Each creates work for every full sync.
-    sync_steps: Sequence[Callable[[SyncParts], SyncStep]] = ()
+    #: Each creates work for every full sync. Its argument returns the facade, which exists by then.
+    sync_steps: Sequence[Callable[[Callable[[], AgentFacade]], SyncStep]] = ()
     #: For front ends such as DNS, by the kind of name, such as "query".
     lookups: Mapping[str, InstanceLookup] = field(default_factory=dict)
     #: Each creates a cache for the agent's server. A server needs them before its `server_hook`.

@@ -39,7 +39,6 @@ class LocalService:
     definition: ServiceDefinition  # complete; tags may be those of the catalog (EnableTagOverride)
     given: ServiceDefinition  # complete, as registered
     source: str
-    client: str = ""  # the address of the client that registered it; "" for this machine
     listing: Listing | None = None  # only from a plugin
     #: It was registered again without a change, so its next sync is no news for the log.
     is_repeated: bool = False

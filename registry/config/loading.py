@@ -72,8 +72,6 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     sources: tuple[str, ...] = ()
     paths: tuple[str, ...] = ()
     ignored: dict[str, Any] = msgspec.field(default_factory=dict)
-    #: The file that defines each service, by service id.
-    service_files: dict[str, str] = msgspec.field(default_factory=dict)
     #: Settings by plugin, each of the type that the plugin declares.
     plugin_settings: dict[str, msgspec.Struct] = msgspec.field(default_factory=dict)
     #: What the sources say besides definitions. While it stays the same, `config` does too.
@@ -342,7 +340,6 @@ class _Definitions:
         self._handlers = [kind.key for kind in plugins.watch_handlers()] if plugins else []
         self._origins: dict[tuple[str, str], str] = {}
         self._services: dict[str, ServiceDefinition] = {}
-        self._service_files: dict[str, str] = {}
         self._checks: dict[str, CheckDefinition] = {}
         self._watches: list[WatchDefinition] = []
         self._findings: list[Finding] = []
@@ -358,7 +355,6 @@ class _Definitions:
             watches=tuple(self._watches),
             definition_findings=tuple(self._findings),
             sources=tuple(each.name for each in sources if each.text and each.name != _HCL),
-            service_files=self._service_files,
         )
 
     def _add(self, source: ConfigSource, errors: ErrorCollector) -> None:
@@ -382,7 +378,6 @@ class _Definitions:
         self._warn(service_warnings(service), subject, place)
         self._note("service", service_id, place)
         self._services[service_id] = replace(service, checks=checks)
-        self._service_files[service_id] = source.name
 
     def _check(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         check = read_check(mapping, source="file", where=where, check_types=self._check_types)

@@ -12,12 +12,10 @@ Each step uses only the parts of earlier steps:
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 from registry.calls.base import CallHandlers
 from registry.calls.cluster import AbsentNodesCall, LeavingCall, PeersCall, PingAgentsCall
@@ -101,7 +99,7 @@ from registry.server.writing.retries import retry_step
 from registry.server.writing.steps import WriteStep, WriteSteps, preparation
 from registry.server.writing.validation import Validation
 from registry.state.backup.restore import SwitchState
-from registry.state.base import AgentRequest, Command, Refused
+from registry.state.base import Command, Refused
 from registry.state.catalog.records import get_node_by_id
 from registry.state.cluster import cluster_identity
 from registry.state.kv import KeyCommand
@@ -344,8 +342,6 @@ class _Core:
         self.acl_mode_check = AclModeCheck(facts.node_name, machine.reader)
         self.levels = FeatureLevels(driver, machine.reader, self.members, facts)
         self.proposer = Proposer(driver, machine, self.levels, recorder)
-        requests = [kind for kind in SCHEMA.commands if issubclass(kind, AgentRequest)]
-        self.proposer.subscribe(requests, self._request_sync)
         self.forwarding = Forwarding(driver, network.pool, self.peers.address_of, hold_s)
         self.departure = Departure(driver, self.peers, hold_s)
         self.datacenters = DatacenterClients(
@@ -374,13 +370,6 @@ class _Core:
         """Make held requests, blocking reads and caches ask again whether this server answers."""
         self.forwarding.leader_changed()
         self.machine.topics.publish(frozenset({ALL, LEADERSHIP}))
-
-    def _request_sync(self, request: AgentRequest, applied: asyncio.Future[Any]) -> None:
-        def announce(_: object) -> None:
-            if not applied.cancelled() and applied.exception() is None:
-                self.host.gossip.request_sync(request.node)
-
-        applied.add_done_callback(announce)
 
     def _stored_name(self, server_id: str) -> str:
         """The name of a server in the catalog, which outlasts a restart; else its id."""

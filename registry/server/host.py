@@ -42,9 +42,6 @@ class Gossip(MemberPool, Protocol):
     def announce_leader(self) -> None:
         """Tell all agents that this server has become the leader."""
 
-    def request_sync(self, node: str) -> None:
-        """Ask the agent of a node to run a full sync soon."""
-
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
         """Perform a key operation in all pools of this server."""
 

@@ -59,7 +59,6 @@ class Transaction(Overlay):
         "_mark",
         "catalog_changes",
         "decoded",
-        "deleted_nodes",
         "ended_sessions",
         "events",
         "index",
@@ -96,8 +95,6 @@ class Transaction(Overlay):
         self.events: list[Event] = []
         #: The ids of the sessions that the current command ended, for the listeners.
         self.ended_sessions: list[str] = []
-        #: The names of the nodes that it deleted, likewise.
-        self.deleted_nodes: list[str] = []
         self._mark = 0
 
     def begin(self, index: int, now_ms: int) -> None:
@@ -106,7 +103,7 @@ class Transaction(Overlay):
         self.now_ms = now_ms
         self.released = self.trees_deleted = 0
         self.catalog_changes, self.key_changes, self.events = [], [], []
-        self.ended_sessions, self.deleted_nodes = [], []
+        self.ended_sessions = []
         self._mark = len(self.touched)
 
     def undo(self) -> None:
@@ -114,7 +111,7 @@ class Transaction(Overlay):
         self.decoded.clear()
         del self.touched[self._mark :]
         self.catalog_changes, self.key_changes, self.events = [], [], []
-        self.ended_sessions, self.deleted_nodes = [], []
+        self.ended_sessions = []
 
     def touch(self, *topics: Topic) -> None:
         self.touched.extend(topics)
@@ -242,15 +239,6 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
 
     def apply(self, tx: Transaction) -> Any:
         raise NotImplementedError
-
-
-class AgentRequest(Command, frozen=True, kw_only=True):
-    """A command that stores something for the agent of `node` to read in its next full sync.
-
-    Once it is applied, the leader asks that agent by gossip to sync soon.
-    """
-
-    node: str
 
 
 class NeededStep(NamedTuple):

@@ -17,7 +17,6 @@ import msgspec
 import pytest
 
 from registry.agent.gossip.pools import Pools
-from registry.agent.gossip.server_gossip import ServerGossip
 from registry.errors import (
     ConfigError,
     LocalProtocolError,
@@ -185,17 +184,6 @@ async def test_an_agent_announces_its_leave_although_all_others_seem_failed() ->
         await alpha.until_sees("beta", MemberStatus.FAILED)
         await Pools(alpha.pool, None, datacenter="dc1", ask_server_for_keys=None).leave()
         await alpha.until_sees("alpha", MemberStatus.LEFT)
-
-
-async def test_a_sync_is_requested_only_of_names_that_fit_into_gossip() -> None:
-    async with member("alpha") as alpha:
-        pools = Pools(alpha.pool, None, datacenter="dc1", ask_server_for_keys=None)
-        pools.has_started = True
-        gossip = ServerGossip(alpha.pool.local_member(), pools)
-        gossip.request_sync("n" * 1000)
-        gossip.request_sync("beta")
-        await alpha.until(lambda: any(isinstance(each, UserEvent) for each in alpha.heard))
-        assert [each.payload for each in alpha.heard if isinstance(each, UserEvent)] == [b"beta"]
 
 
 async def test_a_silent_member_fails_and_can_be_removed() -> None:

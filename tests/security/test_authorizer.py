@@ -94,7 +94,7 @@ async def test_lists_leave_out_hidden_names(
         *("kv/?recurse", "kv/?keys&separator=/", "catalog/nodes", "catalog/services?cached"),
         *("catalog/service/open-web", "catalog/node/open-node", "health/state/any"),
         *("health/service/open-web?cached", "health/checks/open-web", "session/list"),
-        *("internal/ui/nodes", "internal/ui/services", "internal/ui/origins?node=open-node"),
+        *("internal/ui/nodes", "internal/ui/services"),
         *("internal/ui/services?filter=Service.Port==0", "timeline"),
         *("internal/ui/search?text=text", "internal/ui/search-catalog?text=-check"),
     ):

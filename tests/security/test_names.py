@@ -260,9 +260,6 @@ async def test_another_spelling_does_not_take_over_a_foreign_id() -> None:
 
 
 def test_an_empty_name_does_not_select_the_whole_node(client: Client) -> None:
-    client.put("/v1/catalog/register", json_body={"Node": "kept", "Address": "10.0.0.1"})
-    assert send(client, "PUT", "/v1/internal/ui/remove?node=kept&service=")[0] == 400
-    assert client.get("/v1/catalog/node/kept").json()
     assert main(["maint", "-enable", "-service="]) == 1
     assert client.get("/v1/agent/checks").json() == {}
 

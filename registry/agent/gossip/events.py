@@ -33,9 +33,6 @@ PREFIX = "consul:event:"
 #: Sent by each new leader, with the name of its node: agents then compare with the catalog.
 NEW_LEADER = "consul:new-leader"
 
-#: Sent by the leader, with the name of a node whose agent should run a full sync soon.
-SYNC = "registry:sync"
-
 #: Sent at a `force-leave`, with the name of a server, or of a node that has announced a restart.
 FORCED_LEAVE = "registry:forced-leave"
 

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 
-from registry.agent.gossip.events import PREFIX, SYNC
+from registry.agent.gossip.events import PREFIX
 from registry.agent.gossip.pools import Pools
 from registry.calls.credentials import KeysCall
-from registry.errors import TooLarge
 from registry.server.datacenters import WanPool
 from registry.values.gossip_keys import PoolKeys
 from registry.values.members import Member
@@ -50,11 +48,6 @@ class ServerGossip:
     def announce_leader(self) -> None:
         if self._pools.has_started:
             self._pools.tell_new_leader(self._own.name)
-
-    def request_sync(self, node: str) -> None:
-        if self._pools.has_started:
-            with suppress(TooLarge):  # a name in the catalog may be longer than that of any agent
-                self._pools.lan.user_event(SYNC, node.encode())
 
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
         return await self._pools.change_keys(call) if self._pools.has_started else []

@@ -90,10 +90,8 @@ AFTER_DENIAL = Backoff(1.0, 30.0)
 #: A write with an unknown outcome may take effect late, as when a frozen server wakes, and undo
 #: newer ones. So this many full syncs follow it at a shorter interval.
 RECHECKS, RECHECK_INTERVAL_S = 10, 5.0
-#: Shortest time between two full syncs if a hint requested the second one.
-HINT_INTERVAL_S = 1.0
-#: Time from an edit of the files to the next full sync; further edits in this time share it.
-AFTER_EDIT_S = 1.0
+#: Shortest time from the start of a full sync to one that is requested "soon".
+FULL_SYNC_GAP_S = 1.0
 #: The interval grows in pools with more nodes than this.
 UNSCALED_NODES = 128
 #: Limit of concurrent writes: enough to share the servers' group commits, few enough not to crowd
@@ -122,7 +120,7 @@ class SyncStep(Protocol):
     """Work that a feature adds to each full sync. An outage fails the sync."""
 
     async def before_sync(self) -> None:
-        """Runs before the comparison, so that the sync includes its changes of local records."""
+        """Runs before the comparison with the catalog."""
 
     async def after_sync(self) -> None:
         """Runs when the catalog has the local records."""
@@ -214,28 +212,25 @@ class AntiEntropy:
         self._failures = 0
         self._sync_fully_by(self._clock.monotonic())
 
-    def trigger_full_soon(self) -> None:
-        """Run a full sync soon, because the leader has asked for it by gossip.
-
-        Any member can send this hint as often as it likes, so a full sync starts at the earliest
-        `HINT_INTERVAL_S` after the one before.
-        """
-        self._sync_fully_by(self._full_began + HINT_INTERVAL_S)
+    def _trigger_full_soon(self) -> None:
+        """Run a full sync, at the earliest `FULL_SYNC_GAP_S` after the start of the last one."""
+        self._sync_fully_by(self._full_began + FULL_SYNC_GAP_S)
 
     async def next_full(self, *, at_once: bool) -> None:
         """Request a full sync, and wait until it has written all that the servers accept."""
         self._next_full.append(ended := asyncio.Event())
         self._failures = 0
-        self._sync_fully_by(self._full_began + (0 if at_once else HINT_INTERVAL_S))
+        self._sync_fully_by(self._full_began + (0 if at_once else FULL_SYNC_GAP_S))
         await ended.wait()
 
     def files_edited(self) -> None:
-        """Write the changed definitions now. A full sync follows and stores their sources."""
-        # Tags in the catalog may win over a definition, and only a full sync reads them.
+        """Start a full sync if the catalog's tags may win over a changed definition.
+
+        Only a full sync reads those tags. A partial sync writes all other changes.
+        """
         unsynced = self._local.unsynced_services.values()
-        reads_first = any(each.definition.enable_tag_override for each in unsynced)
-        self._failures = 0
-        self._sync_fully_by(self._clock.monotonic() + (0 if reads_first else AFTER_EDIT_S))
+        if any(each.definition.enable_tag_override for each in unsynced):
+            self.trigger_full()
 
     def _sync_fully_by(self, due: float) -> None:
         self._full_due = min(self._full_due, due)
@@ -318,7 +313,7 @@ class AntiEntropy:
             async with asyncio.timeout(min(limits_s, default=without_ttl_s)):
                 await self.sync_changes(self._local.version)
         except TimeoutError:
-            self.trigger_full_soon()  # the outcome of a write may be unknown
+            self._trigger_full_soon()  # the outcome of a write may be unknown
         except RegistryError as error:
             self._note_failure(error)
 
@@ -443,7 +438,7 @@ class AntiEntropy:
         with self._unless_denied("node", self._node.node):
             known = (await self._backend.read(NodeServices(node=self._node.node), options)).value
             if self._is_outdated and not self.has_caught_up.is_set():
-                self.trigger_full_soon()  # a server holds reads of checks until these are written
+                self._trigger_full_soon()  # a server holds reads of checks until these are written
             else:
                 query = NodeChecks(node=self._node.node)
                 checks = (await self._backend.read(query, options)).value

@@ -45,7 +45,6 @@ _SERVICES, _CHECKS = "services", "checks"
 
 class StoredService(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     service: ServiceDefinition
-    client: str = ""
     listing: Listing | None = None
 
 

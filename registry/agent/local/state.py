@@ -335,7 +335,6 @@ class LocalState:
         self,
         definition: ServiceDefinition,
         *,
-        client: str = "",
         replace_checks: bool = False,
         is_stored: bool = True,
         authorize: _Authorize = _allow,
@@ -344,8 +343,7 @@ class LocalState:
         """Register a service with its checks, or update the one with the same id.
 
         Existing checks stay, with their state, unless `replace_checks` is set; maintenance mode
-        always stays. `client` is the address of the client that registers the service, "" for this
-        machine. Without `is_stored`, the service ends with the agent. Raises `Rejected` or
+        always stays. Without `is_stored`, the service ends with the agent. Raises `Rejected` or
         `DefinitionRefused` if a definition is invalid, and `StorageError` if it cannot be stored;
         then nothing has changed.
         """
@@ -357,7 +355,7 @@ class LocalState:
             ids = {check.id for check in given}
             old = self._checks_by_service.get(service.id, {}) if replace_checks else {}
             stale = [each for each in old if each not in ids and not is_maintenance_id(each)]
-            stored = StoredService(service=service, client=client)
+            stored = StoredService(service=service)
             checks = list(map(self._prepare, given))
             return LocalChange(
                 service=stored,
@@ -592,7 +590,7 @@ class LocalState:
     def _put_stored(self, stored: StoredService) -> None:
         definition, listing = stored.service, stored.listing
         source = FROM_PLUGIN if listing else FROM_API
-        self._put_service(LocalService(definition, definition, source, stored.client, listing))
+        self._put_service(LocalService(definition, definition, source, listing))
         if listing is not None:
             # The check is not stored, because it follows from the listing.
             check_id, name = listing_check_id(definition.id), f"Status from {listing.source}"

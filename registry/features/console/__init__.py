@@ -6,11 +6,10 @@ The UI itself is in `registry/ui`. It also uses the ordinary API and `/v1/stream
     panels          the pages that plugins add, with `panel_page` and `panel_frame`
     endpoints/      what the UI requests beyond the API
     state/          the tables, commands and queries of these endpoints
-    action_runner   on each agent: executes what operators requested in the UI of another one
     health_cache    on each server: the health of all services and nodes, with its history
     search_cache    on each server: the text of the keys, while users search it
     summary_cache   on each server: the summaries of all services
 
-An agent that disables this feature serves no UI, and executes no actions: they wait on the servers
-until they expire. A server then answers searches and summaries from its store, more slowly.
+An agent that disables this feature serves no UI. A server then answers searches and summaries
+from its store, more slowly.
 """

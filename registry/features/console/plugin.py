@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import ModuleType
 from typing import TYPE_CHECKING
 
-from registry.agent.extensions import AgentExtension, SyncParts, agent_hook
+from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
 from registry.config.web_ui import serves_ui
 from registry.http.extensions import HttpExtension, http_hook
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 @state_hook
 def registry_state() -> list[ModuleType]:
     from registry.features.console.state import (
-        agent_actions,
         availability,
         catalog_search,
         health,
@@ -27,18 +26,13 @@ def registry_state() -> list[ModuleType]:
         times,
     )
 
-    return [agent_actions, availability, catalog_search, health, overview, search, times]
+    return [availability, catalog_search, health, overview, search, times]
 
 
 @agent_hook
 def registry_agent(config: AgentConfig) -> AgentExtension:
-    from registry.features.console.action_runner import ActionRunner
-
-    def run_actions(parts: SyncParts) -> ActionRunner:
-        return ActionRunner(parts.local, parts.backend, parts.service_files)
-
     if not config.server:
-        return AgentExtension(sync_steps=[run_actions])
+        return AgentExtension()
     from registry.features.console.health_cache import NodeHealthCache, ServiceHealthCache
     from registry.features.console.search_cache import SearchCache
     from registry.features.console.summary_cache import SummaryCache
@@ -46,7 +40,6 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
 
     warms_up = config.ui_config.enabled and not config.dev_mode  # a development agent starts empty
     return AgentExtension(
-        sync_steps=[run_actions],
         query_caches=[
             SearchCache,
             lambda machine: ServiceHealthCache(machine, now_ms),
@@ -60,7 +53,6 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
 def registry_http(agent: AgentFacade) -> HttpExtension:
     from registry.features.console import panels
     from registry.features.console.endpoints import (
-        actions,
         catalog,
         health,
         leader,
@@ -69,7 +61,7 @@ def registry_http(agent: AgentFacade) -> HttpExtension:
     )
 
     agent.plugins.ui_panels()  # load the panels now instead of during the first page request
-    routes = [each.routes for each in (actions, catalog, overview, search, panels, health, leader)]
+    routes = [each.routes for each in (catalog, overview, search, panels, health, leader)]
     if not serves_ui(agent.config):
         return HttpExtension(routes=routes)
     from registry.features.console import files

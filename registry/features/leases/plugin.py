@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from types import ModuleType
 from typing import TYPE_CHECKING
 
@@ -14,7 +15,6 @@ from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
     from registry.agent.api.actor import Actor
-    from registry.agent.extensions import SyncParts
     from registry.agent.facade import AgentFacade
     from registry.agent.local.anti_entropy import SyncStep
     from registry.plugin_api import Leases
@@ -48,10 +48,10 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
     return AgentExtension(sync_steps=[_sync_step], leases=_leases)
 
 
-def _sync_step(parts: SyncParts) -> SyncStep:
+def _sync_step(agent: Callable[[], AgentFacade]) -> SyncStep:
     from registry.features.leases.relay import RestoreLeases
 
-    return RestoreLeases(parts.agent)
+    return RestoreLeases(agent)
 
 
 def _leases(actor: Actor) -> Leases:

@@ -11,8 +11,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from functools import lru_cache, partial
-from ipaddress import ip_address
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -418,12 +417,11 @@ async def register(request: ApiRequest) -> None:
     """Register a service with this agent."""
     definition = await _read_definition(request)
     replace = _REPLACE.of(request)
-    local, client = request.agent.local, _remote_client(request.client[0])
+    local = request.agent.local
     authorize = partial((await local_permissions(request)).validate_new_service, definition)
     add = partial(
         local.add_service,
         definition,
-        client=client,
         replace_checks=replace,
         authorize=authorize,
         origin=sync_origin(request),
@@ -431,15 +429,6 @@ async def register(request: ApiRequest) -> None:
     await change_local(request, add, *definition.checks)
     for warning in warning_lines(map(of_warning, service_warnings(definition))):
         logger.warning("%s", warning)
-
-
-@lru_cache(maxsize=64)
-def _remote_client(address: str) -> str:
-    """Return the client's address, or "" if the client is on this machine."""
-    try:
-        return "" if ip_address(address).is_loopback else address
-    except ValueError:
-        return ""  # a unix socket
 
 
 async def _read_definition(request: ApiRequest) -> ServiceDefinition:

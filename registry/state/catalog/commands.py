@@ -382,7 +382,6 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
     if has_level(tx, RELEASE_LEVEL):
         tx.drop_index(adjusted_index(name))
     coordinates.delete_coordinates(tx, name)
-    tx.deleted_nodes.append(name)
     if node.id:
         NODE_IDS.delete(tx, fold(node.id))
         tx.touch(node_ids_topic(node.id))

@@ -68,11 +68,6 @@ def validate_node_write(
         validate_stored(permissions, "node", renamed.node, "write")
 
 
-def writes_node(self: Any, permissions: Permissions, reader: Reader) -> None:
-    """A declaration of `authorize`: the command needs write on the node `self.node`."""
-    validate_node_write(permissions, reader, self.node)
-
-
 def validate_service_write(
     permissions: Permissions, reader: Reader, node: str, service: Service
 ) -> None:

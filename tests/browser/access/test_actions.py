@@ -50,8 +50,7 @@ def test_a_token_that_only_reads_can_take_no_action(
         ("kv/config/", "key:write", "New key", "Import", "Delete", "Rename", "Copy"),
         ("kv/missing", "key:write for “missing”", "Create it"),
         (f"kv/{CART}?edit=1", "key:write", "Review and save"),
-        ("nodes/fra-app-01", "node:write for “fra-app-01”", "Start maintenance", "Remove", "Drain"),
-        (instance_of(admin, "cart"), "service:write for “cart”", "Start maintenance", "Remove"),
+        ("nodes/fra-app-01", "node:write for “fra-app-01”", "Drain"),
         ("services/cart", "service:write for “cart”", "Drain", "Override"),
         (f"sessions?session={session}", "session:write", "End session"),
         ("events", "event:write", "Fire an event"),
@@ -94,9 +93,10 @@ def test_actions_follow_the_rules_for_each_name(page: Page, admin: Client) -> No
     admin.delete("/v1/kv/config/cart/frozen")
 
     visit(page, instance_of(admin, "payments"))
-    assert_denied(page, "service:write", "Remove")
+    drain = page.get_by_role("list", name="Instances").get_by_role("button", name="Drain")
+    expect(drain).to_be_disabled()
     visit(page, instance_of(admin, "cart"))
-    expect(action(page, "Remove")).to_be_enabled()
+    expect(drain).to_be_enabled()
 
     visit(page, "events")
     press(page, "Fire an event")

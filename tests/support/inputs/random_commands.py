@@ -22,16 +22,6 @@ from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
 from registry.features.appconfig.rollouts.records import BAKING, CONFIRMING, STARTING, Instance
 from registry.features.appconfig.store.objects import OBJECTS
 from registry.features.appconfig.store.revisions import Override
-from registry.features.console.state.agent_actions import (
-    BEGIN_MAINTENANCE,
-    END_MAINTENANCE,
-    FILE,
-    REMOVE,
-    FinishActions,
-    RegistrationSource,
-    ReportSources,
-    RequestAction,
-)
 from registry.features.kv.versions.recording import (
     PurgeVersions,
     SetVersioning,
@@ -415,18 +405,6 @@ class RandomCommands:
     def advance_sink(self) -> Command:
         return AdvanceSink(name="sink", cursor=Cursor(self._index, 0))
 
-    def request_action(self) -> Command:
-        kind = self._one(REMOVE, BEGIN_MAINTENANCE, END_MAINTENANCE)
-        return RequestAction(node=self._one(*NODES), service_id=self._one(*SERVICE_IDS), kind=kind)
-
-    def finish_actions(self) -> Command:
-        recent = range(max(0, self._index - 40), self._index)
-        return FinishActions(node=self._one(*NODES), indexes=tuple(recent))
-
-    def tell_sources(self) -> Command:
-        source = RegistrationSource(FILE, self._one("a.json", "b.json"))
-        return ReportSources(node=self._one(*NODES), services={self._one(*SERVICE_IDS): source})
-
     def transaction(self) -> Command:
         return Txn(operations=tuple(self._operation() for _ in range(self._one(1, 1, 2, 3))))
 
@@ -491,8 +469,5 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.create_authority: 1,
     RandomCommands.advance_sink: 1,
     RandomCommands.write_store: 2,
-    RandomCommands.request_action: 2,
-    RandomCommands.finish_actions: 1,
-    RandomCommands.tell_sources: 1,
     RandomCommands.transaction: 10,
 }

@@ -113,7 +113,6 @@ _CATALOG = [
     *_gets(INSTANCE, "stream?topic=checks stream?topic=service:<service>", shows="<check>"),
     *_gets(INSTANCE, "health/services?service=<service> health/services", shows="<check>"),
     *_gets(INSTANCE, "stream?topic=instances", shows="<check>"),
-    *_gets(INSTANCE, "internal/ui/origins?node=<node>", shows="<instance>"),
     *_gets(
         f"{NODE} service:<proxy>:read",
         "catalog/connect/<service> health/connect/<service>",
@@ -154,10 +153,6 @@ _CATALOG = [
     AccessRow("PUT /v1/coordinate/update", NODE_W, canaries.COORDINATE),
     AccessRow("PUT /v1/catalog/register", NODE_W, {"Node": "<node>", "Address": "192.0.2.9"}),
     AccessRow("PUT /v1/catalog/register", SERVICE_W, {**canaries.ON_NODE, "Service": _INSTANCE}),
-    AccessRow(
-        "PUT /v1/internal/ui/maintenance?node=<node>&enable=true", NODE_W, refused=(403, 404)
-    ),
-    AccessRow("PUT /v1/internal/ui/remove?node=<node>", NODE_W, refused=(403, 404), consumes=True),
     AccessRow("PUT /v1/catalog/deregister", NODE_W, {"Node": "<node>"}, consumes=True),
 ]
 
@@ -393,9 +388,6 @@ TRICKS = [
     AccessRow("PUT /v1/catalog/register", _EITHER, _WITH_CHECK),
     AccessRow("PUT /v1/catalog/deregister", _EITHER, _CHECK),
     AccessRow("PUT /v1/catalog/deregister", _EITHER, {"Node": "<node>", "ServiceID": "<instance>"}),
-    AccessRow(
-        "PUT /v1/internal/ui/remove?node=<node>&service=<instance>", _EITHER, refused=(403, 404)
-    ),
     _txn(NODE_W, "Node", "set", Node=_OWN_NODE),
     _txn(NODE_W, "Node", "delete", Node={"Node": "<node>"}),
     _txn(SERVICE_W, "Service", "set", Node="<node>", Service=_OWN_SERVICE),

@@ -374,7 +374,6 @@ class UnknownDatacenters(NoDatacenters):
 QUERIES = {
     "/v1/history-diff/x": "from=1",
     "/v1/internal/dns/explain": "name=x",
-    "/v1/internal/ui/origins": "node=x",
     "/v1/kv/": "keys",
     "/v1/operator/ok-to-stop": "node=x",
     "/v1/snapshot/consul": "version=1.8.4",

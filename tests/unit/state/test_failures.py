@@ -30,10 +30,10 @@ FIRST_TAGS = {
     "authority-create", "catalog-deregister", "catalog-deregister-member", "catalog-register",
     "cluster-create", "cluster-trust-primary", "config-delete", "config-set", "coordinate-update",
     "kv-cas", "kv-delete", "kv-delete-cas", "kv-delete-tree", "kv-lock", "kv-reap", "kv-release",
-    "kv-set", "kv-unlock", "operator-autopilot", "order-end", "order-give", "plugin-store-write",
+    "kv-set", "kv-unlock", "operator-autopilot", "plugin-store-write",
     "query-create", "query-delete", "query-update", "rechecked", "restore-drop", "restore-piece",
     "restore-switch", "session-create", "session-destroy", "session-renew", "sink-advance",
-    "sources-tell", "state-level", "txn",
+    "state-level", "txn",
 }  # fmt: skip
 
 

@@ -26,7 +26,6 @@ def test_the_listeners_run_in_the_order_of_the_first_release() -> None:
         "features.appconfig.store.reports",
         "features.appconfig.rollouts.evidence",
         "features.appconfig.serving.instances",
-        "features.console.state.agent_actions",
         "features.console.state.availability",  # from level 4; it must see what overrides did
         "features.console.state.times",
         "features.queries.state",

@@ -32,7 +32,6 @@ from registry.features.appconfig.serving.self_check import OutdatedServices
 from registry.features.appconfig.serving.status import ReleaseStatus
 from registry.features.appconfig.store.reports import bucket_of
 from registry.features.appconfig.store.secrets import ReadSecrets
-from registry.features.console.state.agent_actions import ActionsOfNode
 from registry.features.console.state.catalog_search import CatalogSearch
 from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
 from registry.features.console.state.overview import KvCount, LockWaits
@@ -138,7 +137,6 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     KvList: asked(KvList, prefix=(*PREFIXES, b"a/b/c/d")),
     KvKeys: asked(KvKeys, prefix=PREFIXES, separator=(b"", b"/")),
     KvSearch: asked(KvSearch, text=("a", "1"), prefix=PREFIXES, limit=(1, 100)),
-    ActionsOfNode: asked(ActionsOfNode, node=NODES[1:]),
     ReadOverrides: asked(ReadOverrides, service=("", "db")),
     KvCount: asked(KvCount),
     # Without keys: the readers of a busy one wake only once a second.

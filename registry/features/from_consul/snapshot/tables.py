@@ -38,7 +38,6 @@ HISTORY: Final = {
     "catalog.check-history": "histories of checks",
     "availability": "histories of services",
     "timeline": "events of the timeline",
-    "orders": "actions of the web UI",
 }
 
 #: Copies, lookups and parts of the tables above, and what only our own servers need.
@@ -56,5 +55,5 @@ BOOKKEEPING: Final = _names(
     versions-status versions-gaps versions-counted versions-heads versions-values versions-live
     versions-queue versions-trees versions-shares versions-share-members
     availability.healthy availability.removals
-    sources times times-last timeline-lanes timeline-folds timeline-rates"""
+    times times-last timeline-lanes timeline-folds timeline-rates"""
 )

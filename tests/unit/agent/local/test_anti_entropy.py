@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from registry.agent.local.anti_entropy import AFTER_EDIT_S, AntiEntropy, scale_factor
+from registry.agent.local.anti_entropy import AntiEntropy, scale_factor
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
 from registry.errors import NoLeader, OutcomeUnknown, RegistryError, ServerTooOld
@@ -640,7 +640,7 @@ async def test_a_new_alias_without_a_leader_is_critical(
 
 
 @pytest.mark.parametrize(("override", "tags"), [(False, ("new",)), (True, ("old",))])
-async def test_an_edit_is_written_at_once_and_a_full_sync_follows(
+async def test_an_edit_is_written_at_once(
     local: LocalState,
     sync: AntiEntropy,
     catalog: Catalog,
@@ -659,8 +659,6 @@ async def test_an_edit_is_written_at_once_and_a_full_sync_follows(
         found = await catalog.services()
         assert (found["web"].tags, found["web"].port) == (tags, 1)
         assert ("db" in found) == override, "the catalog is read first only for its tags"
-        await clock.advance(AFTER_EDIT_S)
-        assert "db" in await catalog.services()
 
 
 async def test_the_deferred_output_of_a_removed_check_is_not_written(

@@ -13,11 +13,6 @@ from registry.agent.build import AgentParts
 from registry.agent.process.banner import start_banner
 from registry.agent.protocols import Backend
 from registry.features.console.search_cache import SearchCache
-from registry.features.console.state.agent_actions import (
-    BEGIN_MAINTENANCE,
-    ActionsOfNode,
-    RequestAction,
-)
 from registry.features.console.state.search import KvSearch
 from registry.features.console.summary_cache import SummaryCache
 from registry.hooks import HttpRoute, hookimpl
@@ -46,21 +41,12 @@ def backends(monkeypatch: pytest.MonkeyPatch) -> list[Backend]:
     return found
 
 
-async def test_without_the_console_there_is_no_ui_but_its_state_is_kept(
-    backends: list[Backend],
-) -> None:
+async def test_without_the_console_there_is_no_ui() -> None:
     async with agent_in_process(config=WITHOUT) as agent:
         for path in ("/ui/", "/ui/panels/", "/v1/internal/ui/start", "/v1/internal/ui/nodes"):
             assert (await agent.http.get(path)).status_code == 404, path
         assert (await agent.http.get("/")).text == "Consul Agent"
         assert "Web UI" not in start_banner(agent.node.config, "id")
-
-        # Other agents may have it.
-        (backend,) = backends
-        await backend.write(WEB)
-        await backend.write(RequestAction(node="n1", kind=BEGIN_MAINTENANCE))
-        found = await backend.read(ActionsOfNode(node="n1"), ReadOptions())
-        assert [each.kind for each in found.value.actions] == [BEGIN_MAINTENANCE]
 
 
 @pytest.mark.parametrize("is_on", [True, False])

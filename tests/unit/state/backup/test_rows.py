@@ -16,13 +16,6 @@ from registry.features.acl.state.tokens import LIFETIME_NS_MIN, CreateToken
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.commands import AdvanceRollout
 from registry.features.appconfig.rollouts.records import STARTING, Instance
-from registry.features.console.state.agent_actions import (
-    BEGIN_MAINTENANCE,
-    FILE,
-    RegistrationSource,
-    ReportSources,
-    RequestAction,
-)
 from registry.features.kv.versions.recording import PIECE, SetVersioning, TidyVersions
 from registry.features.leases.state import RegisterLease
 from registry.features.mesh.entries import SetConfigEntry
@@ -146,8 +139,6 @@ def full() -> Replica:
             phase=STARTING,
             taken=(Instance(app="web", node="n", id="web-1", service="web"),),
         ),
-        RequestAction(node="n", service_id="web-1", kind=BEGIN_MAINTENANCE),
-        ReportSources(node="n", services={"web-1": RegistrationSource(FILE, "web.json")}),
         UpdateCoordinates(updates=(NodeCoordinate(node="n", coord=Coordinate()),)),
         CreateAuthority(authority=AgentAuthority(certificate="c", key="k")),
         SetOverride(override=Override(target=Target("web"), drained=True), force=True, ttl_ms=1),

@@ -1,15 +1,11 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { offer } from "../../lib/actions.svelte";
   import { Histories } from "../../lib/capacity";
   import { healthOf, isServer, ownChecks, type Node } from "../../lib/catalog";
   import { router } from "../../lib/router.svelte";
   import Availability from "../../parts/catalog/Availability.svelte";
   import CheckList from "../../parts/catalog/CheckList.svelte";
-  import Repair from "../../parts/catalog/Repair.svelte";
-  import { actionsFor, type Subject, type Task } from "../../parts/catalog/repair";
   import Since from "../../parts/catalog/Since.svelte";
-  import TaskButtons from "../../parts/catalog/TaskButtons.svelte";
   import Favourite from "../../parts/Favourite.svelte";
   import HealthBadge from "../../parts/HealthBadge.svelte";
   import Notice from "../../parts/Notice.svelte";
@@ -38,17 +34,9 @@
   const timeline = catalogFeed(() => ({ node: name }));
 
   const node = $derived(found.values[0]);
-  const subject = $derived<Subject | null>(
-    node ? { node: node.Node, checks: ownChecks(node), services: node.Services.length } : null,
-  );
   const covers = $derived(
     covering([{ Node: name }, ...(node?.Services ?? []).map((each) => ({ Service: each.Service, ServiceID: each.ID, Node: name, Zone: zoneOf(each, node!) }))]),
   );
-
-  let task = $state.raw<Task | null>(null);
-  const ask = (asked: Task) => (task = asked);
-
-  offer(() => (subject ? actionsFor(subject, ask) : []));
 
   function reload(): void {
     histories.reload();
@@ -66,7 +54,7 @@
     {#if isServer(node)}<span class="faint">{t("server")}</span>{/if}
   {/if}
   <Favourite address={router.to("nodes", name)} title={name} />
-  {#if subject}<div class="row push"><OverrideButtons {overrides} target={{ Node: subject.node }} /><TaskButtons {subject} {ask} /></div>{/if}
+  {#if node}<div class="row push"><OverrideButtons {overrides} target={{ Node: node.Node }} /></div>{/if}
 </div>
 {#if node}
   <div class="page">
@@ -89,7 +77,6 @@
   <Notice title={t("gone", { name })} icon="nodes">{t("goneAbout")}</Notice>
   <Section feed={timeline} />
 {/if}
-<Repair bind:task />
 
 <style>
   .page { display: grid; grid-template-columns: minmax(0, 1.9fr) minmax(0, 1fr); gap: 1rem; align-items: start; margin-bottom: 1rem; }

@@ -4,10 +4,7 @@
   import { router } from "../../lib/router.svelte";
   import CheckList from "../../parts/catalog/CheckList.svelte";
   import Origin from "../../parts/catalog/Origin.svelte";
-  import { originsOf } from "../../parts/catalog/origins";
   import Pairs from "../../parts/catalog/Pairs.svelte";
-  import type { Task } from "../../parts/catalog/repair";
-  import TaskButtons from "../../parts/catalog/TaskButtons.svelte";
   import Copy from "../../parts/Copy.svelte";
   import OverrideButtons from "../../parts/overrides/OverrideButtons.svelte";
   import type { Overrides } from "../../parts/overrides/overrides.svelte";
@@ -15,14 +12,13 @@
   import { t } from "./words";
 
   /** The checks, properties, origin and actions of an instance. */
-  const { row, histories, overrides, ask }: { row: Row; histories: Histories; overrides: Overrides; ask: (task: Task) => void } = $props();
+  const { row, histories, overrides }: { row: Row; histories: Histories; overrides: Overrides } = $props();
 
   const { Node, Service, Checks } = $derived(row.instance);
   const own = $derived(Checks.filter((each) => each.ServiceID));
   const ofNode = $derived(Checks.filter((each) => !each.ServiceID));
   const node = $derived(Node.Node);
   const weights = $derived(Service.Weights);
-  const origins = $derived(originsOf(node));
   /** An id may be on several nodes, so a new override also names the node. */
   const byId = $derived({ Service: Service.Service, ServiceID: Service.ID });
   const target = $derived(overrides.of({ ...byId, Node: node }) ?? overrides.of(byId) ?? { ...byId, Node: node });
@@ -50,10 +46,9 @@
     {/if}
     <section>
       <h2>{t("why")}</h2>
-      {#await origins then found}<Origin {node} checks={Checks} {histories} origin={found[Service.ID]} />{/await}
+      <Origin {node} checks={Checks} {histories} />
     </section>
     {#if !isOfServers(Service)}<div class="row"><OverrideButtons {overrides} {target} /></div>{/if}
-    <div class="row"><TaskButtons subject={{ node, service: Service, checks: Checks }} {ask} /></div>
   </div>
 </div>
 

@@ -17,8 +17,6 @@
   import Availability from "../../parts/catalog/Availability.svelte";
   import Flapping from "../../parts/catalog/Flapping.svelte";
   import Kind from "../../parts/catalog/Kind.svelte";
-  import Repair from "../../parts/catalog/Repair.svelte";
-  import { actionsFor, type Task } from "../../parts/catalog/repair";
   import Since from "../../parts/catalog/Since.svelte";
   import { t as catalogText } from "../../parts/catalog/words";
   import Favourite from "../../parts/Favourite.svelte";
@@ -81,21 +79,9 @@
   const shown = $derived(fitting.filter((row) => (!health || row.health === health) && (!only || row.id.toLowerCase() === only.toLowerCase())));
   const open = $derived(router.place.query.getAll("open"));
 
-  let task = $state.raw<Task | null>(null);
-  const ask = (asked: Task) => (task = asked);
-
-  /** The palette offers actions for at most this many failing or expanded instances. */
-  const REPAIRED_MAX = 5;
-  const repaired = $derived(
-    shown.filter((row) => row.health === "critical" || row.health === "warning" || open.includes(row.id)).slice(0, REPAIRED_MAX),
-  );
-
   offer(() => [
     { title: t("dns"), icon: "copy", run: () => void attempt(() => copy(dnsName(name)), dnsName(name)) },
     { title: t("curl"), icon: "copy", run: () => void attempt(() => copy(curlLine(name)), curlLine(name)) },
-    ...repaired.flatMap(({ instance: { Node, Service, Checks } }) =>
-      actionsFor({ node: Node.Node, service: Service, checks: Checks }, ask),
-    ),
   ]);
 
   function reload(): void {
@@ -147,7 +133,7 @@
           {#snippet row(row)}
             <InstanceLine {row} past={histories.ofInstance(row.instance.Checks)} isOpen={open.includes(row.id)} isChanged={marks.has(row.id)} toggle={() => toggle(row.id)} />
           {/snippet}
-          {#snippet inside(row)}<InstanceDetails {row} {histories} {overrides} {ask} />{/snippet}
+          {#snippet inside(row)}<InstanceDetails {row} {histories} {overrides} />{/snippet}
         </LongList>
       </div>
     {:else}
@@ -159,7 +145,6 @@
   {/if}
   {#if service.ready}<Section feed={timeline} />{/if}
 </div>
-<Repair bind:task />
 
 <style>
   .facts { margin-bottom: -0.6rem; }
