@@ -216,13 +216,12 @@ class HealthCall(Call[ClusterHealth], frozen=True, array_like=True):
 
 
 class ReadinessCall(Call[Readiness], frozen=True, array_like=True):
-    """Asks the server with this id whether it has the entry at `index`, and whom it reaches."""
+    """Asks a server whether it has the entry at `index`, and whom it reaches."""
 
     method = "raft.readiness"
     authorize = any_token
     ignores_token = True
 
-    server_id: str
     index: int
 
 

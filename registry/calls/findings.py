@@ -31,14 +31,12 @@ class OwnFindings(msgspec.Struct, frozen=True):
 
 
 class OwnFindingsCall(Call[OwnFindings], frozen=True, array_like=True):
-    """One server makes the one with this id run its checks. Raises `Rejected` on another."""
+    """One server makes another server run its checks."""
 
     method = "own-findings"
     level = RELEASE_LEVEL
     authorize = needs("acl", "write")  # the answer is not filtered
     ignores_token = True  # it must work without a leader
-
-    server_id: str
 
 
 class Findings(msgspec.Struct, frozen=True):
@@ -85,8 +83,6 @@ class OwnProfileCall(Call[ServerProfile], frozen=True, array_like=True):
     level = RELEASE_LEVEL
     authorize = needs("operator", "read")
     ignores_token = True  # it must work without a leader
-
-    server_id: str
 
 
 class AllProfilesCall(Call[list[ServerProfile]], frozen=True, array_like=True):

@@ -336,7 +336,7 @@ class _Core:
         )
         self.driver = driver = _consensus(settings, store, machine, host, network, rng)
         network.enter_cluster(cluster_identity(machine.reader).id)
-        self.peers = Peers(network.addresses, network.pool)
+        self.peers = Peers(driver.server_id, network.addresses, network.pool)
         self.members = Members(host.gossip, facts.datacenter, facts.node_id, facts.node_name)
         self.members.changes.subscribe(network.member_changed)
         self.acl_mode_check = AclModeCheck(facts.node_name, machine.reader)

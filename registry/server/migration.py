@@ -133,18 +133,8 @@ class Migrations:
         """Ask all other servers. Returns the reasons of the failures, by the server's name."""
         driver = self._driver
         others = [each.id for each in driver.configuration.servers if each.id != driver.server_id]
-        found = await asyncio.gather(*(self._call_error(each, call) for each in others))
-        return {self._name(each): error for each, error in zip(others, found, strict=True) if error}
-
-    async def _call_error(self, server_id: str, call: Call[None]) -> str | None:
-        try:
-            async with asyncio.timeout(_ANSWER_LIMIT_S):
-                await self._peers.ask_at(self._peers.address_of(server_id), call)
-        except TimeoutError:
-            return f"no answer within {_ANSWER_LIMIT_S:g} s"
-        except RegistryError as error:
-            return _reason(error)
-        return None
+        answers = await self._peers.ask_each(others, call, limit_s=_ANSWER_LIMIT_S)
+        return {self._name(each): _reason(error) for each, error in answers.items() if error}
 
     def _name(self, server_id: str) -> str:
         return self._members.server_names().get(server_id, server_id)
@@ -158,11 +148,19 @@ class Migrations:
         """
         if call.seal == self._seal:
             return
-        leader = self._driver.leader_id
-        question = SealCall(call.seal, only_confirm=True)
-        if call.only_confirm or not leader or await self._call_error(leader, question):
+        if call.only_confirm or not await self._is_confirmed(call.seal):
             raise PermissionDenied("its leader has not confirmed this migration")
         await self._driver.validate_seal(call.seal)
+
+    async def _is_confirmed(self, seal: Seal) -> bool:
+        if not (leader := self._driver.leader_id):
+            return False
+        question = SealCall(seal, only_confirm=True)
+        try:
+            await self._peers.ask(leader, question, limit_s=_ANSWER_LIMIT_S)
+        except RegistryError:
+            return False
+        return True
 
     async def _wait_for_leader(self, segment: Segment) -> None:
         driver = self._driver

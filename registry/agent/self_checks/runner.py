@@ -7,8 +7,8 @@ import logging
 import math
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -28,7 +28,7 @@ from registry.calls.findings import (
     OwnFindingsCall,
     OwnProfileCall,
 )
-from registry.errors import RegistryError, Rejected
+from registry.errors import RegistryError
 from registry.hooks import SelfCheck
 from registry.runtime.single_flight import SingleFlight
 from registry.server.server import Server
@@ -74,14 +74,15 @@ class SelfChecks:
         return await self._flights.join("kept", self._collect)
 
     async def own(self, call: OwnFindingsCall) -> OwnFindings:
-        self._validate_own(call.server_id)
         return await self._flights.join("own", self._run_checks)
 
     async def profiles(self) -> list[ServerProfile]:
-        return await asyncio.gather(*(self._ask_profile(*it) for it in self._names().items()))
+        return [
+            ServerProfile(name=name, error=_reason(it)) if isinstance(it, RegistryError) else it
+            for name, it in await self._ask_all(OwnProfileCall(), self.own_profile)
+        ]
 
     async def own_profile(self, call: OwnProfileCall) -> ServerProfile:
-        self._validate_own(call.server_id)
         agent, rpc = self._agent(), self._server.network.rpc
         return ServerProfile(
             name=agent.node_name,
@@ -98,33 +99,23 @@ class SelfChecks:
         for (check, severity), count in counts.items():
             metrics.gauge("findings", count, check=check, severity=severity)
 
-    def _validate_own(self, server_id: str) -> None:
-        if server_id != self._server.driver.server_id:
-            raise Rejected("another server has its address")
-
-    def _names(self) -> dict[str, str]:
-        """Return the name of each server by its id."""
-        driver, known = self._server.driver, self._server.members.server_names()
+    async def _ask_all(
+        self, call: Call[T], here: Callable[[Any], Awaitable[T]]
+    ) -> list[tuple[str, T | RegistryError]]:
+        """Return the name of each server with its answer, also of this one while it joins."""
+        driver, names = self._server.driver, self._server.members.server_names()
         ids = sorted({driver.server_id, *(each.id for each in driver.configuration.servers)})
-        return {each: known.get(each, each) for each in ids}
-
-    async def _send(self, server_id: str, call: Call[T]) -> T:
-        peers = self._server.peers
-        async with asyncio.timeout(ANSWER_S):
-            return await peers.probe(peers.address_of(server_id), call, self._agent().server_token)
-
-    async def _ask_profile(self, server_id: str, name: str) -> ServerProfile:
-        call = OwnProfileCall(server_id)
-        if server_id == self._server.driver.server_id:
-            return await self.own_profile(call)
-        try:
-            return await self._send(server_id, call)
-        except (RegistryError, TimeoutError) as error:
-            return ServerProfile(name=name, error=_reason(error))
+        answers = await self._server.peers.ask_each(
+            ids, call, limit_s=ANSWER_S, token=self._agent().server_token, here=here
+        )
+        return [(names.get(each, each), answer) for each, answer in answers.items()]
 
     async def _collect(self) -> Findings:
-        ids, names = zip(*self._names().items(), strict=True)
-        answers = await asyncio.gather(*map(self._ask, ids, names))
+        asked = await self._ask_all(OwnFindingsCall(), self.own)
+        names = tuple(name for name, _ in asked)
+        answers = [
+            _unchecked(name, it) if isinstance(it, RegistryError) else it for name, it in asked
+        ]
         found = [
             *(each for answer in answers for each in answer.found),
             *differences({name: it.settings for name, it in zip(names, answers, strict=True)}),
@@ -133,23 +124,6 @@ class SelfChecks:
         ]
         self._kept, self._kept_at_s = Findings(_worst_first(found), names), time.monotonic()
         return self._kept
-
-    async def _ask(self, server_id: str, name: str) -> OwnFindings:
-        call = OwnFindingsCall(server_id)
-        if server_id == self._server.driver.server_id:
-            return await self.own(call)
-        try:
-            return await self._send(server_id, call)
-        except (RegistryError, TimeoutError) as error:
-            finding = Finding(
-                check=SERVERS,
-                severity="unknown",
-                node=name,
-                text=f"The server {name} is not checked: {_reason(error)}.",
-                remedy="Make sure that it is running, with the same version and settings as the "
-                "others.",
-            )
-            return OwnFindings([finding])
 
     async def _run_checks(self) -> OwnFindings:
         server, agent = self._server, self._agent()
@@ -189,6 +163,17 @@ async def _run(check: SelfCheck, agent: AgentFacade) -> list[Finding]:
         )
         for each in found
     ]
+
+
+def _unchecked(name: str, error: RegistryError) -> OwnFindings:
+    finding = Finding(
+        check=SERVERS,
+        severity="unknown",
+        node=name,
+        text=f"The server {name} is not checked: {_reason(error)}.",
+        remedy="Make sure that it is running, with the same version and settings as the others.",
+    )
+    return OwnFindings([finding])
 
 
 def _worst_first(found: Iterable[Finding]) -> list[Finding]:

@@ -6,7 +6,6 @@ Agents report the decisions of their own authorizer to any server.
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass
 from typing import Final
 
@@ -99,24 +98,18 @@ class UsageHandlers:
         return self.observer.usage.of(call.accessor)
 
     async def _gather_usage(self, call: GatherUsageCall) -> list[ServerUsage]:
-        names = self.members.server_names()
-        usage_call = UsageCall(call.accessor)
-
-        async def ask(server_id: str) -> ServerUsage:
+        answers = await self.peers.ask_each(
+            (each.id for each in self.consensus.configuration.servers),
+            UsageCall(call.accessor),
+            limit_s=SERVER_TIMEOUT_S,
+            token=call.token,
+            here=self._own_usage,
+        )
+        names, found = self.members.server_names(), []
+        for server_id, answer in answers.items():
             name = names.get(server_id, server_id)
-            try:
-                if server_id == self.consensus.server_id:
-                    return ServerUsage(name, await self._own_usage(usage_call))
-                async with asyncio.timeout(SERVER_TIMEOUT_S):
-                    address = self.peers.address_of(server_id)
-                    return ServerUsage(
-                        name, await self.peers.ask_at(address, usage_call, call.token)
-                    )
-            except (RegistryError, TimeoutError) as error:
-                return ServerUsage(name, error=str(error) or "it did not answer in time")
-
-        async with asyncio.TaskGroup() as group:
-            tasks = [
-                group.create_task(ask(each.id)) for each in self.consensus.configuration.servers
-            ]
-        return sorted((task.result() for task in tasks), key=lambda each: each.node)
+            if isinstance(answer, RegistryError):
+                found.append(ServerUsage(name, error=str(answer)))
+            else:
+                found.append(ServerUsage(name, answer))
+        return sorted(found, key=lambda each: each.node)

@@ -10,7 +10,6 @@ cause that call with a forged token, so only one call to each server is open at 
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import hmac
 import secrets
@@ -58,10 +57,10 @@ class ServerTokens:
 
     async def _ask(self, peer: str) -> None:
         try:
-            async with asyncio.timeout(ANSWER_TIMEOUT_S):
-                address = self._peers.address_of(peer)
-                self._digests[peer] = await self._peers.probe(address, ServerTokenCall())
-        except (RegistryError, TimeoutError) as error:
+            self._digests[peer] = await self._peers.ask(
+                peer, ServerTokenCall(), limit_s=ANSWER_TIMEOUT_S
+            )
+        except RegistryError as error:
             raise Unavailable("the server that this token names does not answer") from error
 
     async def answer(self, call: ServerTokenCall) -> bytes:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from registry.calls.cluster import PingAgentsCall
 from registry.errors import RegistryError
 from registry.rpc.server import RpcServer
-from registry.runtime.tasks import task_group
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.peers import Peers
 from registry.values.members import Member
@@ -34,19 +33,22 @@ class AgentPings:
         agents = [(member.name, member.address) for member in members]
         followers = self.consensus.followers().items()
         others = [peer for peer, view in followers if view.silence_ms < SERVER_TIMEOUT_S * 1000]
-        tasks = []
-        async with task_group() as group:
-            for start in range(0, len(agents), AGENTS_PER_CALL):
-                call = PingAgentsCall(agents[start : start + AGENTS_PER_CALL])
-                tasks.append(group.create_task(self.answer(call)))
-                tasks += [group.create_task(self._ask(peer, call)) for peer in others]
-        return dict(sorted(each for task in tasks for each in task.result()))  # True comes last
+        servers = [self.consensus.server_id, *others]
+        ask = partial(
+            self.peers.ask_each,
+            servers,
+            limit_s=SERVER_TIMEOUT_S,
+            token=self.token,
+            here=self.answer,
+        )
+        starts = range(0, len(agents), AGENTS_PER_CALL)
+        calls = (PingAgentsCall(agents[start : start + AGENTS_PER_CALL]) for start in starts)
+        results: list[tuple[str, bool]] = []
+        for answers in await asyncio.gather(*map(ask, calls)):
+            for answer in answers.values():
+                if not isinstance(answer, RegistryError):
+                    results += answer
+        return dict(sorted(results))  # True comes last
 
     async def answer(self, call: PingAgentsCall) -> list[tuple[str, bool]]:
         return await self.rpc.ping(set(call.agents), PING_TIMEOUT_S)
-
-    async def _ask(self, server_id: str, call: PingAgentsCall) -> list[tuple[str, bool]]:
-        with suppress(RegistryError, TimeoutError):
-            async with asyncio.timeout(SERVER_TIMEOUT_S):
-                return await self.peers.probe(self.peers.address_of(server_id), call, self.token)
-        return []

@@ -64,47 +64,33 @@ class ReadinessProbe:
         driver = self.consensus
         await self.admit(ReadOptions(mode="consistent"))
         voters = [each for each in voter_ids(driver.configuration) if only in (None, each)]
-        index = driver.commit_index
-        found = await asyncio.gather(*(self._ask(ReadinessCall(each, index)) for each in voters))
+        answers = await self.peers.ask_each(
+            voters, ReadinessCall(driver.commit_index), limit_s=ANSWER_S, here=self.own_readiness
+        )
         if not driver.is_leader:
             raise NotLeader(driver.leader_id)
-        return dict(zip(voters, found, strict=True))
+        return {each: self._readiness(each, answer) for each, answer in answers.items()}
 
-    async def _ask(self, call: ReadinessCall) -> Readiness:
-        if call.server_id == self.consensus.server_id:
-            return await self.own_readiness(call)
-        try:
-            async with asyncio.timeout(ANSWER_S):
-                found = await self.peers.ask_at(self.peers.address_of(call.server_id), call)
-        except (RegistryError, TimeoutError):
+    def _readiness(self, server_id: str, answer: Readiness | RegistryError) -> Readiness:
+        if isinstance(answer, RegistryError):
             return Readiness("does not answer")
-        if not found.error and self.has_just_returned(call.server_id):
+        is_other = server_id != self.consensus.server_id
+        if is_other and not answer.error and self.has_just_returned(server_id):
             return Readiness("has just returned, and is not stable yet")
-        return found
+        return answer
 
     async def own_readiness(self, call: ReadinessCall) -> Readiness:
         driver = self.consensus
-        if call.server_id != driver.server_id:
-            return Readiness("was replaced by another server at its address")
         others = [each for each in voter_ids(driver.configuration) if each != driver.server_id]
-        reached = await asyncio.gather(*(self._reaches(each) for each in others))
+        answers = await self.peers.ask_each(others, PeersCall(), limit_s=REACH_S)
         if driver.durable_position.index < call.index:
             await asyncio.sleep(STORE_S)
         if not log_status(driver).available:
             return Readiness(_NO_ENGINE)
         if driver.is_quarantined or driver.durable_position.index < call.index:
             return Readiness("has not caught up with the log")
-        return Readiness(
-            unreached=tuple(each for each, ok in zip(others, reached, strict=True) if not ok)
-        )
-
-    async def _reaches(self, server_id: str) -> bool:
-        address = self.peers.address_of(server_id)
-        try:
-            async with asyncio.timeout(REACH_S):
-                return (await self.peers.probe(address, PeersCall())).server_id == server_id
-        except (RegistryError, TimeoutError):
-            return False
+        unreached = (each for each in others if isinstance(answers[each], RegistryError))
+        return Readiness(unreached=tuple(unreached))
 
 
 def judge(

@@ -62,7 +62,6 @@ class DigestCall(Call[DigestAnswer], frozen=True, array_like=True):
     method = "raft.digest"
     authorize = needs("acl", "write")  # as for a dump: a digest confirms a guessed secret
 
-    server_id: str
     id: str
 
 
@@ -76,5 +75,4 @@ class FindingsCall(Call[Findings], frozen=True, array_like=True):
     method = "raft.findings"
     authorize = needs("acl", "write")
 
-    server_id: str
     source_id: str = ""

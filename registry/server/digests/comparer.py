@@ -7,7 +7,6 @@ import logging
 import secrets
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -190,9 +189,8 @@ class Comparer:
                 elif time.monotonic() - since_s > STALL_MAX_S:
                     return "is too busy to read its state"
         except Rejected as error:
-            is_older = "unknown RPC method" in str(error)
-            return "runs a version without digests" if is_older else f"refuses: {error}"
-        except (RegistryError, TimeoutError):
+            return f"refuses: {error}"
+        except RegistryError:
             return "does not answer"
         finally:
             run.rows.pop(server_id, None)
@@ -201,37 +199,29 @@ class Comparer:
     async def _ask_digest(self, server_id: str, mark_id: str) -> DigestAnswer:
         if server_id == self.consensus.server_id:
             return await self.local.answer(mark_id)
-        address, call = self.peers.address_of(server_id), DigestCall(server_id, mark_id)
-        async with asyncio.timeout(_DIGEST_S):
-            return await self.peers.probe(address, call, self.token)
+        call = DigestCall(mark_id)
+        return await self.peers.ask(server_id, call, limit_s=_DIGEST_S, token=self.token)
 
     # Between servers
 
     async def _answer_digest(self, call: DigestCall) -> DigestAnswer:
-        self._validate_addressee(call.server_id)
         return await self.local.answer(call.id)
 
     async def _answer_findings(self, call: FindingsCall) -> Findings:
-        self._validate_addressee(call.server_id)
         if call.source_id in self._other_ids():
-            await self._exchanges.queued(
-                call.source_id, partial(self._ask_findings, call.source_id)
-            )
+            fetch = partial(self._learn_from, [call.source_id], FindingsCall())
+            await self._exchanges.queued(call.source_id, fetch)
         return self._known
 
-    def _validate_addressee(self, server_id: str) -> None:
-        if server_id != self.consensus.server_id:
-            raise Rejected("another server has its address now")
-
     async def _exchange(self, source_id: str = "") -> None:
-        """Learn the findings of each server that answers in time (`FindingsCall`)."""
-        await asyncio.gather(*(self._ask_findings(each, source_id) for each in self._other_ids()))
+        await self._learn_from(self._other_ids(), FindingsCall(source_id))
 
-    async def _ask_findings(self, server_id: str, source_id: str = "") -> None:
-        address, call = self.peers.address_of(server_id), FindingsCall(server_id, source_id)
-        with suppress(RegistryError, TimeoutError):
-            async with asyncio.timeout(_EXCHANGE_S):
-                self._learn(await self.peers.ask_at(address, call, self.token))
+    async def _learn_from(self, server_ids: list[str], call: FindingsCall) -> None:
+        """Learn the findings of each server that answers in time."""
+        answers = await self.peers.ask_each(server_ids, call, limit_s=_EXCHANGE_S, token=self.token)
+        for answer in answers.values():
+            if not isinstance(answer, RegistryError):
+                self._learn(answer)
 
     def _learn(self, findings: Findings) -> None:
         """Merge findings with the known ones, store them, and log what is new."""

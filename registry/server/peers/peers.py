@@ -1,10 +1,14 @@
-"""Calls to one particular server of this datacenter."""
+"""Calls to particular servers of this datacenter: to one, or to several at once."""
 
 from __future__ import annotations
 
-from typing import TypeVar
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, TypeVar
 
 from registry.calls.base import Call, validate_receiver, with_token
+from registry.errors import RegistryError, TimedOut, Unreachable
+from registry.rpc.connection import Connection
 from registry.rpc.pool import Pool
 from registry.server.peers.addresses import AddressBook
 
@@ -14,19 +18,64 @@ T = TypeVar("T")
 class Peers:
     """Finds other servers by id, and asks them."""
 
-    def __init__(self, addresses: AddressBook, pool: Pool) -> None:
-        self._pool = pool
+    def __init__(self, own_id: str, addresses: AddressBook, pool: Pool) -> None:
+        self._own_id, self._pool = own_id, pool
         #: The current address of a server; the Raft configuration may not have it yet.
         self.address_of = addresses.address_of
         self.addresses_of = addresses.addresses_of
 
-    async def ask_at(self, address: str, call: Call[T], token: str = "") -> T:
-        """Return the answer of the server at an address."""
-        connection = await self._pool.connect(address)
-        validate_receiver(connection.peer, call.need)
-        return await call.send(with_token(connection, token))
+    async def ask_each(
+        self,
+        server_ids: Iterable[str],
+        call: Call[T],
+        *,
+        limit_s: float,
+        token: str = "",
+        here: Callable[[Any], Awaitable[T]] | None = None,
+    ) -> dict[str, T | RegistryError]:
+        """Ask these servers at once. Return the answer or the error of each, by id and in order.
 
-    async def probe(self, address: str, call: Call[T], token: str = "") -> T:
-        """Like `ask_at`, but dials at once: an earlier failure says nothing about the present."""
+        `here` is this server's own handler of the call. It runs without a token or a time limit.
+        """
+
+        async def answer_of(server_id: str) -> T | RegistryError:
+            try:
+                if here is not None and server_id == self._own_id:
+                    return await here(call)
+                return await self.ask(server_id, call, limit_s=limit_s, token=token)
+            except RegistryError as error:
+                return error
+
+        ids = list(server_ids)
+        return dict(zip(ids, await asyncio.gather(*map(answer_of, ids)), strict=True))
+
+    async def ask(self, server_id: str, call: Call[T], *, limit_s: float, token: str = "") -> T:
+        """Return the answer of another server. Raises `RegistryError`, also for the time limit.
+
+        It dials at once, because an earlier failure says nothing about the present. A server that
+        has taken over the address does not get the call.
+        """
+        address = self.address_of(server_id)
         self._pool.revive(address)
-        return await self.ask_at(address, call, token)
+        try:
+            async with asyncio.timeout(limit_s):
+                connection = await self._pool.connect(address)
+                if connection.peer.server_id != server_id:
+                    raise Unreachable(address, "another server has its address")
+                return await _send(connection, call, token)
+        except TimeoutError:
+            raise TimedOut(f"no answer within {limit_s:g} s") from None
+
+    async def ask_at(self, address: str, call: Call[T]) -> T:
+        """Return the answer of the server at an address, whichever id it has."""
+        return await _send(await self._pool.connect(address), call, "")
+
+    async def probe(self, address: str, call: Call[T]) -> T:
+        """Like `ask_at`, but dials at once."""
+        self._pool.revive(address)
+        return await self.ask_at(address, call)
+
+
+async def _send(connection: Connection, call: Call[T], token: str) -> T:
+    validate_receiver(connection.peer, call.need)
+    return await call.send(with_token(connection, token))

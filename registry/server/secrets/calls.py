@@ -41,7 +41,6 @@ class ServerKeys(msgspec.Struct, frozen=True, kw_only=True):
     voter: bool = False
     #: Why its keys are unknown.
     error: str = ""
-    is_too_old: bool = False
     #: The key of the next secret that it writes.
     encrypts: str = ""
     loaded: tuple[str, ...] = ()

@@ -1,7 +1,7 @@
 """Finds the secrets keys that a state or a snapshot needs.
 
-Each ciphertext has the fingerprint of its key, also one that version 1.0 wrote. So the answer is
-read from the rows. Rejected: counters in the state, because a large tree is deleted unread.
+Each ciphertext has the fingerprint of its key. So the answer is read from the rows.
+Rejected: counters in the state, because a large tree is deleted unread.
 """
 
 from __future__ import annotations

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
 from registry.calls.base import CallHandlers
-from registry.errors import RegistryError, ServerTooOld
+from registry.errors import RegistryError
 from registry.raft.membership import voter_ids
 from registry.runtime.log_limiter import LogLimiter
 from registry.server.consensus import ClusterConsensus
@@ -54,13 +54,13 @@ class KeyTrials:
         """
         if not (needed := await self.census.needed()):
             return True
-        found = await self._ask(server_id, TryKeysCall(needed))
+        (found,) = await self._ask([server_id], TryKeysCall(needed))
         if lacked := [key for key in needed if key.fingerprint in found.missing]:
-            asked = (self._ask(each, TryKeysCall(lacked)) for each in self._voter_ids())
-            voters = [v for v in await asyncio.gather(*asked) if v.is_too_old or not v.error]
+            answers = await self._ask(self._voter_ids(), TryKeysCall(lacked))
+            voters = [each for each in answers if not each.error]
             held = [key for key in lacked if any(key.fingerprint not in v.missing for v in voters)]
-            found = await self._ask(server_id, TryKeysCall(held, decides_vote=True))
-        if found.is_too_old or not (found.error or found.missing):
+            (found,) = await self._ask([server_id], TryKeysCall(held, decides_vote=True))
+        if not (found.error or found.missing):
             return True
         self._log_no_vote(server_id, found)
         return False
@@ -83,22 +83,22 @@ class KeyTrials:
         return KeyReport(needed, await self.ask_all(needed, TRIAL_S))
 
     async def ask_all(self, needed: list[NeededKey], limit_s: float) -> list[ServerKeys]:
-        servers, call = self.consensus.configuration.servers, TryKeysCall(needed)
-        return await asyncio.gather(*(self._ask(each.id, call, limit_s) for each in servers))
+        server_ids = [each.id for each in self.consensus.configuration.servers]
+        return await self._ask(server_ids, TryKeysCall(needed), limit_s)
 
     def _voter_ids(self) -> tuple[str, ...]:
         return voter_ids(self.consensus.configuration)
 
-    async def _ask(self, server_id: str, call: TryKeysCall, limit_s: float = TRIAL_S) -> ServerKeys:
-        try:
-            if server_id == self.consensus.server_id:
-                found = await self._try_keys(call)
-            else:
-                address = self.peers.address_of(server_id)
-                found = await asyncio.wait_for(self.peers.probe(address, call, self.token), limit_s)
-        except (RegistryError, TimeoutError) as error:
-            is_too_old = isinstance(error, ServerTooOld)
-            found = ServerKeys(error=str(error) or "it does not answer", is_too_old=is_too_old)
+    async def _ask(
+        self, server_ids: Iterable[str], call: TryKeysCall, limit_s: float = TRIAL_S
+    ) -> list[ServerKeys]:
+        answers = await self.peers.ask_each(
+            server_ids, call, limit_s=limit_s, token=self.token, here=self._try_keys
+        )
+        return [self._described(server_id, answer) for server_id, answer in answers.items()]
+
+    def _described(self, server_id: str, answer: ServerKeys | RegistryError) -> ServerKeys:
+        found = ServerKeys(error=str(answer)) if isinstance(answer, RegistryError) else answer
         node = self.consensus.name_of(server_id)
         return replace(found, id=server_id, node=node, voter=server_id in self._voter_ids())
 

@@ -147,8 +147,8 @@ async def test_weak_tokens_see_no_details_and_cause_no_run(
         for call in (
             AllFindingsCall(is_fresh=True),
             AllProfilesCall(),
-            OwnProfileCall(agent.agent.node.resources.node_id),
-            OwnFindingsCall(agent.agent.node.resources.node_id),
+            OwnProfileCall(),
+            OwnFindingsCall(),
         ):
             with pytest.raises(PermissionDenied):
                 await call.send(stranger)

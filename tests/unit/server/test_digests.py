@@ -277,7 +277,7 @@ async def test_a_caller_cannot_erase_a_difference() -> None:
         forged = judge(Findings(), Comparison(2**63, "forged"), answers)
         for content in (forged, "stranger", leader.id, victim.id):
             with suppress(RemoteProtocolError):
-                await leader.server.ask(FindingsCall.from_body(encode([leader.id, content])))
+                await leader.server.ask(FindingsCall.from_body(encode([content])))
         assert different(await leader.server.ask(ReportCall())) == {victim.id: ("kv",)}
 
 

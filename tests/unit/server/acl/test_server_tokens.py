@@ -22,10 +22,7 @@ class TwoServers:
         cluster: Any = self
         return ServerTokens(server_id, cluster, cluster)
 
-    def address_of(self, server_id: str) -> str:
-        return server_id
-
-    async def probe(self, address: str, call: ServerTokenCall) -> object:
+    async def ask(self, server_id: str, call: ServerTokenCall, *, limit_s: float) -> object:
         self.calls.append(call)
         return await self.follower.answer(call)
 

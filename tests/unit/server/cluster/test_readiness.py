@@ -122,12 +122,11 @@ async def test_a_server_reports_why_it_is_not_ready() -> None:
     async with cluster_of(1) as cluster:
         only = await cluster.leader()
 
-        async def error(server_id: str = only.id, index: int = 1) -> str:
-            return (await only.server.ask(ReadinessCall(server_id, index))).error
+        async def error(index: int = 1) -> str:
+            return (await only.server.ask(ReadinessCall(index))).error
 
         assert await error() == ""
         assert await error(index=1000) == "has not caught up with the log"
-        assert "another server" in await error("another-id")
         only.driver.engine_health.failed(EngineUnavailable("etcd", "refused"))
         assert await error() == "cannot use the log engine"
 
