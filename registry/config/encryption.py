@@ -46,7 +46,7 @@ def dials_only_tls(config: AgentConfig) -> bool:
 
 def requires_gossip_key(config: AgentConfig) -> bool:
     """Return whether callers of the server port need the gossip key."""
-    return config.encrypt_verify_rpc and config.encrypt_verify_incoming and has_gossip_key(config)
+    return config.encrypt_verify_incoming and has_gossip_key(config)
 
 
 def encrypts_gossip(config: AgentConfig) -> bool:
@@ -177,8 +177,6 @@ def encryption_warnings(config: AgentConfig) -> Iterator[str]:
             "another agent can pose as a server, and get the requests and tokens that this agent"
             " forwards; set ca_file and verify_server_hostname"
         )
-    if not config.encrypt_verify_rpc:
-        yield "encrypt_verify_rpc = false allows calls without the gossip key; use it to upgrade"
 
 
 def _server_certificate_warnings(config: AgentConfig) -> Iterator[str]:

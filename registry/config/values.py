@@ -748,8 +748,6 @@ class AgentConfig(Struct, frozen=True):
 
     # Keys that Consul does not have.
     dev_mode: Annotated[bool, NO_KEY] = False  # -dev
-    #: Calls between agents require the gossip key, if there is one.
-    encrypt_verify_rpc: Annotated[bool, RELOADS] = True
     #: The engine of a server's store. Default: "rocksdict", or "memory" with `-dev`.
     storage_engine: str = ""
     #: MiB for the read cache of the engine "rocksdict". Below 64, its write buffers shrink too.

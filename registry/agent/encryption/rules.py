@@ -38,8 +38,6 @@ def security_rules(config: AgentConfig) -> SecurityRules:
         tells_servers=tells_servers,
         accepting_applicants=accepting(verifies=False) if auto.allow_tls else None,
         has_gossip_key=has_key,
-        dials_only_with_key=has_key
-        and config.encrypt_verify_rpc
-        and config.encrypt_verify_outgoing,
+        dials_only_with_key=has_key and config.encrypt_verify_outgoing,
         accepts_only_with_key=requires_gossip_key(config),
     )

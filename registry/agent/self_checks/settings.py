@@ -26,7 +26,6 @@ _SHOWN = (
     "auto_encrypt.allow_tls",
     "encrypt_verify_incoming",
     "encrypt_verify_outgoing",
-    "encrypt_verify_rpc",
     "primary_datacenter",
     "secrets.key_service",
     "tls.internal_rpc.verify_incoming",

@@ -164,7 +164,7 @@ class AcceptingChannel(Channel):
             self._keyed = KeyLayer(Side.ACCEPTOR, self._keys())
         elif self._security.rules.accepts_only_with_key:
             raise RemoteProtocolError(
-                "it does not prove the gossip key; set encrypt_verify_rpc = false until all"
+                "it does not prove the gossip key; set encrypt_verify_incoming = false until all"
                 " agents have one"
             )
         return data if self._keyed is None else data[1:]

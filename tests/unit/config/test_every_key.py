@@ -158,7 +158,7 @@ SHOWN_BY = {
         "ca_file ca_path verify_outgoing verify_server_hostname"
     ),
     "unit/agent/encryption/test_rules.py::test_both_sides_need_the_gossip_key": (
-        "encrypt encrypt_verify_incoming encrypt_verify_outgoing encrypt_verify_rpc"
+        "encrypt encrypt_verify_incoming encrypt_verify_outgoing"
     ),
     "unit/agent/encryption/test_rules.py::test_the_limits_of_the_server_port": (
         "limits.rpc_handshake_timeout limits.rpc_max_conns_per_client"

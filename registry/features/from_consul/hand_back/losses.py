@@ -24,7 +24,6 @@ OWN_KEYS = (
     "acl.tokens.plugins",
     "audit.filter",
     "auto_reload_config_coalesce_interval",
-    "encrypt_verify_rpc",
     "external_check_cidrs",
     "feature_level_max",
     "http_config.allowed_hosts",

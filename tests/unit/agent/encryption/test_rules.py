@@ -114,7 +114,6 @@ async def test_both_sides_need_the_gossip_key(authority: FileAuthority) -> None:
     for key, side in (("encrypt_verify_outgoing", 1), ("encrypt_verify_incoming", -1)):
         assert await outcome(*[ENCRYPT | {key: False}, {}][::side]) == "plain"
         assert await outcome(*[{}, ENCRYPT | {key: False}][::side]) != "plain"
-    assert await outcome({}, ENCRYPT | {"encrypt_verify_rpc": False}) == "plain"
 
 
 async def test_an_unauthenticated_caller_is_not_read_and_gets_no_byte(
@@ -142,7 +141,6 @@ async def test_agents_one_step_of_a_migration_apart_reach_each_other(
         [{}, files, files | VERIFY],
         [ENCRYPT, ENCRYPT | files, ENCRYPT | files | VERIFY],
         [{}, sending | {"encrypt_verify_outgoing": False}, sending, ENCRYPT],
-        [{}, ENCRYPT | {"encrypt_verify_rpc": False}, ENCRYPT],
     ]
     for steps in migrations:
         for before, after in itertools.pairwise(steps):
@@ -154,7 +152,7 @@ async def test_agents_one_step_of_a_migration_apart_reach_each_other(
 async def test_a_connection_ends_when_its_proof_is_outdated(
     change: str, authority: FileAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    keys = authority.issue() | VERIFY | ENCRYPT | {"server": True, "encrypt_verify_rpc": False}
+    keys = authority.issue() | VERIFY | ENCRYPT | {"server": True, "encrypt_verify_incoming": False}
     dialler = security_of(authority.issue() if change == "key required" else keys)
     async with listening(keys) as (server, port):
         connection = await dial(f"127.0.0.1:{port}", HELLO, security=dialler)
@@ -167,7 +165,7 @@ async def test_a_connection_ends_when_its_proof_is_outdated(
         if change == "key removed":
             security.lan_keys = lambda: [OTHER_KEY]
         elif change == "key required":
-            security.rules = security_of(keys | {"encrypt_verify_rpc": True}).rules
+            security.rules = security_of(keys | {"encrypt_verify_incoming": True}).rules
         elif change == "authority":
             security.rules = security_of(keys | FileAuthority(tmp_path / "new").issue()).rules
         else:
