@@ -44,7 +44,6 @@ services:
     ports: ["8500:8500", "8600:8600/tcp", "8600:8600/udp"]
     volumes: ["node4:/consul/data"]
 
-# Earlier images mounted these volumes at /data; their content can be used unchanged.
 volumes:
   node1:
   node2:

@@ -22,7 +22,7 @@ _PATH = "/v1/appconfig/shop?profile=prod&instance=shop&report=false"
 _KEYS = "/v1/kv/_appconfig/shop/prod/-/keys/?recurse"
 _HEADER = b"x-registry-release"
 
-#: A key in the layout of 1.0. No configuration may have it.
+#: An ordinary key below `config/`. No configuration may have it.
 _BY_HAND = "config/shop/default/hand"
 
 

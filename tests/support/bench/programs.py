@@ -35,9 +35,11 @@ class Program:
     arguments: tuple[str, ...] = ()  # further flags of its agents
 
     def version(self) -> str:
-        """Return a text such as "Consul v1.7.3" or "registry 1.0.0". Raises MissingProgram."""
+        """Return a text such as "Consul v1.7.3" or "registry 0.9.0". Raises MissingProgram."""
         text = _output([*self.command, "version"], "VS must be Consul's command")
-        words = text.replace("registry v", "registry-").split()  # as 1.0 names its revision
+        words = text.replace(
+            "registry v", "registry-"
+        ).split()  # as in the revision of `consul version`
         ours = [word for word in words if word.startswith("registry-")]
         return ours[0].replace("-", " ", 1) if ours else " ".join(words[:2])
 

@@ -678,5 +678,5 @@ async def test_https_without_a_certificate_rejects_only_handshakes() -> None:
 
 
 def test_engines_are_tested_with_the_longest_key_and_value() -> None:
-    assert URL.maximum < storage.KEY_BYTES_MAX  # earlier versions accepted longer keys
+    assert URL.maximum < storage.KEY_BYTES_MAX
     assert LimitsConfig().kv_max_value_size == storage.VALUE_BYTES_MAX

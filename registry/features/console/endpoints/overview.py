@@ -242,7 +242,7 @@ async def cluster_history(request: ApiRequest) -> list[SampleObject]:
 def _server(server: ServerHealth, report: AutopilotReport, build: str) -> ServerObject:
     committed = min(server.last_index, report.commit_index)
     lag = max(0, report.commit_index - server.last_index)
-    # The tag is `1.8.4:registry-1.0.0`. It is missing while gossip does not list the server.
+    # The tag is `1.8.4:registry-0.9.0`. It is missing while gossip does not list the server.
     version = build.partition(":")[2].replace("-", " ", 1) or server.version
     # Servers apply committed entries at once.
     return ServerObject.of(

@@ -34,7 +34,7 @@ def release(clients: int) -> Row:
             expect="setting",
             times=len(_SETTINGS) - 1,
             drain=30,
-            **(_releases(side) if _has_releases(side) else _keys()),
+            **(_releases() if _has_releases(side) else _keys()),
         )
 
     def prepare(side: Side) -> None:
@@ -42,7 +42,7 @@ def release(clients: int) -> Row:
         side.back.put("/v1/acl/token", {"SecretID": _TOKEN, "Policies": [{"Name": "web"}]})
         if _has_releases(side):
             _register(side, clients)
-        first = _releases(side) if _has_releases(side) else _keys()
+        first = _releases() if _has_releases(side) else _keys()
         content = first["body"].replace("REV", "none").encode()
         poll("the first configuration", lambda: side.back.put(first["writepath"], content))
 
@@ -57,7 +57,7 @@ def values(count: int) -> Row:
         settings = {f"setting{n}": f"{mark} is value {n}" for n in range(count)}
         if _has_releases(side):
             write, read, shown = "/v1/release/apply", "/v1/appconfig/large", mark
-            bodies = [_release_body(side, "large", settings)]
+            bodies = [_release_body("large", settings)]
         else:
             write, read, shown = "/v1/txn", "/v1/kv/config/large/?recurse", _encoded(mark)
             sets = _sets("large", {name: _encoded(text) for name, text in settings.items()})
@@ -74,14 +74,7 @@ def values(count: int) -> Row:
     return Row(measure, measure)
 
 
-def _takes_files(side: Side) -> bool:
-    """The peer may be version 1.0, which takes values."""
-    return b"X-Registry-Digest" in side.back.get_bytes("/v1/openapi.json")
-
-
-def _release_body(side: Side, app: str, settings: dict[str, str]) -> str:
-    if not _takes_files(side):
-        return json.dumps({"Applications": {app: {"Default": settings}}})
+def _release_body(app: str, settings: dict[str, str]) -> str:
     text = "".join(f"{name}: {value}\n" for name, value in settings.items())
     return json.dumps({"Files": {f"{app}/default.yaml": text}, "Now": True})
 
@@ -98,12 +91,12 @@ def _register(side: Side, count: int) -> None:
     poll("the instances", lambda: len(side.back.get(path)) == count, 300, pause_s=2)
 
 
-def _releases(side: Side) -> Job:
+def _releases() -> Job:
     return {
-        "path": "/v1/appconfig/web?instance=i-<<i>>" + "&report=false" * _takes_files(side),
+        "path": "/v1/appconfig/web?instance=i-<<i>>&report=false",
         "report": "/v1/appconfig/web/running",
         "writepath": "/v1/release/apply",
-        "body": _release_body(side, "web", _SETTINGS),
+        "body": _release_body("web", _SETTINGS),
     }
 
 

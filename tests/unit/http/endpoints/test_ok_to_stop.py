@@ -93,7 +93,7 @@ async def test_min_quorum_follows_bootstrap_expect_until_it_is_set(tmp_path: Pat
         assert await after(None) == (3, True)
         assert await after({"MinQuorum": 0}) == (0, False)
         assert await after({"MinQuorum": 2}) == (2, False)
-        assert await after({"MaxTrailingLogs": 9}) == (3, True)  # as earlier versions stored it
+        assert await after({"MaxTrailingLogs": 9}) == (3, True)  # without `MinQuorum`
 
 
 async def test_a_min_quorum_of_0_in_a_file_wins(tmp_path: Path) -> None:
