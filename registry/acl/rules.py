@@ -61,8 +61,6 @@ def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[A
     for spelling, value in read_document(text).items():
         word = spelling.lower()
         resource = word.removesuffix("_prefix")
-        if word in OPERATOR_PARTS and str(value).lower() not in _USUAL_LEVELS:
-            continue  # a snapshot of 0.x may have any value; see `operator_parts_error`
         if word in UNNAMED and value != "":
             rules.append(AclRule(word, "", False, _level(value, word, word), policy))
         elif resource in NAMED:
@@ -89,16 +87,6 @@ def rules_error(text: str, policy: str = "") -> str | None:
         parse_rules(text, policy, legacy=False)  # as in the first use, which then finds it cached
     except InvalidRules as error:
         return str(error)
-    return None
-
-
-def operator_parts_error(text: str) -> str | None:
-    """The error in the levels of `OPERATOR_PARTS`, or None. `rules_error` must accept the text."""
-    if any(word in text.lower() for word in OPERATOR_PARTS):
-        for spelling, value in read_document(text).items():
-            word = spelling.lower()
-            if word in OPERATOR_PARTS and str(value).lower() not in ("", *_USUAL_LEVELS):
-                return f"Invalid {word} policy: {quote(str(value))}"
     return None
 
 

@@ -39,7 +39,7 @@ from registry.agent.encryption.fingerprints import LoadedFiles
 from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.coordinates import CoordinateSync
-from registry.agent.gossip.events import NEW_LEADER, PREFIX, GossipEvents, concerns
+from registry.agent.gossip.events import PREFIX, GossipEvents, concerns
 from registry.agent.identity import node_id, server_id
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.sourced import SourcedServices
@@ -371,11 +371,8 @@ class AgentParts:
     # Events that concern several parts
 
     def _user_event(self, event: UserEvent) -> None:
-        name, payload = event.name, event.payload
-        if name == NEW_LEADER:
-            self._reports.leader_announced()
-        elif name.startswith(PREFIX):
-            self._events.receive_gossip(name, payload)
+        if event.name.startswith(PREFIX):
+            self._events.receive_gossip(event.name, event.payload)
 
     def _tell_fingerprints(self, query: QueryEvent) -> None:
         encrypt = self.reloader.loaded.config.encrypt

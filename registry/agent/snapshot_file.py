@@ -28,7 +28,7 @@ import msgspec
 from registry.agent.protocols import Backend
 from registry.calls.cluster import FactsCall
 from registry.calls.dumps import DumpCall
-from registry.errors import Corrupt, ServerTooOld
+from registry.errors import Corrupt
 from registry.plugin_api import SnapshotInfo
 from registry.runtime.background import Throttle, close_in_thread, file_in_background
 from registry.runtime.tar_files import TAR_ERRORS, open_tar
@@ -75,13 +75,10 @@ class Content:
 
 
 async def keys_error(backend: Backend, needed: list[NeededKey]) -> str:
-    """Why a voter could not decrypt a snapshot's secrets, or "". Servers of 1.0 cannot be asked."""
+    """Why a voter could not decrypt a snapshot's secrets, or ""."""
     if not needed:
         return ""
-    try:
-        report = await backend.ask(KeyReportCall(of_snapshot=needed))
-    except ServerTooOld:
-        return ""
+    report = await backend.ask(KeyReportCall(of_snapshot=needed))
     return "; ".join(report.gaps())
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from registry.errors import ServerTooOld
 from registry.http import subjects
 from registry.http.api import ApiRequest
 from registry.http.reads import ask
@@ -16,10 +15,7 @@ async def read_hints(request: ApiRequest, failures: Sequence[Failure]) -> dict[F
     """The hints for the first failures, except those at keys that `block_endpoints` covers."""
     if not (asked := tuple(each for each in failures[:FAILURES_MAX] if each.time_ms)):
         return {}
-    try:
-        hints = (await ask(request, FindHints(failures=asked), at_once=True)).value
-    except ServerTooOld:
-        return {}
+    hints = (await ask(request, FindHints(failures=asked), at_once=True)).value
     paths = request.subjects
     return {
         failure: hint

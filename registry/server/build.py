@@ -99,7 +99,7 @@ from registry.server.writing.retries import retry_step
 from registry.server.writing.steps import WriteStep, WriteSteps, preparation
 from registry.server.writing.validation import Validation
 from registry.state.backup.restore import SwitchState
-from registry.state.base import Command, Refused
+from registry.state.base import Command
 from registry.state.catalog.records import get_node_by_id
 from registry.state.cluster import cluster_identity
 from registry.state.kv import KeyCommand
@@ -165,11 +165,10 @@ def build_server(
         **{kind: partial(answer, state) for kind, answer in (calls or {}).items()},
     }
     sessions = SessionExpiry(core.driver, machine, core.proposer, host.recorder)
-    steps, validation = _write_steps(core, access, parts, extensions, sessions)
+    steps = _write_steps(core, access, parts, extensions, sessions)
     write_router = WriteRouter(
         WriteSteps(core.driver, steps, core.proposer.finish),
         core.forwarding,
-        partial(_refusal_for_1_0, core, validation),
         machine,
     )
     read_router = ReadRouter(access.local_reads, core.forwarding, core.driver, core.count_query)
@@ -271,7 +270,7 @@ def _write_steps(
     parts: ServerParts,
     extensions: Sequence[ServerExtension],
     sessions: SessionExpiry,
-) -> tuple[list[WriteStep], Validation]:
+) -> list[WriteStep]:
     """The steps of a client's write on the leader, in their order. `Proposer.finish` follows.
 
     No plugin or feature sees a write before it is authorized. All that judges or makes a value
@@ -303,14 +302,7 @@ def _write_steps(
         *preparations,
         *access.encryption,
         WriteStep("renew in memory", (SessionRenew,), sessions.renew),
-    ], validation
-
-
-async def _refusal_for_1_0(core: _Core, validation: Validation, command: Command) -> Refused | None:
-    """With access control, a leader of 1.0 validates, and only it can check the token before."""
-    if core.settings.acl or not core.plugins.validators:
-        return None
-    return await validation.refusal_for_1_0(command)
+    ]
 
 
 class _Core:
@@ -328,11 +320,7 @@ class _Core:
         self.settings, self.machine, self.host, self.caches = settings, machine, host, caches
         facts, hold_s, recorder = settings.facts, settings.hold_timeout_s, host.recorder
         self.network = network = ServerNetwork(
-            settings.network,
-            recorder,
-            self._find_protocol,
-            self._stored_name,
-            lambda: state_level(machine.reader),
+            settings.network, recorder, self._find_protocol, self._stored_name
         )
         self.driver = driver = _consensus(settings, store, machine, host, network, rng)
         network.enter_cluster(cluster_identity(machine.reader).id)

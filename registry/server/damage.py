@@ -1,7 +1,7 @@
 """Finds out whether a damaged row of the state is the reason why a server stops.
 
-Rows are decoded in many places, and a command that meets a damaged one must fail as in version 1.0.
-So the decoders raise their own errors, and the state is examined only when one stops the server.
+Rows are decoded in many places, and the decoders raise their own errors. So the state is examined
+only when such an error stops the server.
 """
 
 from __future__ import annotations

@@ -27,7 +27,6 @@ from registry.state.base import (
     Query,
     ReadOptions,
     ReadResult,
-    Refused,
 )
 from registry.state.freeze import FREEZE_TOPIC, FROZEN, Freeze
 from registry.state.limits import (
@@ -55,8 +54,6 @@ class LocalCalls(Protocol):
 class WriteRouter:
     here: WriteSteps
     forwarding: Forwarding
-    #: The check that a leader of 1.0 leaves to the server that receives a write.
-    refusal_for_1_0: Callable[[Command], Awaitable[Refused | None]]
     machine: StateMachine
 
     async def write(self, command: Command, token: str = "") -> Any:
@@ -87,7 +84,6 @@ class WriteRouter:
             CommandCall(command=command),
             lambda: self.here.write(command, token),
             token=token,
-            refusal_for_1_0=partial(self.refusal_for_1_0, command),
         )
 
     async def _hold_while_frozen(self, before: Freeze) -> None:

@@ -155,7 +155,6 @@ class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     client: str = ""  # the IP address of the HTTP client
     reason: str = ""  # the reason that the client gave
     identity: str = ""  # "plugin:NAME" for the write of a plugin
-    roles: tuple[str, ...] = ()  # unused; 1.0 may have stored some
     accessor: str = ""  # of the token; the leader sets it, whatever the sender has put here
     is_dry_run: bool = False  # the leader checks the command and returns `WOULD_SUCCEED`
     agent: str = ""  # the name of the node, if its agent syncs its own services and checks
@@ -208,7 +207,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     #: False for a command that a rate limit must never hold back, such as a step of a restore.
     is_rate_limited: ClassVar[bool] = True
     #: Whether `registry.state.limits` applies. False for a command that only names what is stored,
-    #: which may have any size in a snapshot of 0.x.
+    #: which may have any size in a snapshot of Consul.
     has_size_limits: ClassVar[bool] = True
     #: Whether a client may ask for a dry run (`WriteOrigin.is_dry_run`).
     has_dry_run: ClassVar[bool] = False

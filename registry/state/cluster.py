@@ -50,7 +50,7 @@ def cluster_identity(reader: Reader) -> ClusterIdentity:
 def restored_identity(before: ClusterIdentity, backup: ClusterIdentity) -> ClusterIdentity:
     """The identity of a cluster after it has restored a backup."""
     if not backup.origin:
-        return before  # a snapshot of 0.x may have no identity
+        return before  # a snapshot of Consul has no identity
     former = backup.restored_from if backup.id == before.id else backup.id
     return replace(backup, id=before.id, restored_from=former)
 

@@ -22,7 +22,7 @@ _ZoneOffset = Annotated[int, Bound(ge=-86_399, le=86_399)]
 _RestNs = Annotated[int, Bound(ge=0, le=999_999)]
 
 #: Fields that only a snapshot of Consul sets, so that the API shows its records as Consul did. The
-#: hash is shown until the record is changed. They decide nothing, and older versions drop them.
+#: hash is shown until the record is changed. They decide nothing.
 DISPLAY_FIELDS: Final = ("consul_hash", "time_details")
 
 

@@ -82,7 +82,7 @@ class Symptom(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ExaminedService(ServiceState, frozen=True):
-    """Servers of version 1.0 send no symptoms."""
+    """The state of a service, with the symptoms of its failing instances."""
 
     symptoms: Annotated[list[Symptom], Since(4)] = msgspec.field(default_factory=list)
 

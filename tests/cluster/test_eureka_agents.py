@@ -1,4 +1,4 @@
-"""Eureka's API on two client agents, and beside a server that is too old for leases."""
+"""Eureka's API on two client agents."""
 
 from __future__ import annotations
 
@@ -113,29 +113,3 @@ def test_a_list_without_a_view_outlasts_the_servers(tmp_path: Path, stack: ExitS
     assert (listed(root), listed(revoked["SecretID"])) == (20, 0)
     assert int(send(agent, "GET", f"apps/shop?token={root}").headers["Age"]) > 0
     assert "too large for a view" in agent.log_tail(1 << 20)
-
-
-def test_instances_become_leases_when_the_servers_can(tmp_path: Path, stack: ExitStack) -> None:
-    def has_moved() -> bool:
-        with suppress(httpx.HTTPStatusError):
-            send(agent, "PUT", "apps/shop/a")
-        rows = server.client.get("/v1/catalog/service/shop").json()
-        return [(it["ServiceID"], it["ServiceMeta"].get("a.b")) for it in rows] == [("a", "c")]
-
-    server = AgentProcess(tmp_path / "server")
-    held = server.write_config("20-level.json", {"feature_level_max": 3})
-    stack.enter_context(server)
-    agent = stack.enter_context(client_of(server, "x"))
-    for name in "ab":
-        register(agent, "shop", name)
-    send(agent, "PUT", f"apps/shop/a/status?value={OUT}")
-    register(agent, "shop", "a")
-    send(agent, "PUT", "apps/shop/a")
-    send(agent, "DELETE", "apps/shop/b")
-    wait_until(lambda: statuses(agent) == {"a": OUT}, "the instance on its agent")
-
-    server.kill()
-    held.unlink()
-    server.start()
-    wait_until(has_moved, "a lease in place of the agent's service", seconds=90)
-    assert [each["Drained"] for each in server.client.get("/v1/overrides").json()] == [True]

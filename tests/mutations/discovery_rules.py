@@ -196,7 +196,7 @@ DISCOVERY_RULES = {
     "lost-index": Rule(
         "a watch sleeps on the index of a state that is lost",
         [(Reads.read, "self._resets_indexes()", "False")],
-        f"{_INDEXES}::test_beside_an_old_server_too_high_an_index_is_answered_for_hours",
+        f"{_INDEXES}::test_a_follower_that_was_down_learns_that_indexes_have_fallen",
     ),
     "lost-cached-index": Rule(
         "a cached watch sleeps on the index of a lost state at an agent that has restarted",
@@ -329,11 +329,6 @@ DISCOVERY_RULES = {
         "a follower that restarts after a loss ends its warm-up before the leader",
         [(WarmUp._warm_up, "warm.has_loss", "False")],
         with_fault("emptied_in_restart"),
-    ),
-    "late-reset": Rule(
-        "a watch sleeps on the index of a lost state at an agent that was down for long",
-        [(WarmUp._resets_s, "REBUILT_RESET_S", "RESET_S")],
-        f"{_INDEXES}::test_beside_an_old_server_too_high_an_index_is_answered_for_hours",
     ),
     "token-waits-once": Rule(
         "each request of a known token waits for absent servers",

@@ -3,7 +3,7 @@
 from typing import Any
 
 from mutations.rule import Rule
-from registry.server.build import _refusal_for_1_0, _write_steps
+from registry.server.build import _write_steps
 from registry.server.writing.missing import refusing_steps
 from registry.server.writing.retries import _retry
 from registry.server.writing.validation import Validation
@@ -52,10 +52,5 @@ WRITE_RULES = {
         "a leader without the feature appconfig proposes a release that it has not prepared",
         [(refusing_steps, "need.name not in names", "False")],
         "features/appconfig/test_disabled_leader.py::test_what_the_leader_must_prepare_is_refused",
-    ),
-    "former-leader": Rule(
-        "a leader of 1.0 does not validate what a newer server forwards",
-        [(_refusal_for_1_0, "not core.plugins.validators", "True")],
-        "server/writing/test_on_the_leader.py::test_the_receiving_server_validates_for_a_leader_of_1_0",
     ),
 }

@@ -129,7 +129,7 @@ class Source(Generic[T]):
                 logger.warning("the configuration of %s on disk %s", self.wanted.app, error)
         return None
 
-    async def report(self, instance: str, status: Status, *, is_repeated: bool = False) -> None:
+    async def report(self, instance: str, status: Status) -> None:
         """Tell the agent what an instance runs. Raises `Unavailable` and `Refused`."""
         if instance:
             profiles = [name for each in self.wanted.profiles for name in each.split(",") if name]
@@ -137,7 +137,6 @@ class Source(Generic[T]):
             body |= {"Profiles": profiles, "Digest": status.digest}
             body |= {"Rejected": status.rejected} if status.rejected else {}
             body |= {} if self._follows else {"Follows": False}
-            body |= {"Repeated": True} if is_repeated else {}
             await self.connection.send("PUT", f"{self.path}/running", body=body)
 
 
@@ -239,9 +238,9 @@ class Follower(Generic[T]):
             with suppress(RegistryError, TimeoutError):
                 await asyncio.wait_for(self._send(instance, status), LAST_REPORT_S)
 
-    async def _send(self, instance: str, status: Status, *, is_repeated: bool = False) -> None:
+    async def _send(self, instance: str, status: Status) -> None:
         async with self._sending:
-            await self._source.report(instance, status, is_repeated=is_repeated)
+            await self._source.report(instance, status)
 
     def _start(self, watch: Watch, instance: str) -> list[asyncio.Task[None]]:
         return [self._tasks.start(self._follow(watch)), self._tasks.start(self._report(instance))]
@@ -287,7 +286,7 @@ class Follower(Generic[T]):
                         await self._reportable.replaced()
                 if reported and self._reportable.value is reported:
                     with suppress(RegistryError):
-                        await self._send(instance, reported, is_repeated=True)
+                        await self._send(instance, reported)
 
     async def _deliver(self, instance: str, outage: Outage) -> Status | None:
         """Report the newest status, with retries, and return it."""

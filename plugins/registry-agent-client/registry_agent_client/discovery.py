@@ -96,7 +96,7 @@ class _Row(msgspec.Struct, rename="pascal"):
 
 
 def _instances_of(response: httpx.Response) -> tuple[Instance, ...]:
-    """An agent of version 1.0 ignores `?prefer`, so it also lists instances that get no traffic."""
+    """An agent of Consul ignores `?prefer`, so it also lists instances that get no traffic."""
     return tuple(
         each
         for each in (row.instance() for row in decode(response, list[_Row]) if row.has_weight)

@@ -32,7 +32,7 @@ HEARTBEATS_PER_TTL = 3
 #: A rollout waits for a heartbeat, however long the TTL is.
 HEARTBEAT_S_MAX = 30.0
 
-#: Without servers, an agent of 1.0 applies a write at once, but may answer only after the TTL.
+#: Without servers, an agent of Consul applies a write at once, but may answer only after the TTL.
 #: So the client waits for one interval of heartbeats, but at least this long.
 WRITE_S_MIN = 1.0
 

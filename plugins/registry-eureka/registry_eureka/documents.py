@@ -12,7 +12,7 @@ from registry.values.leases import LAPSED, lease_check_id, lease_node
 from registry.values.overrides import adjustment_of
 from registry.values.traffic import locality_of
 
-from . import drains, local
+from . import drains
 from .instances import PREFIX, RENEWAL_S, DataCenter, Instance, Port, Registration, from_catalog
 
 Document = dict[str, Any]
@@ -31,11 +31,8 @@ def registration_of(row: InstanceHealth) -> Registration:
     service = row.service
     if is_leased(row):
         notes = (it.notes for it in row.checks if it.check_id == lease_check_id(service.id))
-        found = from_catalog(service, next(notes, ""))
-    else:
-        found = local.from_catalog(service, row.node.address)
-    if found:
-        return found
+        if found := from_catalog(service, next(notes, "")):
+            return found
     meta, address = service.meta or {}, service.address or row.node.address
     is_secure = meta.get("secure") == "true"
     instance = Instance(
@@ -85,9 +82,7 @@ def document(row: InstanceHealth) -> Document | None:
 
 def _has_lapsed(row: InstanceHealth) -> bool:
     failing = {each.check_id: each.output for each in row.checks if each.status == CRITICAL}
-    if is_leased(row):
-        return failing.get(lease_check_id(row.service.id)) == LAPSED
-    return local.check_id(row.service.id) in failing
+    return is_leased(row) and failing.get(lease_check_id(row.service.id)) == LAPSED
 
 
 def _statuses(row: InstanceHealth, instance: Instance) -> tuple[str, str]:

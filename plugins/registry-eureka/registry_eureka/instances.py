@@ -123,8 +123,6 @@ class Registration(_Record, frozen=True):
         is_same = (new.ip_addr, new.usual_port) == (old.ip_addr, old.usual_port)
         if is_same and 0 < new.last_dirty_timestamp < old.last_dirty_timestamp:
             return self  # a later request has overtaken this one
-        if old.overridden_status != "UNKNOWN":
-            new = replace(new, overridden_status=old.overridden_status)
         kept = {key for key, value in self.edited.items() if new.metadata.get(key) == value}
         edits = {key: value for key, value in old.metadata.items() if key in kept}
         return replace(self, instance=new, edited={}).with_metadata(edits)

@@ -67,8 +67,7 @@ class Listing:
     def update(self, rows: Sequence[InstanceHealth], now_s: float) -> Iterator[None]:
         """Take the present rows. The caller may pause at each step; the last one changes all."""
         shown = {}
-        # Beside 1.0, a client can be registered twice. The later registration counts.
-        for at, row in enumerate(sorted(rows, key=lambda each: each.service.modify_index), 1):
+        for at, row in enumerate(rows, 1):
             if at % _ROWS_PER_STEP == 0:
                 yield
             place = row.node.node, row.service.id

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from contextlib import suppress
 from math import inf
 from typing import Any
 
@@ -15,11 +14,11 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from registry.errors import PermissionDenied, Rejected, ServerTooOld, Unavailable
+from registry.errors import PermissionDenied, Rejected, Unavailable
 from registry.plugin_api import Api
 from registry.values.overrides import Target
 
-from . import drains, formats, local
+from . import drains, formats
 from .documents import is_leased, registration_of
 from .instances import Registration, Status, from_catalog, read_instance, to_catalog, weights_of
 from .settings import SERVERS, Settings
@@ -43,11 +42,10 @@ async def register(request: Request) -> Response:
     if "/" in instance.id or instance.id in (".", "..") or not instance.id.isprintable():
         raise HTTPException(400, f"The id {instance.id!r} cannot be one segment of a URL path")
     instance = replace(instance, instance_id=instance.id)
-    old = await _local(api, app, instance.id) or await _leased(api, app, instance.id)
+    old = await _leased(api, app, instance.id)
     new = old.followed_by(instance) if old else Registration(instance)
     if old is None:  # in Eureka, the end of a lease is a cancellation
-        with suppress(ServerTooOld):
-            await drains.end_own(api, Target(service=app, service_id=instance.id))
+        await drains.end_own(api, Target(service=app, service_id=instance.id))
     await _store(api, app, new, old)
     _warn_of_weight(request, app, new, old)
     if old is None and not _FIT_FOR_DNS.fullmatch(app):
@@ -57,13 +55,9 @@ async def register(request: Request) -> Response:
 
 async def renew(request: Request) -> Response:
     """A 404 makes the client register again, and a 503 makes it try its next agent."""
-    api, app, instance_id = _api(request), _app(request), request.path_params["id"]
+    app, instance_id = _app(request), request.path_params["id"]
     changed_ms = _parameter(request, "lastDirtyTimestamp", int, "0")
-    if found := await _local(api, app, instance_id):
-        await api.agent.update_ttl(local.check_id(local.service_id(app, instance_id)), "passing")
-        with suppress(ServerTooOld, Unavailable):
-            await _store_leased(api, app, found)
-    elif (found := await _renewed(request, app, instance_id)) is None:
+    if (found := await _renewed(request, app, instance_id)) is None:
         raise HTTPException(404, _UNKNOWN)
     known_ms = found.instance.last_dirty_timestamp or inf
     # Java's client can register its old status with its new timestamp (Netflix/eureka#1174).
@@ -78,8 +72,6 @@ async def _renewed(request: Request, app: str, instance_id: str) -> Registration
     try:
         async with asyncio.timeout(_OUTAGE_WAIT_S if listings.is_outage else None):
             lease = await _api(request).leases.renew(app, instance_id)
-    except ServerTooOld:
-        return None
     except (Unavailable, TimeoutError) as error:
         raise HTTPException(503, "No server has confirmed the heartbeat") from error
     listings.is_outage = False
@@ -88,12 +80,9 @@ async def _renewed(request: Request, app: str, instance_id: str) -> Registration
 
 async def cancel(request: Request) -> Response:
     api, app, instance_id = _api(request), _app(request), request.path_params["id"]
-    if was_known := bool(await _local(api, app, instance_id)):
-        await api.agent.deregister(local.service_id(app, instance_id))
-    with suppress(ServerTooOld):
-        was_known |= await api.leases.deregister(app, instance_id)
-        # Scripts for Eureka take an instance out of service, restart it, and expect it back.
-        await drains.end_own(api, Target(service=app, service_id=instance_id))
+    was_known = await api.leases.deregister(app, instance_id)
+    # Scripts for Eureka take an instance out of service, restart it, and expect it back.
+    await drains.end_own(api, Target(service=app, service_id=instance_id))
     if not was_known:
         raise HTTPException(404, _UNKNOWN)
     return Response()
@@ -103,15 +92,12 @@ async def override_status(request: Request) -> Response:
     api, app, instance_id = _api(request), _app(request), request.path_params["id"]
     value = _parameter(request, "value", Status, "" if request.method == "PUT" else "UNKNOWN")
     override = value if request.method == "PUT" and value != "UP" else "UNKNOWN"
-    if old := await _local(api, app, instance_id):
-        instance = replace(old.instance, overridden_status=override)
-    else:
-        old = await _leased(api, app, instance_id)
-        own = Target(service=app, service_id=instance_id)
-        await drains.set_status(api, own if old else await _target(api, own), override)
-        if old is None:
-            return Response()
-        instance = old.instance
+    old = await _leased(api, app, instance_id)
+    own = Target(service=app, service_id=instance_id)
+    await drains.set_status(api, own if old else await _target(api, own), override)
+    if old is None:
+        return Response()
+    instance = old.instance
     if value == "UP" and instance.status != "DOWN":  # some programs wait as STARTING for this
         instance = replace(instance, status="UP")
     if instance != old.instance:
@@ -130,7 +116,7 @@ async def _target(api: Api, shown: Target) -> Target:
 
 async def update_metadata(request: Request) -> Response:
     api, app, instance_id = _api(request), _app(request), request.path_params["id"]
-    old = await _local(api, app, instance_id) or await _leased(api, app, instance_id)
+    old = await _leased(api, app, instance_id)
     if old is None:
         raise HTTPException(404, _UNKNOWN)
     given = {key: value for key, value in request.query_params.items() if key != "token"}
@@ -165,19 +151,10 @@ def _app(request: Request) -> str:
     return app
 
 
-async def _local(api: Api, app: str, instance_id: str) -> Registration | None:
-    with suppress(PermissionDenied):  # another team's service can have any id
-        service = await api.agent.service(local.service_id(app, instance_id))
-        if service and service.name == app:
-            return local.from_catalog(service)
-    return None
-
-
 async def _leased(api: Api, app: str, instance_id: str) -> Registration | None:
     """Return None also if the lease has lapsed: a write would revive it."""
-    with suppress(ServerTooOld):
-        if (lease := await api.leases.get(app, instance_id)) and not lease.has_lapsed:
-            return from_catalog(lease.service, lease.notes)
+    if (lease := await api.leases.get(app, instance_id)) and not lease.has_lapsed:
+        return from_catalog(lease.service, lease.notes)
     return None
 
 
@@ -186,31 +163,20 @@ async def _store(api: Api, app: str, new: Registration, old: Registration | None
         now_ms = time.time_ns() // 1_000_000
         up_since_ms = new.up_since_ms or (now_ms if new.instance.status == "UP" else 0)
         new = replace(new, updated_ms=now_ms, up_since_ms=up_since_ms)
+    instance, (service, notes) = new.instance, to_catalog(app, new)
     try:
-        try:
-            await _store_leased(api, app, new)
-        except ServerTooOld:
-            definition = local.definition(app, new.instance)
-            await api.agent.register(definition)
-            await api.agent.update_ttl(local.check_id(definition["ID"]), "passing")
+        if (override := instance.overridden_status) not in ("UP", "UNKNOWN"):
+            await drains.set_status(api, Target(service=app, service_id=instance.id), override)
+        await api.leases.register(
+            service,
+            ttl_s=instance.lease_s,
+            status="passing" if instance.status == "UP" else "critical",
+            notes=notes,
+        )
     except PermissionDenied:
         raise
     except Rejected as error:
         raise HTTPException(400, str(error)) from error
-
-
-async def _store_leased(api: Api, app: str, registration: Registration) -> None:
-    instance, (service, notes) = registration.instance, to_catalog(app, registration)
-    if (override := instance.overridden_status) not in ("UP", "UNKNOWN"):
-        await drains.set_status(api, Target(service=app, service_id=instance.id), override)
-    await api.leases.register(
-        service,
-        ttl_s=instance.lease_s,
-        status="passing" if instance.status == "UP" else "critical",
-        notes=notes,
-    )
-    if await _local(api, app, instance.id):
-        await api.agent.deregister(local.service_id(app, instance.id))
 
 
 def _api(request: Request) -> Api:

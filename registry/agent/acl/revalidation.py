@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 from registry.agent.protocols import Backend
-from registry.errors import RegistryError, ServerTooOld
+from registry.errors import RegistryError
 from registry.runtime.tasks import is_set_within, task_group
 from registry.state.acl.grants import Grant, OutdatedGrants, proof_of
 from registry.state.base import ReadOptions
@@ -30,10 +30,9 @@ class Revalidation:
         backend: Backend,
         held: Callable[[], dict[bytes, Grant]],
         drop: Callable[[set[bytes]], None],
-        drop_stored: Callable[[], None],
     ) -> None:
-        """Tokens are named by `token_digest`. `drop_stored` is for servers that cannot tell."""
-        self._backend, self._held, self._drop, self._drop_stored = backend, held, drop, drop_stored
+        """Tokens are named by `token_digest`."""
+        self._backend, self._held, self._drop = backend, held, drop
         self.has_new_grants = asyncio.Event()
 
     async def run(self) -> None:
@@ -50,15 +49,11 @@ class Revalidation:
     async def _follow(self, has_asked: asyncio.Event) -> None:
         index = 0
         while held := self._held():
-            seen, index, pause_s = index, 0, PAUSE_S
+            seen, index = index, 0
             with suppress(RegistryError):
-                try:
-                    index = await self._check(held, seen)
-                except ServerTooOld:
-                    self._drop_stored()
-                    pause_s = _WAIT_S
+                index = await self._check(held, seen)
             has_asked.set()
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(PAUSE_S)
         has_asked.set()
 
     async def _check(self, held: dict[bytes, Grant], index: int) -> int:

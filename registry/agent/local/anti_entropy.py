@@ -360,7 +360,7 @@ class AntiEntropy:
                 with self._unless_denied("node", self._node.node):
                     await step.before_sync()
             if self._local.config.acl.enabled:
-                with suppress(Rejected, ServerTooOld):
+                with suppress(Rejected):
                     self._mark_leftovers(await self._own_records(()))
             await self._compare()
             await self._write_marked()
@@ -411,8 +411,8 @@ class AntiEntropy:
             self.blocked_changed.set()
 
     async def _withdraw(self, *calls: WithdrawCall) -> bool:
-        """Return False if this is refused too, as by servers of 1.0."""
-        with suppress(Rejected, ServerTooOld):
+        """Return False if this is refused too."""
+        with suppress(Rejected):
             for call in calls:
                 await self._send_withdrawal(call)
             return True
@@ -488,7 +488,7 @@ class AntiEntropy:
 
     async def _read_last_adjustments(self) -> None:
         """A program often stops right after its drain, and it may return in an outage."""
-        with suppress(Rejected, ServerTooOld):
+        with suppress(Rejected):
             found = await self._own_records(tuple(sorted(self._local.removed_services)))
             known = self._local.adjustments
             others = {key: by for key, by in known.items() if key not in found.services}

@@ -25,7 +25,7 @@ from registry.calls.syncs import (
     TokenKind,
     spread_s,
 )
-from registry.errors import RegistryError, Rejected, ServerTooOld, Unavailable
+from registry.errors import RegistryError, Rejected, Unavailable
 from registry.membership.agent_tags import PROOF_TAG, is_client, restart_grace_s
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.tasks import task_group
@@ -82,11 +82,6 @@ class SyncReports:
         self._absent = {name: until_s for name, until_s in self._absent.items() if until_s > now}
         return tuple(self._absent)
 
-    def leader_announced(self) -> None:
-        """Follow this hint of gossip only if the servers take no reports, as those of 1.0."""
-        if self._refusals:
-            self.sync.trigger_full()
-
     async def run(self) -> None:
         synced, failures = Epoch(), 0
         while True:
@@ -100,7 +95,7 @@ class SyncReports:
                 logger.debug("could not report a sync: error=%s", error)
                 if isinstance(error, Rejected) and self._is_introducer():
                     self.is_unknown.publish(None)
-                is_outage = isinstance(error, Unavailable) and not isinstance(error, ServerTooOld)
+                is_outage = isinstance(error, Unavailable)
                 self._refusals += not is_outage
                 if isinstance(error, Rejected) and self._refusals == SYNC_AT_REFUSALS:
                     await self._wait_for_turn()

@@ -79,9 +79,7 @@ class OutageViews(RemoteViews):
         self._live_since_s = -math.inf
         self._became_live, self._correction_due = asyncio.Event(), asyncio.Event()
         self._corrected: dict[int, RemoteView] = {}
-        self._revalidation = Revalidation(
-            backend, self._held_grants, self._drop_grants, self._drop_stored_grants
-        )
+        self._revalidation = Revalidation(backend, self._held_grants, self._drop_grants)
         self.token_changes.subscribe(self._forget_stored)
 
     async def start(self, own: OwnNode, resolver: TokenResolver | None) -> None:
@@ -362,10 +360,6 @@ class OutageViews(RemoteViews):
         for token in self._resolver.known_tokens():
             if token_digest(token) in digests:
                 self._resolver.forget(token)
-
-    def _drop_stored_grants(self) -> None:
-        for digest in self._stored.grants.keys() - map(token_digest, self._own_tokens()):
-            self._forget_digest(digest)
 
     async def _replace_stored(self) -> None:
         """Once a server is back, open the stored views whose token is known.

@@ -68,7 +68,7 @@ class Instance:
                 path = key_path("/v1/agent/service/deregister", self.id)
                 self.client.put(path, accept=(200, 404), timeout=RESPONSE_S)
 
-    def report(self, report: Report, is_repeated: bool) -> None:
+    def report(self, report: Report) -> None:
         if not self.id:
             return
         self._keep_registered()
@@ -81,7 +81,6 @@ class Instance:
             "Error": report.error,
             "Rejected": report.rejected,
             "Follows": self.follows,
-            "Repeated": is_repeated,
         }
         path = f"{key_path('/v1/appconfig', self.app)}/running"
         self.client.put(path, json_body=body, timeout=RESPONSE_S)
@@ -108,7 +107,7 @@ class Instance:
 class Reporter:
     """Sends the newest report, in the thread that calls `run`. Any thread may change it."""
 
-    def __init__(self, send: Callable[[Report, bool], None], say: Callable[[str], None]) -> None:
+    def __init__(self, send: Callable[[Report], None], say: Callable[[str], None]) -> None:
         self._send, self._say = send, say
         self._changed = threading.Condition()
         self._report = Report()
@@ -135,7 +134,7 @@ class Reporter:
 
     def send_now(self) -> None:
         """Send it once, in place of `run`. Raises `RegistryError`."""
-        self._send(self._report, False)
+        self._send(self._report)
 
     def close(self) -> None:
         with self._changed:
@@ -156,7 +155,7 @@ class Reporter:
                 self._is_due, report = False, self._report
             repeat_s = REPEAT_S
             try:
-                self._send(report, is_repeated)
+                self._send(report)
                 failures = 0
             except RegistryError as error:
                 if is_repeated:

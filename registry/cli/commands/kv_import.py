@@ -187,7 +187,7 @@ class _Import:
                 return
             if not answer.json():
                 raise RemoteProtocolError("the agent did not confirm the write")
-        # An agent of an older version ignores `dry-run`, so it has written, too.
+        # An agent of Consul ignores `dry-run`, so it has written, too.
         self._written, self._in_doubt = self._written + len(keys), ()
         self._last_key = keys[-1]
         self._progress.wrote(keys)

@@ -43,7 +43,7 @@ def list_peers(call: Invocation) -> None:
     else:
         print(_peer_table(servers, detailed=call["detailed"]))
     sys.stdout.flush()
-    with suppress(RegistryError):  # older agents lack the endpoint
+    with suppress(RegistryError):  # Consul's agents lack the endpoint
         log = call.client.get(LOG_PATH).json()
         _describe_engine(log)
         has_leader = any(server["Leader"] for server in found["Servers"])

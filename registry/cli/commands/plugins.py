@@ -106,10 +106,9 @@ def _task(task: dict[str, Any]) -> str:
 
 
 def _settings(plugin: dict[str, Any]) -> list[list[str]]:
-    # An older agent does not report settings.
-    if not plugin.get("Configured", True):
+    if not plugin["Configured"]:
         return [["Settings", f"none: it waits for plugins.settings.{plugin['Name']}"]]
-    settings: dict[str, Any] = plugin.get("Settings") or {}
+    settings: dict[str, Any] = plugin["Settings"] or {}
     return [["Setting", f"{name} = {json.dumps(value)}"] for name, value in settings.items()]
 
 

@@ -10,7 +10,7 @@ from registry.values.capacity import Fact
 TITLE = "Not synced to the catalog"
 
 _NAMED_MAX = 10
-_NO_REPORT = "no report: version 1.0, Consul, or still connecting"
+_NO_REPORT = "no report: Consul, or still connecting"
 
 _CAUSES = {
     "unknown-token": "its token was deleted or has expired: {renew}, or restore lost data",

@@ -6,7 +6,7 @@ import sys
 from datetime import UTC, datetime
 from typing import Any
 
-from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
+from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import DEGRADED, Reader, refusal_text
 from registry.cli.output import print_json
@@ -44,19 +44,7 @@ def compare(call: Invocation) -> int:
 
 
 def _ask(call: Invocation, comparison_id: str | None) -> Any:
-    try:
-        return call.client.put(PATH, {"id": comparison_id}).json()
-    except ApiError as error:
-        if _is_too_old(error):
-            raise CommandError(
-                "Error comparing the servers: this agent or the leader runs a version without "
-                "digests; upgrade it first"
-            ) from error
-        raise
-
-
-def _is_too_old(error: ApiError) -> bool:
-    return error.status == 404 or "unknown RPC method" in error.text
+    return call.client.put(PATH, {"id": comparison_id}).json()
 
 
 def read_comparison(reader: Reader) -> tuple[Any, str]:
@@ -66,11 +54,6 @@ def read_comparison(reader: Reader) -> tuple[Any, str]:
     try:
         return reader.get(PATH).json(), ""
     except ApiError as error:
-        if _is_too_old(error):
-            return None, (
-                "this agent or its server runs a version without digests; "
-                "upgrade it, or ask an upgraded server with -http-addr"
-            )
         reader.has_failed |= not refusal_text(error)
         return None, "the token lacks operator:read" if error.status == 403 else error.text
 

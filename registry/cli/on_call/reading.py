@@ -138,7 +138,7 @@ def refusal_text(error: ApiError) -> str:
     if error.status == 403:
         return "the token lacks the permission"
     if error.status == 404:
-        return "this agent is too old, or the feature is turned off"
+        return "the feature is turned off"
     if " is too old for " in error.text or "unknown RPC method" in error.text:
         return "a server is too old"
     return ""

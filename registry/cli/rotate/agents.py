@@ -24,7 +24,7 @@ FINGERPRINTS = "/v1/operator/keyring/fingerprints"
 SECRETS_KEYS = "/v1/operator/secrets-keys"
 
 ABSENT = "is not running"
-SILENT = "does not answer, or has version 1.0"
+SILENT = "does not answer"
 
 ANSWER_S = 70.0  # more than a query of both gossip pools takes
 #: No request can wait for a file on another host, so the command asks again after a growing pause.

@@ -84,7 +84,7 @@ def _best_address(items: Interfaces) -> str:
     """Return the first forwardable address, or "".
 
     Unlike in go-sockaddr, an IPv4 address of a documentation network comes before IPv6, and
-    loopback comes last. Small installations use both, and version 0.2 chose them.
+    loopback comes last. Small installations use both.
     """
     forwardable = [item for item in items if is_forwardable(item)]
     ranked = [

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.legacy import translate_rules
-from registry.acl.rules import operator_parts_error, read_document, rules_error
+from registry.acl.rules import read_document, rules_error
 from registry.errors import InvalidRules, RegistryError
 from registry.features.acl.consul_export import write_records
 from registry.features.acl.state import login
@@ -173,7 +173,7 @@ def _policy(importer: Importer, record: Any) -> None:
             )
         except InvalidRules as error:
             raise RecordRefused(str(error)) from None
-        refuse_on(rules_error(rules, name) or operator_parts_error(rules))
+        refuse_on(rules_error(rules, name))
         if fields.scopes:  # the community edition ignores these blocks, as we do
             words = (word.lower() for word in read_document(rules))
             if any(word.startswith(("namespace", "partition")) for word in words):
@@ -245,7 +245,7 @@ def _after_records(importer: Importer, throttle: Throttle) -> None:
 
 
 def _add_read_only_policy(tx: ImportTransaction) -> None:
-    """Older versions lack it. `SetUpAcl` would add it, but also write the management policy."""
+    """Older versions of Consul lack it. `SetUpAcl` would also rewrite the management policy."""
     if POLICIES.get(tx, MANAGEMENT_POLICY_ID) and not POLICIES.get(tx, READ_ONLY_POLICY.id):
         tx.record_indexes = tx.index, tx.index
         POLICIES.save(tx, READ_ONLY_POLICY)

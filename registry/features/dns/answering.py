@@ -33,7 +33,6 @@ from registry.errors import (
     ConfigError,
     NoPath,
     RegistryError,
-    ServerTooOld,
     Unavailable,
     WaitedTooLong,
 )
@@ -270,9 +269,6 @@ class Answerer:
                 except NoPath as error:
                     if getattr(step, "datacenter", "") == self.agent.config.primary_datacenter:
                         raise Unavailable("no server of the primary datacenter is known") from error
-                    step = steps.throw(error)
-                except ServerTooOld as error:
-                    reads.append(_UNANSWERED)
                     step = steps.throw(error)
                 else:
                     if isinstance(step, Read):

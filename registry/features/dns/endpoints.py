@@ -8,7 +8,7 @@ from dataclasses import replace
 import msgspec
 
 from registry.acl.filtering import Filtered
-from registry.errors import ServerTooOld, TokenNotFound
+from registry.errors import TokenNotFound
 from registry.features.dns import explanation
 from registry.features.dns.names import Lookup, LookupKind
 from registry.features.dns.resolver import Read, choose_reading, health_query
@@ -128,10 +128,7 @@ async def _reading(request: ApiRequest, lookup: Lookup, rules: Rules) -> Lookup:
             assert isinstance(step, Read)
             if isinstance(step.query, ServiceHealth):
                 request.declare(subjects.of_service(step.query.name))
-            try:
-                value = (await ask(request, step.query)).value
-            except ServerTooOld:
-                value = None
+            value = (await ask(request, step.query)).value
     except StopIteration as end:
         chosen: Lookup = end.value[0]
         return chosen

@@ -38,7 +38,7 @@ from dns.rdatatype import RdataType
 from msgspec import structs
 
 from registry.agent.lookups import LookupRequest, LookupResult
-from registry.errors import NoPath, ServerTooOld
+from registry.errors import NoPath
 from registry.features.dns import records
 from registry.features.dns.names import (
     Lookup,
@@ -608,10 +608,7 @@ def health_query(lookup: Lookup) -> ServiceHealth:
 
 
 def _dotted(lookup: Lookup, *, is_optional: bool = False) -> Steps[list[str]]:
-    try:
-        return (yield Read(DottedServices(), lookup.datacenter, is_optional)) or []
-    except ServerTooOld:
-        return []
+    return (yield Read(DottedServices(), lookup.datacenter, is_optional)) or []
 
 
 def selected(lookup: Lookup, found: list[InstanceHealth]) -> list[InstanceHealth]:

@@ -19,7 +19,7 @@ import msgspec
 
 from registry.agent.facade import AgentFacade
 from registry.agent.local.anti_entropy import WRITES_AT_ONCE
-from registry.errors import CommandRefused, RegistryError, Rejected, ServerTooOld, Unavailable
+from registry.errors import CommandRefused, RegistryError, Rejected, Unavailable
 from registry.features.leases.calls import History, HistoryCall
 from registry.features.leases.state import (
     DeregisterLease,
@@ -176,7 +176,7 @@ class RestoreLeases:
         agent = self.agent()
         try:
             await agent.part(LeaseRelay).restore(agent)
+        except Unavailable:
+            raise
         except RegistryError as error:
-            if isinstance(error, Unavailable) and not isinstance(error, ServerTooOld):
-                raise
             logger.warning("the servers do not accept leases: error=%s", error)

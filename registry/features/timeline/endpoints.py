@@ -90,7 +90,7 @@ class TimelineObject(ApiObject, frozen=True):
 
 
 class CheckHistoryObject(ApiObject, frozen=True, omit_defaults=True):
-    """`Since` and `Availability` are missing until a check from an older version changes."""
+    """`Since` and `Availability` are missing until a check from Consul's snapshot changes."""
 
     node: str
     check_id: str

@@ -16,7 +16,6 @@ from msgspec import UNSET, UnsetType
 from registry.http.schemas.mesh_settings import ConnectSettings, ProxySettings, proxy_object
 from registry.http.schemas.objects import ApiObject
 from registry.redaction import redact_urls
-from registry.state.catalog.credentials import without_credentials
 from registry.state.catalog.queries import ServiceInstance
 from registry.values.api_names import api_name
 from registry.values.catalog import (
@@ -248,7 +247,7 @@ def check_object(check: Check, *, null_tags: bool = False) -> CheckObject:
         check.service_name,
         check.service_tags if null_tags else check.service_tags or (),
         check.type,
-        definition_object(check.definition, check.shows_credentials),
+        definition_object(check.definition),
         check.create_index,
         check.modify_index,
     )
@@ -269,12 +268,10 @@ _NAMES = {name: api_name(name) for name in CheckSpec.__struct_fields__} | {"h2pi
 _TIMES = {name for name in _NAMES if name.endswith("_ns")} - {"ttl_ns"}
 
 
-def definition_object(spec: CheckSpec, shows_credentials: bool = False) -> dict[str, Any]:
+def definition_object(spec: CheckSpec) -> dict[str, Any]:
     """Return the fields of a check's definition that are set."""
     if spec == NO_DEFINITION:
         return {}
-    if not shows_credentials:
-        spec = without_credentials(spec)  # a row of version 1.0 still has them
     values = ((field, name, getattr(spec, field)) for field, name in _NAMES.items())
     return {
         name: format_duration(value) if field in _TIMES else value

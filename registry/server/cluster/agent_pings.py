@@ -29,7 +29,7 @@ class AgentPings:
     token: str
 
     async def ping(self, members: Sequence[Member]) -> dict[str, bool]:
-        """Whether each connected member answers. Lost servers and those of 1.0 add none."""
+        """Whether each connected member answers. A lost server adds none."""
         agents = [(member.name, member.address) for member in members]
         followers = self.consensus.followers().items()
         others = [peer for peer, view in followers if view.silence_ms < SERVER_TIMEOUT_S * 1000]

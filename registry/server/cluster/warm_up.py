@@ -24,7 +24,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from registry.calls.syncs import ABSENT_MAX, TEXT_MAX, SyncReportCall, Warm, WarmUpCall, spread_s
-from registry.errors import NotLeader, RegistryError, ServerTooOld, StorageError
+from registry.errors import NotLeader, RegistryError, StorageError
 from registry.membership.agent_tags import PROOF_TAG, RESTART_TAG, is_client
 from registry.rpc.stream import Hello
 from registry.runtime.backoff import OUTAGE
@@ -64,7 +64,7 @@ ARRIVAL_S = 3.0
 #: The first agent of a former cluster calls within this time after a server's start.
 FIRST_CALL_S = OUTAGE.max_s + 0.25
 
-#: Agents of Consul and of 1.0 report nothing. They get this time after a hint by gossip.
+#: Agents of Consul report nothing. They get this time after a hint by gossip.
 HINTED_S = 4.0
 
 #: Before a repeated hint, the time for an exchange of states. After it, the syncs per second.
@@ -74,8 +74,7 @@ _EXCHANGE_S, _HINTED_PER_S = 1.0, 20
 REBUILD_S = 600.0
 
 #: For this time after indexes may have fallen, a watch with a former index is answered early.
-#: After a rebuild beside servers of 1.0 they have, and an agent may bring such a watch much later.
-RESET_S, REBUILT_RESET_S = 60.0, 86_400.0
+RESET_S = 60.0
 
 #: The pause before a follower looks again whether it has the leader's entries.
 _RETRY_S = 0.1
@@ -147,7 +146,7 @@ class WarmUp:
         self._is_due.set()
         self._changed.set()
 
-    # Agents of Consul and of 1.0 may find a blank server only after the hint of its election
+    # Agents of Consul may find a blank server only after the hint of its election
 
     def _note_late(self, member: Member) -> None:
         if time.monotonic() >= self._hints_end_s or member.status is not MemberStatus.ALIVE:
@@ -227,8 +226,6 @@ class WarmUp:
         return Warm(self._machine.index, self._resets_s(), has_loss)
 
     def _resets_s(self) -> float:
-        if self._is_rebuilt() and not self._has_restored:
-            return REBUILT_RESET_S
         return max(0.0, self.trust.resets_until_s - time.monotonic())
 
     def _reset_for(self, seconds: float) -> None:
@@ -327,8 +324,6 @@ class WarmUp:
             try:
                 warm = await self.forwarding.to_leader(call, self._lead, token=self.token)
                 break
-            except ServerTooOld:
-                return
             except StorageError:
                 raise
             except RegistryError:
@@ -356,8 +351,7 @@ class WarmUp:
         is_rebuilt = self._is_rebuilt()
         if is_rebuilt:
             await asyncio.sleep(ARRIVAL_S)
-            with suppress(ServerTooOld):
-                await self.state.propose(RaiseIndexes())
+            await self.state.propose(RaiseIndexes())
         elif not self._cluster():
             return Warm()  # a new cluster
         elif not self._has_restored:

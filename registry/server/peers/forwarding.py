@@ -123,13 +123,10 @@ class Forwarding:
         *,
         token: str = "",
         hold_s: float | None = None,
-        refusal_for_1_0: Callable[[], Awaitable[T | None]] | None = None,
     ) -> T:
         """Run `answer` if this server leads, else send `call` with `token` to the leader.
 
-        `hold_s` is the time without a leader if it differs from the default. `refusal_for_1_0`
-        runs once before the call goes to a leader of version 1.0. Unless it returns None, that is
-        the result, and nothing is sent.
+        `hold_s` is the time without a leader if it differs from the default.
 
         Raises `NoLeader` if there was no leader for the hold time, or the last `TEMPORARY_REFUSALS`
         error if there was one. Raises `OutcomeUnknown` if an answer was lost and the call is not
@@ -154,11 +151,6 @@ class Forwarding:
                         connection = await hold.spend(self.pool.connect(address))
                     assert connection is not None, "no time limit was set for this wait"
                     validate_receiver(connection.peer, call.need)
-                    if refusal_for_1_0 and not connection.peer.sent_level:
-                        if (refused := await refusal_for_1_0()) is not None:
-                            return refused
-                        refusal_for_1_0 = None
-                        continue  # the leader may have changed meanwhile
                     forwarded = msgspec.structs.replace(call, hop=1)
                     sent = forwarded.send(with_token(FairTarget(connection, self._calls), token))
                     return await self._timeouts.wait(leader, sent, limit_s)

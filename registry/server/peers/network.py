@@ -58,7 +58,6 @@ class ServerNetwork:
         recorder: Recorder,
         find_protocol: FindProtocol = lambda first_byte: None,
         stored_name: Callable[[str], str] = str,
-        state_level: Callable[[], int] = lambda: 1,
     ) -> None:
         self.settings = settings
         self.hello = Hello(
@@ -73,7 +72,7 @@ class ServerNetwork:
         #: For requests to other servers. Raft has its own connections.
         self.pool = Pool(self.hello, settings.pool)
         raft_settings = replace(settings.pool, backoff_max_s=RAFT_BACKOFF_MAX_S)
-        self.transport = RpcTransport(self.hello, self.addresses, raft_settings, state_level)
+        self.transport = RpcTransport(self.hello, self.addresses, raft_settings)
         self._authenticator = PeerAuthenticator(settings.server_id, self.addresses, self.pool)
         #: The Hello of each caller, also of one that is refused.
         self.hellos = Publisher[Hello]()

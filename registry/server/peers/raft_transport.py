@@ -58,8 +58,6 @@ class _Link:
     pool: Pool
     #: Called with the peer's id and whether its process has probably ended.
     unreachable: Callable[[str, bool], None]
-    #: Whether the server that said this Hello must get no messages.
-    is_too_old: Callable[[Hello], bool]
 
     def __post_init__(self) -> None:
         self._queue: deque[bytes] = deque()
@@ -115,9 +113,6 @@ class _Link:
 
     def _notify(self, messages: list[bytes]) -> bool:
         assert self._connection is not None
-        if self.is_too_old(self._connection.peer):
-            self.dropped += len(messages)
-            return True
         try:
             return self._connection.notify(METHOD, messages)
         except TooLarge as error:
@@ -134,16 +129,8 @@ class _Link:
 class RpcTransport:
     """Implements `registry.raft.shell.parts.Transport`. `run` owns the links."""
 
-    def __init__(
-        self,
-        hello: Hello,
-        addresses: AddressBook,
-        settings: RpcPoolSettings,
-        state_level: Callable[[], int],
-    ) -> None:
-        """`settings` apply to the connections to peers. `state_level` is that of this server."""
-        self._state_level = state_level
-        self._too_old: set[str] = set()  # the ids of the peers that were logged
+    def __init__(self, hello: Hello, addresses: AddressBook, settings: RpcPoolSettings) -> None:
+        """`settings` apply to the connections to peers."""
         self._hello = hello
         self._addresses = addresses
         self._settings = settings
@@ -253,27 +240,10 @@ class RpcTransport:
         address = self._addresses.address_of(peer)
         if not address or peer == self._hello.server_id:
             return None
-        link = self._links[peer] = _Link(
-            peer, address, self._pool, self._report_unreachable, self._is_too_old
-        )
+        link = self._links[peer] = _Link(peer, address, self._pool, self._report_unreachable)
         if self._tasks is not None:
             self._begin(link, self._tasks)
         return link
-
-    def _is_too_old(self, peer: Hello) -> bool:
-        """Whether the peer would drop fields of entries and snapshots.
-
-        A server can go back to an older version before it has applied the entry that raised the
-        level of the state. Version 1.0 checks that level only when it starts.
-        """
-        level = peer.feature_level
-        if level >= self._hello.feature_level or level >= (needed := self._state_level()):
-            return False
-        if peer.server_id not in self._too_old:
-            self._too_old.add(peer.server_id)
-            text = "a server gets no data until its upgrade: server=%s feature_level=%d needed=%d"
-            logger.error(text, peer.node, level, needed)
-        return True
 
     def _begin(self, link: _Link, tasks: asyncio.TaskGroup) -> None:
         link.task = tasks.create_task(link.run(), name=f"raft-link-{link.peer}")

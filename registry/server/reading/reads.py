@@ -197,7 +197,7 @@ class Reads:
             limits.validate_sizes(query)
         except TooLarge:
             if not (await self._answer(query, options, token)).value:
-                raise  # otherwise that name came with a snapshot of 0.x
+                raise  # otherwise that name came with a snapshot of Consul
 
     async def _sleep(
         self, access: Authorizer, query: Query, token: str, data: Waiter, deadline: float

@@ -18,11 +18,9 @@ from registry.state.base import Command, Refused
 from registry.state.kv import (
     KeyCommand,
     KeyWrite,
-    holds_secret,
     plain_value,
 )
 from registry.state.machine import StateMachine
-from registry.state.txn import carries_secret, value_writes
 from registry.values.quote import quote
 
 #: The error kind that carries the status of a refusal to the HTTP layer.
@@ -63,17 +61,6 @@ class Validation:
                 return refused
             write.validated.append(writes)
         return await self.authorize.run(write, proceed)
-
-    async def refusal_for_1_0(self, command: Command) -> Refused | None:
-        """Validate on a follower: a leader of 1.0 without access control expects that."""
-        if not isinstance(command, KeyCommand):
-            return None
-        if carries_secret(command):
-            return None  # the leader refuses it
-        reader = self.machine.reader
-        secret_keys = {each.key for each in value_writes(command) if holds_secret(reader, each.key)}
-        shown = public_writes(command.key_writes(), command.origin, secret_keys)
-        return await plugin_refusal(self.validators(), shown)
 
     async def _later_denial(self, write: Write) -> Refused | None:
         for step in self.later:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec.structs import replace
-
 from registry.acl.rules import NAMED, OPERATOR_PARTS, UNNAMED, AclRule
 from registry.state.acl.tables import (
     POLICIES,
@@ -98,9 +96,7 @@ class SetUpAcl(InternalAclCommand, TokenMaker, tag="acl-set-up", frozen=True, kw
 
     def apply(self, tx: Transaction) -> None:
         if POLICIES.get(tx, READ_ONLY_POLICY_ID) is None:
-            # A snapshot of 0.x may have the management policy alone, with fewer rules.
-            management = POLICIES.get(tx, MANAGEMENT_POLICY_ID) or _MANAGEMENT
-            POLICIES.save(tx, replace(management, rules=_MANAGEMENT.rules))
+            POLICIES.save(tx, _MANAGEMENT)
             POLICIES.save(tx, READ_ONLY_POLICY)
         if find_token(tx, ANONYMOUS_ACCESSOR) is None:
             save_token(tx, self.completed(_ANONYMOUS))

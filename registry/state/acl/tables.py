@@ -26,7 +26,7 @@ from registry.state.base import Command, Event, Query, Transaction, max_index
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
-from registry.values.acl import DISPLAY_FIELDS, AclLink, AclRole, Policy, Token
+from registry.values.acl import AclLink, AclRole, Policy, Token
 
 #: Touched by each change of a token, policy or role.
 PERMISSIONS_TOPIC: Final = table_topic("acl")
@@ -296,10 +296,7 @@ def with_current_links(reader: Reader, token: Token) -> Token:
 
 def canonical_bytes(record: Token | Policy | AclRole) -> bytes:
     """The same bytes in each version. A struct with over 15 fields would get a longer header."""
-    fields = msgspec.to_builtins(record)
-    for name in ("expires_zone_s", *DISPLAY_FIELDS):  # older datacenters drop them
-        fields.pop(name, None)
-    return msgspec.msgpack.encode(fields)
+    return msgspec.msgpack.encode(msgspec.to_builtins(record))
 
 
 def content_hash(record: Token | Policy | AclRole) -> bytes:

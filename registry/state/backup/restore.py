@@ -40,7 +40,7 @@ from registry.state.acl.declarations import (
     needs,
 )
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump
-from registry.state.backup.rows import INDEX_MAX, OBSOLETE_TABLES, RowReader
+from registry.state.backup.rows import INDEX_MAX, RowReader
 from registry.state.base import Command, Refused, Transaction
 from registry.state.cluster import (
     IDENTITY_KEY,
@@ -70,7 +70,7 @@ _PIECES = STATE + encode_parts("restore-pieces")
 _PROGRESS = STATE + encode_parts("restore-progress")
 _SWITCHING = STATE + encode_parts("restore-switching")
 
-_NOT_RESTORED = (_RESTORE_ROWS, APPLIED, FREEZE_KEY, *OBSOLETE_TABLES)
+_NOT_RESTORED = (_RESTORE_ROWS, APPLIED, FREEZE_KEY)
 
 PLAIN_ROWS: Final = PlainRows(dict.fromkeys((APPLIED, _PIECES, _PROGRESS, INDEXES_KEY), any_row))
 

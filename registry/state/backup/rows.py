@@ -17,16 +17,12 @@ from registry.state.backup.dump import Pair
 from registry.state.level import LEVEL_KEY, RELEASE_LEVEL
 from registry.state.retired.names import RUNNING_CANARIES
 from registry.state.schema import declared_in
-from registry.state.tables import PlainRows, ReadRow, Table, any_row
-from registry.storage.keys import STATE, decode_u64, encode_parts
+from registry.state.tables import PlainRows, ReadRow, Table
+from registry.storage.keys import STATE, decode_u64
 from registry.values.levels import NO_NEED, Need, need_of
 
 #: JavaScript clients cannot represent higher numbers exactly.
 INDEX_MAX: Final = 1 << 53
-
-#: Tables in snapshots of 0.x that a restore leaves out: a level of another numbering, and the
-#: pieces of an unfinished restore. All other rows of these snapshots are valid as they are.
-OBSOLETE_TABLES: Final = (STATE + encode_parts("level"), STATE + encode_parts("restore"))
 
 _SHOWN_MAX = 200
 
@@ -48,7 +44,7 @@ class RowReader:
         self.need = NO_NEED
         #: The prefixes of the tables that had rows.
         self.found: set[bytes] = set()
-        self._tables: dict[bytes, ReadRow] = dict.fromkeys(OBSOLETE_TABLES, any_row)
+        self._tables: dict[bytes, ReadRow] = {}
         for rows in declared_in(families, PlainRows):
             self._tables.update(rows.readers)
         for table in declared_in(families, Table):

@@ -16,7 +16,7 @@ from registry.agent.local.state import LocalState
 from registry.builtins import registry_check_types
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
-from registry.errors import ServerTooOld
+from registry.errors import Rejected
 from support.timing.manual_clock import ManualClock
 
 KINDS = {kind.key: kind for kind in registry_check_types()}
@@ -44,7 +44,7 @@ def make_local(
 
 
 async def _refuse(*call: object) -> None:
-    raise ServerTooOld("s1", 4, "withdraw")
+    raise Rejected("the leader does not know this agent")
 
 
 def make_sync(local: LocalState, backend: Any, **options: Any) -> AntiEntropy:

@@ -546,7 +546,7 @@ def test_render_prints_json_without_escapes_for_html(
 
 
 def test_a_report_is_repeated_also_after_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
-    def send(*report: object) -> None:
+    def send(report: object) -> None:
         sent.append(report)
         if len(sent) == 2:
             raise ApiError(403, "Permission denied")
@@ -558,7 +558,7 @@ def test_a_report_is_repeated_also_after_a_refusal(monkeypatch: pytest.MonkeyPat
     reporter = reporting.Reporter(send, pytest.fail)
     reporter.runs(Changed({}, 7, "d"))
     reporter.run()
-    assert sent == [((7, "d", "", 0), is_repeated) for is_repeated in (False, True, True)]
+    assert sent == [(7, "d", "", 0)] * 3
 
 
 def test_children_that_ignore_sigterm_end_with_the_program(tmp_path: Path) -> None:

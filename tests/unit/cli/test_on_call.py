@@ -293,7 +293,7 @@ def test_status_is_not_green_after_any_failed_read(cli: RunCommand, calm: Stub) 
     [
         ((429, b"busy"), 1, "the read failed: busy"),
         ((403, b"Permission denied"), 0, "the token lacks the permission"),
-        ((404, b""), 0, "this agent is too old, or the feature is turned off"),
+        ((404, b""), 0, "the feature is turned off"),
         ((409, str(ServerTooOld("s1", 4, "x")).encode()), 0, "a server is too old"),
     ],
     ids=["overload", "token", "agent", "server"],
@@ -563,17 +563,6 @@ def test_compare_and_status_show_the_same_comparison(
     assert (compared.status, shown.status) == statuses
     assert (text in compared.out, text in shown.out) == (True, True)
     assert compared.err == "Comparing: the slowest server has read 1,500 rows...\n"
-
-
-def test_an_agent_without_digests_is_named(cli: RunCommand, stub: Stub) -> None:
-    stub.answers["PUT /v1/operator/compare"] = 404, b""
-    done = cli("operator", "compare")
-    assert (done.status, done.err.endswith("without digests; upgrade it first\n")) == (1, True)
-    stub.answers["GET /v1/operator/compare"] = 404, b""
-    stub.answer("GET /v1/status/leader", "s1:8300")
-    for path in ("internal/ui/instances", "health/state/any", "agent/members"):
-        stub.answer(f"GET /v1/{path}", [])
-    assert "without digests; upgrade it, or ask an upgraded server" in cli("status").out
 
 
 @pytest.mark.parametrize(

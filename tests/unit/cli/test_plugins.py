@@ -21,6 +21,8 @@ def plugin(name: str, *hooks: str, **more: Any) -> dict[str, Any]:
         "Name": name,
         "Version": "",
         "Source": "entry point",
+        "Configured": True,
+        "Settings": None,
         "Hooks": [f"registry_{hook}" for hook in hooks],
         "Errors": [],
         "ErrorCount": 0,
@@ -93,10 +95,6 @@ def test_tasks_are_described(capsys: pytest.CaptureFixture[str]) -> None:
         "Task     a: running",
         "Task     b: restarting, failures: 2, last: OSError: down",
     ]
-
-
-def test_an_older_agent_does_not_report_settings(capsys: pytest.CaptureFixture[str]) -> None:
-    assert described(capsys) == []
 
 
 def test_other_commands_report_a_broken_plugin_in_one_line(

@@ -194,7 +194,7 @@ def test_a_write_that_came_first_is_kept(cli: RunCommand, stub: Stub) -> None:
     def answer(values: list[Any], request: object) -> tuple[int, bytes]:
         return 200, json.dumps(values.pop(0)).encode()
 
-    assert "this agent is too old" in cli("drain", "web").err
+    assert "the feature is turned off" in cli("drain", "web").err
     other = dict.fromkeys(TARGET_FIELDS, "") | {"Service": "web", "Weight": 5, "ModifyIndex": 7}
     stub.answers[f"GET {PATH}"] = partial(answer, [[], [other]])
     stub.answers[f"PUT {PATH}"] = partial(

@@ -97,12 +97,12 @@ async def test_a_service_with_hundreds_of_tags_and_checks(agent: InProcessAgent)
     assert "tags of a service times its checks" in (await agent.http.put(REGISTER, json=body)).text
 
 
-async def test_longer_names_of_earlier_versions_stay_usable(
+async def test_longer_names_from_a_snapshot_of_consul_stay_usable(
     agent: InProcessAgent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     name, http = "n" * 30_000, agent.http
-    with monkeypatch.context() as earlier:
-        earlier.setattr("registry.server.routing.validate_command", lambda command: None)
+    with monkeypatch.context() as imported:
+        imported.setattr("registry.server.routing.validate_command", lambda command: None)
         keys = [{"KV": {"Verb": "set", "Key": key, "Value": "dg=="}} for key in (name, name * 10)]
         await http.put("/v1/txn", json=keys)
         service = {"Node": "n", "Address": "a", "Service": {"Service": name}}

@@ -160,19 +160,6 @@ async def test_a_new_cluster_appends_nothing_before_its_snapshot() -> None:
     assert ends[0] == 1
 
 
-async def test_a_snapshot_of_1_0_is_replaced_at_once(single: LocalCluster) -> None:
-    """The entries after it may have retired commands, which a blank server cannot apply."""
-    await write(single, size=1)
-    log, (server,) = log_of(single), single.members
-    await single.kill(server)
-    old, item = manifest_of(log), log.items[MANIFEST_KEY]
-    fields = msgspec.json.decode(item.value)
-    del fields["is_of_1_0"]
-    log.items[MANIFEST_KEY] = type(item)(msgspec.json.encode(fields), item.version)
-    single.restart(server)
-    await until(lambda: manifest_of(log).meta.index > old.meta.index)
-
-
 async def test_a_dead_voter_does_not_hold_the_log_and_loads_from_the_engine() -> None:
     async with cluster_of(2, engine="one", raft=SHORT_LOG) as cluster:
         await cluster.kill(absent := await cluster.follower())

@@ -8,7 +8,7 @@ from typing import Final, Self
 
 from msgspec.structs import replace
 
-from registry.acl.rules import operator_parts_error, rules_error
+from registry.acl.rules import rules_error
 from registry.features.acl.state.validation import (
     identities_error,
     links_error,
@@ -61,7 +61,6 @@ class SetPolicy(GlobalCommand, tag="acl-policy-set", frozen=True, kw_only=True):
             naming_error(tx, POLICIES, policy, is_new=not self.policy.id)
             or _builtin_error(tx, policy)
             or rules_error(policy.rules, policy.name)
-            or operator_parts_error(policy.rules)
         )
         return Refused(error) if error else size_refusal(policy) or POLICIES.save(tx, policy)
 

@@ -14,7 +14,7 @@ from typing import Final
 from registry.agent.acl.own_backend import OwnBackend
 from registry.agent.facade import AgentFacade
 from registry.agent.local.fresh_results import demand_passes
-from registry.errors import RegistryError, ServerTooOld, Unavailable
+from registry.errors import RegistryError, Unavailable
 from registry.features.appconfig.rollouts.confirmations import (
     CONFIRMED_AT_ONCE,
     AskedChecks,
@@ -66,8 +66,7 @@ class Attester:
             try:
                 result = await self._agent.acting_as("").read(query, options)
             except RegistryError as error:
-                is_outage = isinstance(error, Unavailable) and not isinstance(error, ServerTooOld)
-                backoff = _OUTAGE if is_outage else _REFUSAL
+                backoff = _OUTAGE if isinstance(error, Unavailable) else _REFUSAL
                 await asyncio.sleep(backoff.pause_s(failures, self._rng))
                 index, failures = 0, failures + 1
                 continue

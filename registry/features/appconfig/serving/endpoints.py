@@ -250,7 +250,7 @@ class RunningBody(ApiObject, frozen=True):
 
     `Error` says why the release `Rejected` is not used. `Follows` is false for a program that reads
     only at its start. `Node` is needed if several nodes have the id, and the agent does not hold
-    the instance. `Repeated` has no effect.
+    the instance.
     """
 
     instance: Annotated[str, Meta(min_length=1)]
@@ -261,7 +261,6 @@ class RunningBody(ApiObject, frozen=True):
     error: str | None = None
     rejected: Annotated[int, Meta(ge=0, le=1 << 53)] | None = None
     follows: bool = True
-    repeated: bool = False
 
 
 @routes.put(

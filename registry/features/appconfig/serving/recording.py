@@ -73,7 +73,7 @@ class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
         old = old or Report(service.node, service.id, service.name)
         profiles = tuple(self.profiles.split(",")) if self.profiles else ()
         digest, is_same_release = self.digest, self.release == old.release
-        if not (digest or profiles or self.is_fetch):  # a client of 1.0 sends neither
+        if not (digest or profiles or self.is_fetch):  # both are optional in a report
             profiles = old.profiles
         if not digest and is_same_release and profiles == old.profiles:
             digest = old.digest

@@ -8,7 +8,6 @@ from typing import Any, Final
 
 import msgspec
 
-from registry.errors import ServerTooOld
 from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, encode_json
@@ -134,10 +133,7 @@ async def _read_zones(request: ApiRequest, failing: list[CheckState]) -> Iterabl
     """Zones matter only if several nodes are down."""
     if sum(each.status == CRITICAL for each in failing) <= 1:
         return ()
-    try:
-        return _rows(await _read(request, NodeZones()))
-    except ServerTooOld:
-        return ()
+    return _rows(await _read(request, NodeZones()))
 
 
 def _rows(meta: ReadResult) -> Iterable[Any]:

@@ -21,5 +21,5 @@ async def test_only_outdated_grants_are_dropped() -> None:
         return ReadResult(index=1, value=[1, 2])
 
     backend = cast("Any", SimpleNamespace(read=read))
-    async with running(Revalidation(backend, held.copy, dropped.put_nowait, held.clear)):
+    async with running(Revalidation(backend, held.copy, dropped.put_nowait)):
         assert await dropped.get() == {b"revoked"}

@@ -10,7 +10,6 @@ import pytest
 import pytest_asyncio
 
 from registry.acl.permissions import ACCESSES
-from registry.acl.rules import parse_rules
 from registry.testing.in_process import InProcessAgent, agent_in_process
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -151,10 +150,6 @@ async def test_mesh_follows_operator(
     assert (await agent.http.put(f"/v1/config?token={secret}", json=entry)).status_code == status
 
 
-async def test_an_unknown_mesh_level_is_refused_but_ignored_in_a_stored_policy(
-    agent: InProcessAgent,
-) -> None:
-    """A snapshot of 0.x may have such a policy."""
+async def test_an_unknown_mesh_level_is_refused(agent: InProcessAgent) -> None:
     rules = 'mesh = "any" acl = "read"'
     assert "Invalid mesh policy" in (await send(agent, "PUT policy", Name="new", Rules=rules)).text
-    assert parse_rules(rules) == parse_rules('acl = "read"')

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from registry.calls.syncs import Warm
-from registry.errors import ServerTooOld
 from registry.rpc.stream import Hello
 from registry.server.catalog_trust import CatalogTrust
 from registry.server.cluster import warm_up
@@ -84,19 +82,11 @@ def test_indexes_are_raised_once_and_that_is_no_restore() -> None:
         assert (each.machine.restore_index, bootstrap_index(each.machine.reader)) == (1, 0)
 
 
-async def test_beside_an_old_server_too_high_an_index_is_answered_for_hours() -> None:
-    backend = InstantBackend()
-    refuse = AsyncMock(side_effect=ServerTooOld("old", 4))
-    server = blank(Mock(machine=backend.machine, write=refuse))
-    await warm(server, former_cluster="former")
-    assert server.trust.resets_until_s > time.monotonic() + 3600
+async def test_a_follower_that_was_down_learns_that_indexes_have_fallen() -> None:
+    await warm(server := blank(backend := InstantBackend(), Warm(resets_s=math.inf)))
+    assert server.trust.resets_until_s == math.inf
     backend._reads._trust = server.trust
     assert await watch(backend, 99) < 99
-
-
-async def test_a_follower_that_was_down_learns_that_indexes_have_fallen() -> None:
-    await warm(server := blank(InstantBackend(), Warm(resets_s=math.inf)))
-    assert server.trust.resets_until_s == math.inf
 
 
 async def test_a_late_agent_without_reports_gets_a_hint() -> None:

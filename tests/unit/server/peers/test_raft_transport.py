@@ -61,7 +61,6 @@ class End:
     def __init__(self, name: str, port: int, datacenter: str = "dc1") -> None:
         self.name, self.address = name, f"127.0.0.1:{port}"
         self.receiver = Receiver()
-        self.state_level = 1
         self.network = ServerNetwork(
             NetworkSettings(
                 datacenter=datacenter,
@@ -73,7 +72,6 @@ class End:
                 pool=LOCAL_POOL,
             ),
             NullRecorder(),
-            state_level=lambda: self.state_level,
         )
         self.network.transport.received.subscribe(self.receiver.receive)
         self.network.transport.unreachable.subscribe(self.receiver.unreachable)
@@ -457,22 +455,3 @@ async def test_servers_can_be_restarted_one_after_the_other() -> None:
             cluster.restart(member)
             await caught_up(cluster)
         assert len(checksums(cluster)) == 1
-
-
-async def test_a_peer_that_is_too_old_for_the_state_gets_nothing(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    first, second = free_ports(2)
-    old = End("b", second)
-    monkeypatch.setattr("registry.state.level.FEATURE_LEVEL", 99)
-    new = End("a", first)
-    async with running(new, old):
-        meet(new, old)
-        new.send("b", 1)
-        await until(lambda: old.numbers() == [1])
-        for number, level in ((2, 99), (3, 99), (4, 1)):
-            new.state_level = level
-            new.send("b", number)
-        await until(lambda: 4 in old.numbers())
-    assert old.numbers() == [1, 4]
-    assert caplog.text.count("gets no data until its upgrade: server=b") == 1

@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 
-import msgspec
 import pytest
 
 from registry.calls.cluster import TransferCall
 from registry.hooks import KvValidator, KvWrite, WriteRefused
 from registry.server.host import ServerPlugins
-from registry.server.writing import validation
 from registry.state.base import ReadOptions, Refused, WriteOrigin
 from registry.state.kv import KvGet, KvSet
 from registry.state.sessions import SessionRenew
@@ -71,42 +69,6 @@ async def test_the_next_leader_validates_a_write_that_has_waited_at_the_former(
         [old, new],
     )
     assert (await new.server.read(KvGet(key=b"slow"), ReadOptions())).value is None
-
-
-async def follower_of_1_0(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> LocalServer:
-    """A follower to which the leader's `Hello` ends before the level."""
-    leader, follower = await cluster.leader(), await cluster.follower()
-    await cluster.contact(follower)
-    connection = await follower.network.pool.connect(follower.server.peers.address_of(leader.id))
-    connection_level = connection.peer.feature_level
-    fields = msgspec.msgpack.decode(msgspec.msgpack.encode(connection.peer))
-    level_at = 1 + connection.peer.__struct_fields__.index("sent_level")  # after the tag
-    hello = msgspec.convert(fields[:level_at], type(connection.peer))
-    monkeypatch.setattr(type(connection), "peer", hello)
-    # The state has a higher level than 1.0, but the leader must still replicate it.
-    monkeypatch.setattr(type(hello), "feature_level", connection_level)
-    return follower
-
-
-async def test_the_receiving_server_validates_for_a_leader_of_1_0(
-    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    follower, validators = await follower_of_1_0(cluster, monkeypatch), Validators(cluster)
-    validators.refusing = [follower]
-    refused = await follower.server.write(KvSet(key=b"a"))
-    assert refused == Refused(f"{follower.name} objects", "bad-request")
-    assert (await follower.server.read(KvGet(key=b"a"), ReadOptions())).value is None
-    validators.refusing = []
-    assert await follower.server.write(KvSet(key=b"a")) is True
-
-
-async def test_a_refusal_for_a_leader_of_1_0_quotes_no_value_for_a_secret(
-    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    follower, _ = await follower_of_1_0(cluster, monkeypatch), Validators(cluster)
-    monkeypatch.setattr(validation, "holds_secret", lambda reader, key: key == b"a")
-    refused = await follower.server.write(KvSet(key=b"a", value=b"hidden"))
-    assert "refuses the secret for key" in refused.reason
 
 
 async def test_no_step_works_for_a_dry_run_that_the_command_does_not_have(

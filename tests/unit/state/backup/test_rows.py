@@ -27,7 +27,7 @@ from registry.state.acl.replicas import Replicas, StoreReplicas
 from registry.state.acl.setup import SetUpAcl
 from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.backup.dump import Pair
-from registry.state.backup.rows import INDEX_MAX, OBSOLETE_TABLES, BadRow, RowReader
+from registry.state.backup.rows import INDEX_MAX, BadRow, RowReader
 from registry.state.base import Command, Query, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.coordinates import ListCoordinates, NodeCoordinate, UpdateCoordinates
@@ -172,8 +172,7 @@ def test_rows_of_all_tables_are_valid() -> None:
     missing = {
         key
         for key in reader._tables
-        if key not in held | {*OBSOLETE_TABLES, *retired.PREFIXES.values()}
-        and b"restore" not in key
+        if key not in held | {*retired.PREFIXES.values()} and b"restore" not in key
     }
     assert not missing, "the replica has no rows in these tables"
 

@@ -228,7 +228,7 @@ class BindingKeeper:
     async def lead(self) -> None:
         """Keep the name pointing to this log, and delete the bindings of removed servers.
 
-        A cluster of an earlier version has no name yet, and a failover may lose the record.
+        A failover may lose the record of the name.
         """
         config = self._core.config
         own = NameRecord(config.segment.name, config.cluster_id)

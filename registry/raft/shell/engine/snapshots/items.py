@@ -41,8 +41,6 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     meta: SnapshotMeta
     epoch: int  # of the leader that wrote it
     pieces: int
-    #: Entries after a snapshot of version 1.0 may have commands that a blank server cannot apply.
-    is_of_1_0: bool = True
 
     @property
     def position(self) -> int:
@@ -74,7 +72,7 @@ async def read_manifest(engine: LogConnection) -> Manifest | None:
 async def is_usable(engine: LogConnection, manifest: Manifest) -> bool:
     """Whether the engine has all pieces, and the log from the snapshot's last entry on.
 
-    A failover may lose pieces, and a leader of an earlier version trims without a snapshot.
+    A failover may lose pieces, or bring back a manifest whose entries are trimmed.
     """
     try:
         found = await engine.read(manifest.position)
@@ -128,7 +126,7 @@ async def write_pieces(
     finally:
         parts.executor.submit(view.close)  # after the piece that the thread may still be reading
     meta = msgspec.structs.replace(meta, size=size, checksum=digest.hexdigest())
-    return Manifest(cluster_id=cluster_id, meta=meta, epoch=epoch, pieces=count, is_of_1_0=False)
+    return Manifest(cluster_id=cluster_id, meta=meta, epoch=epoch, pieces=count)
 
 
 def _cut(chunks: Iterable[bytes]) -> Iterator[bytes]:

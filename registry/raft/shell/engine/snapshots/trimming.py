@@ -153,8 +153,6 @@ class Trimming:
 
     async def _becomes_due(self, stored: Manifest, interval_s: float) -> bool:
         """Wait one interval, or less if many bytes arrive. Returns whether a snapshot is due."""
-        if stored.is_of_1_0:
-            return True
         settings, log = self._parts.settings, self._parts.log
         worthwhile = self._bytes_before + stored.meta.size // _AMPLIFICATION_MAX
         urgent = max(worthwhile, self._bytes_before + settings.compaction_threshold_bytes)

@@ -4,21 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 from registry.agent.checks import scheduler
 from registry.calls.base import Call, with_token
 from registry.calls.state import CommandCall, QueryCall
-from registry.errors import PermissionDenied, ServerTooOld
-from registry.features.appconfig.rollouts import attesting
+from registry.errors import PermissionDenied
 from registry.features.appconfig.rollouts.attesting import Attester
 from registry.features.appconfig.rollouts.confirmations import AskedChecks, ConfirmChecks
 from registry.state.base import ReadOptions
-from support.access.configured import client_of, get, release
+from support.access.configured import get, release
 from support.access.guarded import ROOT, Guarded, guarded_agent
 from support.timing.waiting import until
 
@@ -109,20 +106,3 @@ async def test_an_agent_listens_once_and_only_while_a_service_has_a_check(
     for name in "ab":
         await agent.ok(f"PUT agent/service/deregister/{name}")
     await until(lambda: events == ["begin", "end"])
-
-
-@pytest.mark.slow
-async def test_older_servers_cause_long_pauses_and_no_warning(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    def as_for_1_0(server: Any, need: Any) -> None:
-        if need.level >= AskedChecks.level:
-            raise ServerTooOld(server.node, need.level, need.name)
-
-    monkeypatch.setattr("registry.agent.client_backend.validate_receiver", as_for_1_0)
-    backoff = Mock(**{"pause_s.side_effect": [0, 0, 3600]})
-    monkeypatch.setattr(attesting, "_REFUSAL", backoff)
-    async with guarded_agent() as server, client_of(server, tmp_path) as client:
-        await client.ok("PUT agent/service/register", body={"Name": "web", "Check": {"TTL": "1h"}})
-        await until(lambda: backoff.pause_s.call_count == 3)
-        assert "asked-checks" not in caplog.text
