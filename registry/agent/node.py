@@ -31,10 +31,9 @@ from registry.agent.reloading import Reloader
 from registry.agent.roles.base import AgentRole
 from registry.agent.telemetry.reporting import add_collectors
 from registry.errors import RegistryError
-from registry.membership.agent_tags import PROOF_TAG, feature_level_of, proof_tag
+from registry.membership.agent_tags import PROOF_TAG, proof_tag
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.reading.reads import OWN_CHECKS_WAIT_S
-from registry.state.level import RELEASE_LEVEL
 from registry.values.durations import SECOND
 from registry.values.publisher import Publisher
 
@@ -231,9 +230,9 @@ class AgentNode:
         if not can_return or await self._systemd.is_host_stopping():
             return False
         parts.local.expect_restart(grace_s)
-        if not (told := await role.pools.announce_restart(grace_s)):
+        if not await role.pools.announce_restart(grace_s):
             await role.remember_servers(grace_s)
-        return all(feature_level_of(server.tags) >= RELEASE_LEVEL for server in told)
+        return True
 
     async def _join_at_start(self, membership: Membership) -> Sequence[JoinPlan]:
         """Join the agents of `start_join`, and return the plans from now on.

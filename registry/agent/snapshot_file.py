@@ -69,7 +69,6 @@ WriteArchive = Callable[[StateDump, list[dict[str, Any]], Throttle], IO[bytes]]
 class Content:
     """What the validation of a snapshot has found in its rows."""
 
-    tables: set[bytes] = field(default_factory=set)  # their prefixes
     keys: KeyCensus = field(default_factory=KeyCensus)
     identity: ClusterIdentity = field(default_factory=ClusterIdentity)
 
@@ -271,7 +270,6 @@ def _validate_state(state: IO[bytes], throttle: Throttle, content: Content) -> N
         content.keys.add(key, value)
         if key == IDENTITY_KEY:
             content.identity = msgspec.msgpack.decode(value, type=ClusterIdentity)
-    content.tables = rows.found
 
 
 def pieces(file: IO[bytes]) -> Iterator[bytes]:

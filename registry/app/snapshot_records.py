@@ -24,7 +24,6 @@ from registry.runtime.background import Unthrottled
 from registry.state import kv
 from registry.state.backup.dump import read_dump
 from registry.state.machine import SCHEMA
-from registry.state.retired.names import skipped_text as skipped_text
 from registry.state.schema import declared_in
 from registry.state.tables import Table
 from registry.storage.keys import SEPARATOR

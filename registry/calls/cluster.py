@@ -11,7 +11,6 @@ from registry.calls.base import Call, LeaderCall, decode, encode
 from registry.raft.messages import EngineCondition, LogPosition, Peer
 from registry.raft.shell.reports import LogStatus
 from registry.state.acl.declarations import any_token, has_permission, needs, would_pass
-from registry.state.level import RELEASE_LEVEL
 from registry.state.operator import AutopilotSettings
 
 
@@ -229,7 +228,6 @@ class PingAgentsCall(Call[list[tuple[str, bool]]], frozen=True, array_like=True)
     """Makes a server ping agents, given by name and IP address. See `RpcServer.ping`."""
 
     method = "ping-agents"
-    level = RELEASE_LEVEL
     authorize = needs("operator", "write")
 
     agents: list[tuple[str, str]]
@@ -250,7 +248,6 @@ class AbsentNodesCall(LeaderCall[list[AbsentNode]], frozen=True, array_like=True
     """Asks which nodes are healthy in the catalog although gossip misses them."""
 
     method = "absent-nodes"
-    level = RELEASE_LEVEL
     authorize = any_token
 
     def visible(self, permissions: Permissions, value: list[AbsentNode]) -> list[AbsentNode]:

@@ -8,7 +8,6 @@ from registry.acl.permissions import Permissions
 from registry.calls.base import Call
 from registry.errors import PermissionDenied
 from registry.state.acl.declarations import needs, would_pass
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.findings import Finding
 from registry.values.server_profile import ServerProfile
@@ -34,7 +33,6 @@ class OwnFindingsCall(Call[OwnFindings], frozen=True, array_like=True):
     """One server makes another server run its checks."""
 
     method = "own-findings"
-    level = RELEASE_LEVEL
     authorize = needs("acl", "write")  # the answer is not filtered
     ignores_token = True  # it must work without a leader
 
@@ -63,7 +61,6 @@ class AllFindingsCall(Call[Findings], frozen=True, array_like=True):
     """Asks any server for the findings of all. Only an operator may insist on a new run."""
 
     method = "findings"
-    level = RELEASE_LEVEL
     ignores_token = True  # it must work without a leader
 
     is_fresh: bool = False
@@ -80,7 +77,6 @@ class OwnProfileCall(Call[ServerProfile], frozen=True, array_like=True):
     """Like `OwnFindingsCall`, but it runs no check."""
 
     method = "own-profile"
-    level = RELEASE_LEVEL
     authorize = needs("operator", "read")
     ignores_token = True  # it must work without a leader
 
@@ -89,6 +85,5 @@ class AllProfilesCall(Call[list[ServerProfile]], frozen=True, array_like=True):
     """Asks any server for the profiles of all."""
 
     method = "profiles"
-    level = RELEASE_LEVEL
     authorize = needs("operator", "read")
     ignores_token = True  # it must work without a leader

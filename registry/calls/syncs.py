@@ -9,7 +9,6 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.calls.base import LeaderCall
 from registry.state.acl.declarations import any_token, needs
-from registry.state.level import RELEASE_LEVEL
 from registry.values.catalog import Adjustment, Check
 
 #: How long the leader holds a report without news. It forgets one after twice that time.
@@ -78,7 +77,6 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
 
     method = "sync-report"
     takes_s = REPORT_WAIT_S
-    level = RELEASE_LEVEL
     authorize = any_token  # the handler checks the proof
     ignores_token = True
 
@@ -95,7 +93,6 @@ class WithdrawCall(LeaderCall[None], frozen=True, array_like=True):
     """Marks a check of the caller's own node as critical, or else removes one of its services."""
 
     method = "withdraw"
-    level = RELEASE_LEVEL
     authorize = any_token  # the handler checks the proof
     ignores_token = True
 
@@ -121,7 +118,6 @@ class OwnRecordsCall(LeaderCall[OwnRecords], frozen=True, array_like=True):
     """Asks for the ids on the caller's own node, which may be hidden from its agent token."""
 
     method = "own-records"
-    level = RELEASE_LEVEL
     authorize = any_token  # the handler checks the proof
     ignores_token = True
 
@@ -138,7 +134,6 @@ class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_lik
     """
 
     method = "blocked-records"
-    level = RELEASE_LEVEL
     authorize = any_token
 
     service: str = ""
@@ -168,7 +163,6 @@ class WarmUpCall(LeaderCall[Warm], frozen=True, array_like=True):
 
     method = "warm-up"
     takes_s = REPORT_WAIT_S
-    level = RELEASE_LEVEL
     authorize = needs("operator", "write")
 
     #: The cluster of an agent that has called the asking server, if that was not its own.

@@ -54,7 +54,6 @@ _HEADERS: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
         "Index of the state that the response shows.",
         {"type": "integer", "minimum": 0},
     ),
-    "X-Registry-Skipped": ("What a restore has left out, if anything.", {"type": "string"}),
     "X-Consul-KnownLeader": ("Whether there is a leader.", {"enum": ["true", "false"]}),
     "X-Consul-LastContact": (
         "Milliseconds since the last contact with the leader.",

@@ -103,7 +103,6 @@ from registry.state.base import Command
 from registry.state.catalog.records import get_node_by_id
 from registry.state.cluster import cluster_identity
 from registry.state.kv import KeyCommand
-from registry.state.level import state_level
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
 from registry.state.recent import LEADERSHIP
@@ -560,9 +559,7 @@ class _Cluster:
             network.rpc.security,
         )
         self.pings = AgentPings(driver, core.peers, network.rpc, own_token)
-        self.liveness = Liveness(
-            driver, members.pool, self.pings.ping, lambda: state_level(core.machine.reader)
-        )
+        self.liveness = Liveness(driver, members.pool, self.pings.ping)
         self.reconciler = Reconciler(
             facts,
             core.machine,

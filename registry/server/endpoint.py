@@ -37,7 +37,6 @@ from registry.state.backup.dump import StateDump
 from registry.state.machine import decode_command, decode_query
 from registry.state.pages import Pages
 from registry.state.results import encode_result
-from registry.state.retired.names import validate_not_retired
 from registry.values import limits
 
 #: How many state dumps one caller may have open. Each holds a snapshot of the store open.
@@ -160,7 +159,6 @@ class ServerCalls:
             caller.validate_server()
         else:
             await _validate_content(call.command, may_write=True)
-        validate_not_retired(call.command)
         try:
             command = decode_command(call.command)
         except Corrupt as error:
@@ -176,7 +174,6 @@ class ServerCalls:
             caller.validate_server()
         else:
             await _validate_content(call.query)
-        validate_not_retired(call.query)
         try:
             query = decode_query(call.query)
         except Corrupt as error:

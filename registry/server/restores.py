@@ -31,7 +31,6 @@ from registry.state.backup.restore import (
 from registry.state.backup.rows import BadRow, RowReader
 from registry.state.base import Command, Refused
 from registry.state.machine import SCHEMA, StateMachine
-from registry.state.retired.names import skipped_text
 from registry.state.topics import ALL
 from registry.values.levels import Need
 
@@ -79,8 +78,6 @@ async def prepare_restore(
     except (BadRow, BadDump) as error:
         return Refused(f"the snapshot cannot be restored: {error}", "bad-request")
     validate_level(rows.need)
-    if skipped := skipped_text(rows.found):
-        logger.warning("the restore skips %s", skipped)
     logger.info("prepared a restore: seconds=%.1f", time.monotonic() - began)
     return msgspec.structs.replace(command, highest_index=rows.highest_index)
 

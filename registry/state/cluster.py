@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from registry.state.acl.declarations import any_token, servers_only, unfiltered
 from registry.state.base import Command, Query, Transaction
 from registry.state.indexes import INDEXES_KEY, Indexes, last_indexes
-from registry.state.level import RELEASE_LEVEL
 from registry.state.tables import Table
 from registry.state.topics import table_topic
 from registry.storage.store import Reader
@@ -83,7 +82,6 @@ class RaiseIndexes(Command, tag="cluster-raise-indexes", frozen=True, kw_only=Tr
     tell their answer from the one that it has.
     """
 
-    level = RELEASE_LEVEL
     is_slow = True  # so it is a batch of its own, and the next entry has the new offset
     authorize = servers_only
 

@@ -17,7 +17,6 @@ import msgspec
 
 from registry.state.acl.declarations import needs, unfiltered
 from registry.state.base import Command, Query, Refused, Transaction
-from registry.state.level import RELEASE_LEVEL
 from registry.state.tables import Table
 from registry.state.topics import table_topic
 from registry.storage.store import Reader
@@ -56,7 +55,6 @@ class SetFreeze(Command, tag="freeze-set", frozen=True, kw_only=True):
     stage: Stage
     cas_index: Unsigned | None = None
 
-    level = RELEASE_LEVEL
     is_slow = True  # so it is a batch of its own, and the next entry sees `StateMachine.freeze`
     is_rate_limited = False
     authorize = needs("operator", "write")
@@ -71,7 +69,6 @@ class SetFreeze(Command, tag="freeze-set", frozen=True, kw_only=True):
 
 
 class GetFreeze(Query, tag="freeze-get", frozen=True, kw_only=True):
-    level = RELEASE_LEVEL
     is_rate_limited = False
     waits_for = (FREEZE_TOPIC,)
 

@@ -12,7 +12,6 @@ from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Query
 from registry.state.catalog.history import history_of
 from registry.state.catalog.records import node_level_checks
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.bounds import Bound
 from registry.values.catalog import CRITICAL, is_maintenance_id
@@ -43,7 +42,6 @@ class FindHints(Query, tag="find-hints", frozen=True, kw_only=True):
     #: Omit the keys that the token may read but not list.
     only_listable: bool = False
 
-    level = RELEASE_LEVEL
     is_slow = True
     authorize = any_token
     visible = unfiltered

@@ -19,29 +19,17 @@ from typing import Final
 from registry.errors import NewerFormat
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Transaction
-from registry.state.retired.names import drop_retired_rows
 from registry.state.tables import PlainRows, u64_row
-from registry.state.topics import table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 from registry.values.levels import Need, need_of
 
 #: The level of this version. A release with new requests, fields or behaviour raises it by one.
-FEATURE_LEVEL: Final = 4
-
-#: From this level on, the state records when things changed and who changed them.
-HISTORY_LEVEL: Final = 2
-
-#: From this level on, the state has versions of keys.
-CONFIG_LEVEL: Final = 3
-
-#: From this level on, the state has releases of files, and no rows of `registry.state.retired`.
-RELEASE_LEVEL: Final = 4
+FEATURE_LEVEL: Final = 1
 
 _TABLE = STATE + encode_parts("feature-level")
 LEVEL_KEY = _TABLE + b"state"
-LEVEL_TOPIC: Final = table_topic("feature-level")
 
 
 def announced_level(level_max: int) -> int:
@@ -100,12 +88,9 @@ class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
     def apply(self, tx: Transaction) -> bool:
         if error := _level_error(self.to):
             raise NewerFormat(f"entry {tx.index}: {error}")
-        if state_level(tx) < RELEASE_LEVEL <= self.to:
-            drop_retired_rows(tx)
         if self.to >= state_level(tx):
             tx.put(LEVEL_KEY, encode_u64(self.to))
             tx.decoded[LEVEL_KEY] = self.to
-            tx.touch(LEVEL_TOPIC)
         return True
 
 

@@ -50,8 +50,6 @@ from registry.state.changes import ChangeJournal
 from registry.state.digest import MARK
 from registry.state.indexes import last_indexes
 from registry.state.recent import LEADERSHIP, RecentChanges
-from registry.state.retired import names as retired
-from registry.state.retired import reports as retired_reports
 from registry.state.schema import Schema
 from registry.state.subjects import note_subjects
 from registry.state.topics import ALL, Topic, TopicHub
@@ -90,8 +88,6 @@ SCHEMA: Final = Schema(
     grants,
     setup,
     replicas,
-    retired,
-    retired_reports,
 )
 
 _encoder = msgspec.msgpack.Encoder()
@@ -292,8 +288,7 @@ class StateMachine:
         The changes are durable after the next `sync` of the store.
 
         Raises `CannotApply` for a command that this version does not know, and `StorageError` if
-        the store fails or a command is retired. Then nothing of the batch is applied, and the
-        server must stop.
+        the store fails. Then nothing of the batch is applied, and the server must stop.
         """
         results: list[Any] = []
         while (at := self.first_slow_entry(entries)) < len(entries):
@@ -371,8 +366,6 @@ class StateMachine:
         return result
 
     def _failed(self, entry: LogEntry, error: Exception) -> Refused:
-        if tag := retired.retired_tag(entry.data):
-            raise retired.NeedsFormerVersion(f"entry {entry.index} has the command {tag}") from None
         tag = _known_tag(entry.data)
         if tag is None:
             # Servers whose version knows the command do apply it.
@@ -527,7 +520,6 @@ class StateMachine:
         everything = Batch()
         everything.delete_range(STATE, STATE_STOP)
         self._store.replace(everything, prepared)
-        retired.validate_no_canary(self._store)
         self._replaced()
 
     def restore(self, chunks: Iterable[bytes]) -> None:

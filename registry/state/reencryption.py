@@ -13,7 +13,6 @@ import msgspec
 from registry.state.acl.declarations import needs
 from registry.state.base import Command, Transaction
 from registry.state.kv import SECRETS_INDEX, SECRETS_TOPIC
-from registry.state.level import RELEASE_LEVEL
 from registry.state.secret_rows import SECRET_TABLES
 
 
@@ -33,7 +32,6 @@ class Reencrypt(Command, tag="secrets-reencrypt", frozen=True, kw_only=True):
     ciphertexts: tuple[NewCiphertext, ...] = ()
     next_start: bytes = b""  # empty at the end
 
-    level = RELEASE_LEVEL
     repeatable = True
     has_size_limits = False
     # Its result and its errors name keys. `acl` write can make a token that reads them.

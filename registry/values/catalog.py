@@ -5,12 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from socket import AF_INET, AF_INET6, inet_pton
-from typing import Annotated, Any
+from typing import Any
 
 import msgspec
 
 from registry.values.bounds import Unsigned
-from registry.values.levels import Since, Widened
 from registry.values.limits import CHECK_NAME
 from registry.values.quote import quote
 
@@ -116,13 +115,6 @@ class Overridden(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     weights: Weights | None = None
 
 
-def _has_dotted_key(meta: Mapping[str, str]) -> bool:
-    return "." in "".join(meta)
-
-
-_DOTTED_KEYS = Widened(4, "a dot in a key of Service.meta", _has_dotted_key)
-
-
 class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
     """One instance of a service on a node.
 
@@ -138,7 +130,7 @@ class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
     tags: tuple[str, ...] | None = None
     address: str = ""
     tagged_addresses: dict[str, ServiceAddress] | None = None
-    meta: Annotated[dict[str, str] | None, _DOTTED_KEYS] = None
+    meta: dict[str, str] | None = None
     port: int = 0
     ports: tuple[ServicePort, ...] | None = None  # if set, `port` equals the default one of them
     socket_path: str = ""
@@ -147,7 +139,7 @@ class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
     enable_tag_override: bool = False
     proxy: dict[str, Any] | None = None
     connect: dict[str, Any] | None = None
-    overridden: Annotated[Overridden | None, Since(4)] = None  # set by the catalog
+    overridden: Overridden | None = None  # set by the catalog
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
 
@@ -180,8 +172,8 @@ class CheckSpec(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaul
     h2ping: str = ""
     h2ping_use_tls: bool = False
     disable_redirects: bool = False
-    expect_status: Annotated[tuple[int, ...], Since(4)] = ()
-    expect_text: Annotated[str, Since(4)] = ""
+    expect_status: tuple[int, ...] = ()
+    expect_text: str = ""
 
 
 NO_DEFINITION = CheckSpec()
@@ -208,7 +200,7 @@ class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
     #: Only in answers: the server has found that the reader may see the whole definition.
-    shows_credentials: Annotated[bool, Since(4)] = False
+    shows_credentials: bool = False
 
     name_limit = CHECK_NAME
 
@@ -220,7 +212,7 @@ class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
     service: Service
     checks: list[Check]
     #: Discovery returns it although it does not pass (`registry.state.catalog.fail_open`).
-    fails_open: Annotated[bool, Since(4)] = False
+    fails_open: bool = False
 
 
 # Rules that both the agent and the catalog enforce. The error texts are part of the API.

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from statistics import median_low
-from typing import Annotated, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
@@ -28,7 +28,6 @@ from registry.values.capacity import (
     seconds_of,
 )
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Locality, fold
-from registry.values.levels import Since
 from registry.values.overrides import is_drain_id
 
 #: A change is a hint for this long. The nodes of a zone fail together within it.
@@ -84,7 +83,7 @@ class Symptom(msgspec.Struct, frozen=True, array_like=True):
 class ExaminedService(ServiceState, frozen=True):
     """The state of a service, with the symptoms of its failing instances."""
 
-    symptoms: Annotated[list[Symptom], Since(4)] = msgspec.field(default_factory=list)
+    symptoms: list[Symptom] = msgspec.field(default_factory=list)
 
     def summary(self) -> ServiceState:
         return ServiceState(*msgspec.structs.astuple(self)[:-1])

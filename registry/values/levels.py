@@ -2,15 +2,15 @@
 
 A decoder drops the fields that it does not know. So whatever a release adds declares its level:
 
-    owner: Annotated[str, Since(4)] = ""     # a field, at any depth
-    level = 4                                # a command, a query, a call or a member of a union
+    owner: Annotated[str, Since(2)] = ""     # a field, at any depth
+    level = 2                                # a command, a query, a call or a member of a union
 
 `registry.state.level` says who compares it with the levels of the servers.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final, NamedTuple, get_args
@@ -23,15 +23,6 @@ class Since:
     """Marks a field: any value but its default needs this feature level."""
 
     level: int
-
-
-@dataclass(frozen=True, slots=True)
-class Widened:
-    """Marks an old field that allows more values since this level. `what` names them in errors."""
-
-    level: int
-    what: str
-    is_new: Callable[[Any], bool]
 
 
 class Need(msgspec.Struct, frozen=True, array_like=True, order=True):
@@ -48,7 +39,6 @@ class _Field(NamedTuple):
     name: str
     default: Any
     need: Need
-    widened: Widened | None
 
 
 def need_of(value: Any) -> Need:
@@ -62,8 +52,6 @@ def need_of(value: Any) -> Need:
     for field in _fields_to_read(kind):
         if (part := getattr(value, field.name)) != field.default:
             need = max(need, field.need, *map(need_of, _structs_in(part)))
-            if field.widened and field.widened.is_new(part):
-                need = max(need, Need(field.widened.level, field.widened.what))
     return need
 
 
@@ -78,19 +66,17 @@ def _fields_to_read(kind: type[msgspec.Struct]) -> tuple[_Field, ...]:
     found = []
     for field in msgspec.structs.fields(kind):
         level = level_of_field(field)
-        marks = getattr(field.type, "__metadata__", ())
-        widened = next((mark for mark in marks if isinstance(mark, Widened)), None)
         if level > 1 or _may_have_need(field.type, {kind}):
             factory = field.default_factory
             default = field.default if factory is msgspec.NODEFAULT else factory()
             need = Need(level, f"{kind.__name__}.{field.name}") if level > 1 else NO_NEED
-            found.append(_Field(field.name, default, need, widened))
+            found.append(_Field(field.name, default, need))
     return tuple(found)
 
 
 def _may_have_need(hint: Any, outer: set[type]) -> bool:
     if not (isinstance(hint, type) and issubclass(hint, msgspec.Struct)):
-        return any(type(it) is Widened or _may_have_need(it, outer) for it in get_args(hint))
+        return any(_may_have_need(it, outer) for it in get_args(hint))
     # The value decides if it may be of a subclass, such as any `Command`, or if the type recurs.
     if hint in outer or hint.__subclasses__() or type(getattr(hint, "level", None)) is int:
         return True

@@ -6,7 +6,6 @@ import re
 import time
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,7 +14,6 @@ from playwright.sync_api import Locator, Page, expect
 from browser.access.users import MASTER, create_token, open_as, visit
 from browser.test_pages import PHONE, UNREACHABLE, WIDE, assert_accessible
 from registry.client import AgentUnreachable, ApiError, Client, Settings
-from registry.testing.agent_cluster import AgentCluster
 from registry.testing.agent_thread import AgentThread, agent_thread
 from registry.testing.process import wait_until
 
@@ -209,7 +207,7 @@ def test_an_unknown_kind_is_shown_by_its_fields(page: Page) -> None:
     now = datetime.now().astimezone().isoformat()
     entry = {"ID": "9-0", "Index": 9, "Time": now, "Kind": "deployment", "Action": "promoted"}
     entry |= {"Service": "cart", "Name": "v2", "Author": {"Description": "Maria"}}
-    body = {"Entries": [entry], "More": False, "Recording": True}
+    body = {"Entries": [entry], "More": False}
     page.route("**/v1/timeline?*", lambda route: route.fulfill(json=body))
     page.goto("timeline")
     expect(lines(page)).to_contain_text(
@@ -218,89 +216,12 @@ def test_an_unknown_kind_is_shown_by_its_fields(page: Page) -> None:
     expect(page.get_by_role("img", name="time axis")).to_contain_text("deployment")
 
 
-@pytest.mark.parametrize(
-    ("config", "text"),
-    [
-        ({"feature_level_max": 1}, "It starts when all servers have feature level 2"),
-        ({"plugins": {"disable": ["timeline"]}}, "This agent has no timeline"),
-    ],
-    ids=["too low a level", "disabled"],
-)
-def test_the_page_says_why_there_is_no_timeline(
-    config: dict[str, object], text: str, open_window: Callable[..., Page], problems: list[str]
-) -> None:
+def test_the_page_says_why_there_is_no_timeline(open_window: Callable[..., Page]) -> None:
+    config = {"plugins": {"disable": ["timeline"]}}
     with agent_thread(config=config, arguments=("-dev", "-ui")) as agent:
         page = open_window(agent)
         page.goto("timeline")
-        expect(page.get_by_role("main")).to_contain_text(text)
+        expect(page.get_by_role("main")).to_contain_text("This agent has no timeline")
         visit(page, "services/consul")
         expect(page.get_by_role("list", name="Instances")).to_be_visible()
         page.close()
-    # The low level has no overrides either, and browsers log the refusal.
-    problems[:] = [it for it in problems if not ("status of 409" in it and "/v1/overrides" in it)]
-
-
-@pytest.mark.slow
-def test_an_incident_outlasts_its_leader_and_a_restore(
-    open_window: Callable[..., Page], problems: list[str], tmp_path: Path
-) -> None:
-    acl = {**ACL, "tokens": {"master": MASTER, "default": MASTER}}
-    with AgentCluster(tmp_path, clients=1, config={"acl": acl}, arguments=("-ui",)) as cluster:
-        (agent,) = cluster.clients
-        admin = agent.client
-        wait_until(lambda: bool(entries(admin, kind="leader")), "recording", seconds=60)
-        token = create_token(admin, "Maria", WRITES_KEYS)
-        maria = client_at(agent.http_address, token["SecretID"])
-        page = open_window(agent)
-        open_as(page, "timeline?service=payments&prefix=config/payments/&kind=check,key")
-        expect(page.get_by_text("Live", exact=True)).to_be_visible()
-
-        maria.put("/v1/kv/config/payments/pool", {"reason": "save connections"}, body=b"5")
-        check = {"TTL": "5s", "Status": "passing"}
-        admin.put("/v1/agent/service/register", json_body={"Name": "payments", "Check": check})
-        expect(lines(page).first).to_contain_text("TTL expired", timeout=60_000)
-        maria.put("/v1/kv/config/payments/pool", {"reason": "put back"}, body=b"50")
-        found = admin.get("/v1/timeline", {"kind": "check,key"}).json()["Entries"]
-        times = [each["Time"] for each in reversed(found)]
-        gap = datetime.fromisoformat(times[1]) - datetime.fromisoformat(times[2])
-        assert gap.total_seconds() > 4.9
-
-        def expect_the_incident() -> None:
-            author = re.compile(f"by Maria token {token['AccessorID'][:8]} from .* via client1")
-            failure = "s after instance payments was registered"  # the later of two changes
-            expect(lines(page)).to_have_count(3)
-            expect(lines(page)).to_contain_text([author, failure, author])
-            expect(lines(page)).to_contain_text(["put back", "TTL expired", "save connections"])
-            for line, moment in zip(lines(page).all(), times, strict=True):
-                expect(line.locator("time").first).to_have_attribute("datetime", moment)
-
-        def expect_a_later_write() -> None:
-            """The open page shows it, so the page is current."""
-            maria.put("/v1/kv/config/payments/later", body=b"1")
-            expect(lines(page).first).to_contain_text("config/payments/later")
-
-        expect_the_incident()
-        snapshot = admin.get("/v1/snapshot").body
-
-        def voters() -> int:
-            servers = admin.get("/v1/operator/raft/configuration").json()["Servers"]
-            return sum(each["Voter"] for each in servers)
-
-        wait_until(lambda: voters() == 3, "three voters", seconds=60)
-        (old := cluster.leader()).stop()  # it hands over; after a kill, an election takes seconds
-        wait_until(
-            lambda: any(each["Node"] != old.name for each in entries(admin, kind="leader")[-1:]),
-            "a new leader",
-            seconds=60,
-        )
-        visit(page, "nodes")
-        visit(page, "timeline?service=payments&prefix=config/payments/&kind=check,key")
-        expect_the_incident()
-        expect_a_later_write()
-
-        admin.put("/v1/snapshot", body=snapshot)
-        expect_the_incident()  # without the later write, and without a reload
-        visit(page, "timeline?kind=restore")
-        expect(lines(page)).to_contain_text(["Snapshot restored"])
-        page.close()
-    problems[:] = [each for each in problems if "status of 500" not in each]  # without a leader

@@ -17,7 +17,6 @@ from registry.features.appconfig.store.releases import MESSAGE_CHARACTERS_MAX
 from registry.raft.shell.settings import RaftSettings
 from registry.state.base import ReadOptions
 from registry.state.kv import KvCas, KvGet, KvSet
-from registry.state.level import RELEASE_LEVEL, state_level
 from registry.state.machine import encode_command
 from support.agents.servers import LocalCluster, LocalServer, cluster_of
 from support.inputs.releases import release_of, values_of
@@ -96,7 +95,6 @@ async def test_the_largest_release_is_one_entry(cluster: LocalCluster) -> None:
     assert command.prepared is not None
     assert command.prepared.size_bytes > PACKED_BYTES_MAX * 0.98
     leader = await cluster.leader()
-    await until(lambda: state_level(leader.server.machine.reader) >= RELEASE_LEVEL)
     assert (await leader.driver.submit(encode_command(command))).release.number == 1
     await all_apply(cluster)
     for member in cluster.alive:

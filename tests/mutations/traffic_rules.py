@@ -13,9 +13,9 @@ from registry.features.leases.relay import LeaseRelay, RestoreLeases, _Entry
 from registry.features.leases.timers import LeaseTimers
 from registry.features.overrides.leader import expire
 from registry.features.overrides.state import _make_room, _moved
-from registry.state.catalog.commands import _is_reserved
 from registry.state.catalog.credentials import may_be_esm
 from registry.state.recent_queries import _readable
+from registry.values.overrides import is_drain_id
 from registry.values.traffic import is_weightless, nearest
 
 _KEEPER = "features/leases/test_lease_keeper.py"
@@ -72,7 +72,7 @@ TRAFFIC_RULES = {
     ),
     "drain-reserved": Rule(
         "the sync of a Consul agent lifts a drain",
-        [(_is_reserved, "is_drain_id(check_id)", "False")],
+        [(is_drain_id, "return ", "return False and ")],
         f"{_OVERRIDES}::test_other_writes_lift_nothing_and_raise_no_index",
     ),
     "no-weight": Rule(

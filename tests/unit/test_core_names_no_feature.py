@@ -15,8 +15,7 @@ NOT_CORE = {"app", "builtins.py", "cli", "client", "docs", "features", "testing"
 
 #: The names that are no common words, each with the modules that must have it.
 EXCEPTIONS = {
-    # The tables of 1.0 are stored under these names.
-    "appconfig": {"state/retired/names.py", "state/retired/reports.py"},
+    "appconfig": set(),
     # All settings are in one value, and a disabled feature must have none.
     "external[-_]?checks": {"config/features.py"},
     # The API for plugins is typed.

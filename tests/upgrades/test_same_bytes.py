@@ -14,12 +14,12 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from registry.state.retired.reports import FormerReport
 
 from registry.state.acl.rechecked import Rechecked
 from registry.state.base import Command
 from registry.state.level import RaiseLevel, needed_level
 from registry.state.machine import encode_command
-from registry.state.retired.reports import FormerReport
 from support.agents.state import START_MS
 from support.inputs.random_commands import NODES, SERVICE_IDS, SERVICES, RandomCommands
 from support.runs.seeds import seed_from

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
+from registry.state.retired.names import retired_tag
 
 from registry.client import ApiError
 from registry.raft.shell.disk import DiskLog
 from registry.state.level import FEATURE_LEVEL
-from registry.state.retired.names import retired_tag
 from registry.storage.format import FORMAT
 from registry.storage.rocks import RocksStore
 from registry.testing.process import AgentProcess, wait_until

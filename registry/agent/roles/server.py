@@ -59,7 +59,6 @@ from registry.server.damage import diagnose
 from registry.server.extensions import server_hook
 from registry.server.host import CallTable, Host, ServerPlugins
 from registry.server.skipping import log_failure, read_skipped
-from registry.server.upgrading import continue_from_1_0
 from registry.state import cluster
 from registry.state.freeze import freeze_of
 from registry.state.level import validate_state_level
@@ -320,7 +319,6 @@ def _open_state(
     skipped = read_skipped(data_dir / "raft") if data_dir else ()
     machine = StateMachine(store, skipped=skipped, report=log_failure)
     if data_dir is not None:
-        continue_from_1_0(store, machine.applied_index)
         recover_from_file(data_dir / "raft", store, machine, node_id)
         _keep_consul_out(Path(config.data_dir))
     return machine

@@ -132,9 +132,7 @@ def restore(call: Invocation) -> None:
     ):
         before = overrides.read_for_hint(call, overrides.PATH, stale=True)
         parameters = {"allow-missing-keys": call["allow-missing-keys"]}
-        response = call.client.put("/v1/snapshot", parameters, body=file)
-    if skipped := response.headers.get("x-registry-skipped"):
-        warn(f"Warning! The restore has skipped {skipped}")
+        call.client.put("/v1/snapshot", parameters, body=file)
     print("Restored snapshot")
     _warn_of_overrides(before or [], overrides.read_for_hint(call, overrides.PATH, stale=False))
 

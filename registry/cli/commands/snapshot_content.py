@@ -19,7 +19,6 @@ from registry.app.snapshot_records import (
     SnapshotRow,
     read_rows,
     read_state,
-    skipped_text,
 )
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as, file_fails_as
 from registry.cli.commands.snapshot import CANNOT_OPEN, PIECE_BYTES, verify
@@ -86,8 +85,6 @@ def inspect(call: Invocation) -> None:
             print(f"\n{_report_text(consul)}", flush=True)
     if consul is not None and (refusal := consul.refusal()):
         warn(f"{_NOT_RESTORABLE}: {refusal}")
-    if skipped := skipped_text(content.tables):
-        warn(f"Warning! A restore skips {skipped}")
 
 
 def _report_text(report: ConsulReport) -> str:
@@ -165,7 +162,6 @@ def _measure(
     """Return the usage by type, the usage by prefix of keys, and the content."""
     types, keys, content = _Usage(), _Usage(), Content()
     for row in rows:
-        content.tables.add(row.table)
         content.keys.add(row.table + row.key, row.value)
         types.add(row.type, row.size_bytes)
         if has_keys and row.type == "KVS" and row.name.startswith(call["kvfilter"]):

@@ -19,7 +19,6 @@ from registry.state.catalog.records import (
     dotted_nodes_topic,
     fold,
 )
-from registry.state.level import RELEASE_LEVEL
 from registry.state.topics import Topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Service, ip_of
@@ -72,7 +71,6 @@ class DottedServices(Query, tag="dotted-services", frozen=True, kw_only=True):
     One view of it serves all names.
     """
 
-    level = RELEASE_LEVEL
     kept = Kept(is_stored=True)
     waits_for = (DOTTED_SERVICES_TOPIC,)
     rest_factor = 20

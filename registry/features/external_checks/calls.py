@@ -13,7 +13,6 @@ from registry.acl.permissions import Permission, Permissions
 from registry.calls.base import LeaderCall
 from registry.errors import PermissionDenied
 from registry.state.acl.declarations import any_token, has_permission, would_pass
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.catalog import CheckSpec
 
@@ -58,7 +57,6 @@ class HeartbeatCall(LeaderCall[Work], frozen=True, array_like=True):
     """Reports results by the numbers of their jobs. `cursor` is that of the previous answer."""
 
     method = "prober-heartbeat"
-    level = RELEASE_LEVEL
 
     node: str = ""
     cidrs: tuple[str, ...] = ()
@@ -92,7 +90,6 @@ class ExternalChecksCall(LeaderCall[list[ExternalCheck]], frozen=True, array_lik
 
     rpc_name = "Internal.ExternalChecks"
     method = "external-checks"
-    level = RELEASE_LEVEL
     authorize = any_token
 
     service: str = ""

@@ -7,7 +7,6 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.calls.base import LeaderCall
 from registry.state.acl.declarations import any_token
-from registry.state.level import RELEASE_LEVEL
 
 
 class Doubt(msgspec.Struct, frozen=True, rename="pascal"):
@@ -22,7 +21,6 @@ class DoubtsCall(LeaderCall[list[Doubt]], frozen=True, array_like=True):
     """Asks for the services whose leases the leader does not let lapse yet."""
 
     method = "lease-doubts"
-    level = RELEASE_LEVEL
     authorize = any_token
 
     def visible(self, permissions: Permissions, value: list[Doubt]) -> list[Doubt]:
@@ -43,6 +41,5 @@ class History(msgspec.Struct, frozen=True):
 
 class HistoryCall(LeaderCall[History], frozen=True, array_like=True):
     method = "lease-history"
-    level = RELEASE_LEVEL
     authorize = any_token
     ignores_token = True

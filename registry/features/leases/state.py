@@ -19,7 +19,6 @@ from registry.state.catalog.permissions import validate_service_write
 from registry.state.catalog.records import SERVICES, get_check, get_node, get_service
 from registry.state.cluster import cluster_identity
 from registry.state.indexes import last_indexes
-from registry.state.level import RELEASE_LEVEL
 from registry.state.tables import Table, rows_under
 from registry.state.topics import table_topic
 from registry.storage.store import Reader
@@ -139,8 +138,6 @@ class RegisterLease(Command, tag="lease-register", frozen=True, kw_only=True):
     lease: Lease
     datacenter: str = ""
 
-    level = RELEASE_LEVEL
-
     @property
     def key(self) -> Key:
         return key_of(self.lease.service.name, self.lease.service.id)
@@ -196,7 +193,6 @@ class RenewLease(Command, tag="lease-renew", frozen=True, kw_only=True):
     service: str
     id: str
 
-    level = RELEASE_LEVEL
     repeatable = True
     authorize = needs("service", "write", "service")
 
@@ -222,7 +218,6 @@ class DeregisterLease(Command, tag="lease-deregister", frozen=True, kw_only=True
     service: str
     id: str
 
-    level = RELEASE_LEVEL
     authorize = needs("service", "write", "service")
 
     def apply(self, tx: Transaction) -> bool:
@@ -238,7 +233,6 @@ class ExpireLeases(Command, tag="lease-expire", frozen=True, kw_only=True):
     lapsed: tuple[Key, ...] = ()
     removed: tuple[Key, ...] = ()
 
-    level = RELEASE_LEVEL
     authorize = servers_only
 
     def apply(self, tx: Transaction) -> None:
@@ -257,7 +251,6 @@ class GetLease(Query, tag="lease-get", frozen=True, kw_only=True):
     service: str
     id: str
 
-    level = RELEASE_LEVEL
     authorize = needs("service", "write", "service")
     visible = unfiltered
 

@@ -36,7 +36,6 @@ from registry.state.catalog.records import (
     node_level_checks,
     services_of_node,
 )
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
 from registry.values.bounds import TimeMs, Unsigned
@@ -79,7 +78,6 @@ class SetOverride(Command, tag="override-set", frozen=True, kw_only=True):
     ttl_ms: TimeMs = 0
     cas: Unsigned | None = None
 
-    level = RELEASE_LEVEL
     is_slow = True  # a target may have thousands of instances
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
@@ -156,7 +154,6 @@ def _labels(override: Override | None) -> set[object]:
 class ExpireOverride(Command, tag="override-expire", frozen=True, kw_only=True):
     """Remove the override that expires first, if its time has come."""
 
-    level = RELEASE_LEVEL
     is_slow = True
     authorize = servers_only
 
@@ -281,7 +278,6 @@ class ReadOverrides(Listing, tag="override-list", frozen=True, kw_only=True):
     service: str = ""
     target: Target | None = None
 
-    level = RELEASE_LEVEL
     waits_for = (storage.TOPIC,)
     kept = Kept()
     filtered_by = ("node", "service")

@@ -15,7 +15,6 @@ from __future__ import annotations
 import re
 import uuid
 from functools import partial
-from typing import Annotated
 
 import msgspec
 
@@ -54,7 +53,6 @@ from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values import traffic
 from registry.values.catalog import CRITICAL, PASSING, InstanceHealth, Locality, Service
-from registry.values.levels import Since
 from registry.values.uuids import loose_uuid_error
 
 _INDEX = "prepared-queries"
@@ -279,7 +277,7 @@ class Execution(InstanceSelection, frozen=True):
     instances: list[InstanceHealth]
     is_filtered: bool = False  # only in the answer to a `FailoverCall`, which has no `ReadResult`
     #: If the service prefers zones: where its other matching instances run.
-    unusable: Annotated[tuple[Locality, ...], Since(4)] = ()
+    unusable: tuple[Locality, ...] = ()
 
     def __bool__(self) -> bool:
         """A template has endless names without instances. Their views must not displace others."""

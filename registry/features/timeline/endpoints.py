@@ -17,7 +17,6 @@ from registry.features.timeline.queries import (
     LIMIT_MAX,
     CheckRecord,
     CheckRecords,
-    IsRecording,
     ReadTimeline,
     TimelinePage,
 )
@@ -82,11 +81,8 @@ class TimelineEntryObject(ApiObject, frozen=True, omit_defaults=True):
 
 
 class TimelineObject(ApiObject, frozen=True):
-    """`Recording` is false until all servers have feature level 2."""
-
     entries: list[TimelineEntryObject]
     more: bool
-    recording: bool
 
 
 class CheckHistoryObject(ApiObject, frozen=True, omit_defaults=True):
@@ -249,8 +245,7 @@ async def timeline(request: ApiRequest) -> ReadResponse[TimelineObject]:
     request.declare(subjects.of_key(query.prefix) if query.prefix else ())
     meta = await ask(request, query)
     page: TimelinePage = meta.value
-    is_recording = bool(page.entries) or (await ask(request, IsRecording(), at_once=True)).value
-    found = TimelineObject(await _objects(request, page), page.has_more, is_recording)
+    found = TimelineObject(await _objects(request, page), page.has_more)
     return read_response(query, meta, found)
 
 

@@ -2,25 +2,18 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
-from registry.errors import ServerTooOld
 from registry.features.timeline.recording import RecordEvent
 from registry.server.host import ReplicatedState
-from registry.state.level import HISTORY_LEVEL, RaiseLevel, state_level
 from registry.state.topics import ALL
 
 
 async def record_events(state: ReplicatedState, node_name: str) -> None:
-    """Run until cancelled. Nothing is recorded while a server has an older version."""
+    """Run until cancelled."""
     machine = state.machine
     event = RecordEvent(kind="leader", action="elected", node=node_name)
     while True:
         restore_index = machine.restore_index
-        with suppress(ServerTooOld):
-            if state_level(machine.reader) < HISTORY_LEVEL:  # the snapshot may be older
-                await state.propose(RaiseLevel(to=HISTORY_LEVEL))
-            await state.propose(event)
+        await state.propose(event)
         while machine.restore_index == restore_index:
             with machine.topics.waiting((ALL,)) as replaced:
                 await replaced.event.wait()

@@ -29,7 +29,6 @@ from registry.state.catalog.records import (
     instances_of,
     node_level_checks,
 )
-from registry.state.level import HISTORY_LEVEL, LEVEL_TOPIC, state_level
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.capacity import CheckPast
@@ -49,16 +48,6 @@ _HEALTH_KINDS: Final = ("check", "member", "maintenance", "override")
 class TimelinePage(msgspec.Struct, frozen=True):
     entries: list[Entry]  # oldest first
     has_more: bool
-
-
-class IsRecording(Query, tag="timeline-recording", frozen=True, kw_only=True):
-    """Whether the state has the feature level of the timeline. It does not block."""
-
-    authorize = any_token
-    visible = unfiltered
-
-    def run(self, reader: Reader) -> tuple[int, bool]:
-        return 0, state_level(reader) >= HISTORY_LEVEL
 
 
 class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
@@ -111,7 +100,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, TimelinePage]:
         if self._hides_all(permissions):
-            return _empty_index(reader), TimelinePage([], False)
+            return 0, TimelinePage([], False)
         fitting = self._in_order(permissions, reader)
         if self._omits_keys(permissions):
             fitting = (each for each in fitting if may_list(permissions, each))
@@ -121,7 +110,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         entries = found[:limit]
         if self.after is None:
             entries.reverse()
-        index = entries[-1].index if entries else _empty_index(reader)
+        index = entries[-1].index if entries else 0
         return index, TimelinePage(entries, len(found) > limit)
 
     def _has_kind(self, kind: str) -> bool:
@@ -166,16 +155,11 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         only_keys = self.prefix is not None and not (self.service or self.node)
         of_kinds = tuple(map(kind_topic, self.kinds or (KEY_KINDS if only_keys else ())))
-        return (*(of_kinds or (TOPIC,)), LEVEL_TOPIC)
+        return of_kinds or (TOPIC,)
 
 
 def _is_of_zone(entry: Entry) -> bool:
     return entry.kind == "override" and not (entry.node or entry.service)
-
-
-def _empty_index(reader: Reader) -> int:
-    """The index of an empty page rises from the lowest one, 1, when the recording begins."""
-    return 2 if state_level(reader) >= HISTORY_LEVEL else 0
 
 
 def _hosted_since(permissions: Permissions, reader: Reader, name: str, node: str) -> int:

@@ -15,7 +15,6 @@ from registry.state.authors import author_of
 from registry.state.base import Command, Event, Listener, Transaction, WriteOrigin
 from registry.state.catalog.records import fold
 from registry.state.kv import KvEntry
-from registry.state.level import HISTORY_LEVEL, RELEASE_LEVEL, has_level
 from registry.state.sessions import find_session
 from registry.storage.store import Reader
 from registry.values.bounds import Bound
@@ -44,7 +43,6 @@ class RecordEvent(Command, tag="timeline-event", frozen=True, kw_only=True):
     action: str
     node: str = ""
 
-    level = HISTORY_LEVEL
     authorize = servers_only
 
     def apply(self, tx: Transaction) -> None:
@@ -57,8 +55,6 @@ class AddNote(Command, tag="timeline-note", frozen=True, kw_only=True):
     service: Annotated[str, Bound(max_length=TEXT_MAX)]
     text: Annotated[str, Bound(max_length=TEXT_MAX)]
 
-    level = RELEASE_LEVEL
-
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("service", self.service, "write")
 
@@ -69,7 +65,7 @@ class AddNote(Command, tag="timeline-note", frozen=True, kw_only=True):
 @Listener
 def after_command(tx: Transaction) -> None:
     """Record the changes of the current command."""
-    if not (tx.key_changes or tx.catalog_changes or tx.events) or not has_level(tx, HISTORY_LEVEL):
+    if not (tx.key_changes or tx.catalog_changes or tx.events):
         return
     writer, origin, sequence = Writer.of(tx), tx.origin or _NO_ORIGIN, 0
     if tx.catalog_changes:
@@ -168,7 +164,7 @@ def _catalog_entries(tx: Transaction) -> Iterator[Entry]:
     removed = {_owner(old) for old, new in tx.catalog_changes if not new and type(old) is not Check}
     for old, new in tx.catalog_changes:
         record = new or old
-        if _is_adjustment(old, new) and has_level(tx, RELEASE_LEVEL):
+        if _is_adjustment(old, new):
             continue  # one entry of the override stands for all of its instances
         if type(record) is Service:
             if old and new and fold(old.name) != fold(new.name):  # it moves to another service

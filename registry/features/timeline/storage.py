@@ -33,14 +33,11 @@ import msgspec
 
 from registry.state.authors import Author
 from registry.state.base import Transaction
-from registry.state.level import RELEASE_LEVEL, has_level
 from registry.state.tables import PlainRows, Table, rows_under
 from registry.state.topics import Topic, feed_topic
 from registry.storage.keys import STATE, encode_parts
 from registry.storage.store import Reader, prefix_stop
 
-#: Only below `RELEASE_LEVEL`. One command of a leader with a wrong clock makes all entries old.
-AGE_MS_MAX: Final = 7 * 24 * 3_600_000
 WINDOW_MS: Final = 10 * 60_000
 
 BUSY: Final = "busy"
@@ -281,21 +278,17 @@ class Writer:
         tx.touch(TOPIC, kind_topic(entry.kind))
         lane.count, lane.start = lane.count + 1, min(lane.start, position)
         if lane.count >= BUDGETS.get(name, _BUDGET) + TRIMMED_AT_ONCE:
-            if name == entry.kind and has_level(tx, RELEASE_LEVEL):
+            if name == entry.kind:
                 _trim_fairly(tx, name, lane)
             else:
-                _trim(tx, name, lane, until_ms=None)
+                _trim(tx, name, lane)
         tx.put(_LANES_KEY, _encode(self.lanes))
 
     def _tidy(self, tx: Transaction) -> None:
         for name, fold in sorted(self.folds.items()):
             if abs(tx.now_ms - fold.opened_ms) >= WINDOW_MS:
                 self._close(tx, name, fold)
-        lanes = () if has_level(tx, RELEASE_LEVEL) else self.lanes.by_name.items()
-        until_ms = tx.now_ms - AGE_MS_MAX
-        # With more to remove, the next command continues.
-        if not any(_trim(tx, name, lane, until_ms) == TRIMMED_AT_ONCE for name, lane in lanes):
-            self.lanes.tidied_ms = tx.now_ms
+        self.lanes.tidied_ms = tx.now_ms
         tx.put(_LANES_KEY, _encode(self.lanes))
 
     def _close(self, tx: Transaction, name: bytes, fold: Fold) -> None:
@@ -366,15 +359,9 @@ def _trim_fairly(tx: Transaction, name: str, lane: Lane) -> None:
     lane.count, lane.start = len(left), min(left, default=prefix)[len(prefix) :]
 
 
-def _trim(tx: Transaction, name: str, lane: Lane, until_ms: int | None) -> int:
-    """Remove the first entries of a lane; with `until_ms`, only older ones. Returns how many."""
-    prefix, removed = _lane_prefix(name), 0
-    for key, raw in tx.scan(prefix + lane.start, prefix_stop(prefix), limit=TRIMMED_AT_ONCE):
-        if until_ms is not None and _decode_entry(raw).time_ms >= until_ms:
-            break
+def _trim(tx: Transaction, name: str, lane: Lane) -> None:
+    """Remove the oldest entries of a lane."""
+    prefix = _lane_prefix(name)
+    for key, _ in tx.scan(prefix + lane.start, prefix_stop(prefix), limit=TRIMMED_AT_ONCE):
         tx.delete(key)
-        lane.start, removed = key[len(prefix) :], removed + 1
-    lane.count -= removed
-    if removed:
-        tx.touch(TOPIC)
-    return removed
+        lane.start, lane.count = key[len(prefix) :], lane.count - 1

@@ -41,7 +41,6 @@ from registry.state.backup.restore import SwitchState
 from registry.state.backup.rows import BadRow
 from registry.state.base import Command, ReadOptions, ReadResult
 from registry.state.kv import KvGet
-from registry.state.retired.names import skipped_text
 
 routes = Routes()
 
@@ -69,8 +68,7 @@ _WITHOUT_KEYS = QueryFlag(
     is_strict=True,
 )
 _FILE = Body(BYTES, "The snapshot file.", CONTENT_TYPE, errors=(BODY_TOO_LARGE,))
-_SKIPPED = "X-Registry-Skipped"
-_RESTORED = SuccessResponse(NOTHING, "Restored", headers=(_SKIPPED,))
+_RESTORED = SuccessResponse(NOTHING, "Restored")
 
 #: How much of a request is written to disk at a time.
 _BUFFER_BYTES = 1 << 20
@@ -124,8 +122,7 @@ async def restore(request: ApiRequest) -> ApiResponse:
         accepted(await replace_state(partial(_write_step, request), state))
     finally:
         await close_in_thread(state)
-    skipped = skipped_text(content.tables)
-    return ApiResponse(200, headers=[(_SKIPPED, skipped)] if skipped else [])
+    return ApiResponse(200)
 
 
 async def _write_step(request: ApiRequest, command: Command) -> Any:

@@ -33,11 +33,10 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from registry.calls.cluster import AbsenceReason, AbsentNode
-from registry.membership.agent_tags import feature_level_of, is_client, is_server, restart_grace_s
+from registry.membership.agent_tags import is_client, is_consul, is_server, restart_grace_s
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import MemberPool
-from registry.state.level import RELEASE_LEVEL
 from registry.values.members import Member, MemberStatus
 from registry.values.publisher import Publisher
 
@@ -146,8 +145,6 @@ class Liveness:
     pool: MemberPool
     #: Returns, for each member that has a connection to any server, whether it answers.
     ping: Callable[[Sequence[Member]], Awaitable[Mapping[str, bool]]]
-    #: Returns the feature level of the state. Servers of 1.0 do not ping.
-    level: Callable[[], int]
     monotonic: Callable[[], float] = time.monotonic
 
     def __post_init__(self) -> None:
@@ -190,12 +187,9 @@ class Liveness:
         before, until_s = self._returning.pop(member.name, (None, self.monotonic() + RETURN_S))
         if known and known.member.status is MemberStatus.FAILED:
             before = replace(known.member, status=MemberStatus.ALIVE)
-        if member == before and self._can_ping(member):
+        if member == before and not is_consul(member.tags):
             self._returning[member.name] = member, until_s
             self._wake.set()
-
-    def _can_ping(self, member: Member) -> bool:
-        return feature_level_of(member.tags) >= RELEASE_LEVEL and self.level() >= RELEASE_LEVEL
 
     def set_orphans(self, orphans: Sequence[Member]) -> None:
         """Replace the nodes that only the catalog has. Their status is REAPED."""
@@ -313,7 +307,7 @@ class Liveness:
             return await self.ping(asked)
         running = [each for each in self.pool.members() if each.status is MemberStatus.ALIVE]
         clients = [m for m in running if is_client(m.tags) and m.name not in self._absent]
-        connected = [each for each in clients if feature_level_of(each.tags) >= RELEASE_LEVEL]
+        connected = [each for each in clients if not is_consul(each.tags)]
         sample = connected[:: len(connected) // SAMPLE_MAX + 1]
         answers = await self.ping(asked + sample)
         share = sum(not answers.get(each.name) for each in sample) / max(1, len(sample))

@@ -9,7 +9,6 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.calls.base import Call, LeaderCall
 from registry.state.acl.declarations import needs
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 
 #: How long a server may take to try its keys. A key service has 5 seconds.
@@ -67,7 +66,6 @@ class KeyReportCall(LeaderCall[KeyReport], frozen=True, array_like=True):
     """Makes all servers try the keys of a snapshot, or else those that the state needs."""
 
     method = "secrets-keys"
-    level = RELEASE_LEVEL
     takes_s = 10 * TRIAL_S  # it may read all keys of the store
 
     of_snapshot: list[NeededKey] | None = None
@@ -87,7 +85,6 @@ class TryKeysCall(Call[ServerKeys], frozen=True, array_like=True):
     """Asks one server for its keys. `decides_vote`: it gets no vote without all of `needed`."""
 
     method = "raft.try-keys"
-    level = RELEASE_LEVEL
     authorize = needs("acl", "write")
 
     needed: list[NeededKey]

@@ -24,7 +24,6 @@ from registry.state.acl.tables import (
     find_token,
     token_with_secret,
 )
-from registry.state.level import RELEASE_LEVEL
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, AclRole, Token
@@ -126,7 +125,6 @@ def proof_of(digest: bytes, grant: Grant) -> bytes:
 class OutdatedGrants(AclQuery, tag="acl-outdated", frozen=True):
     """The positions in `proofs` of the tokens that are gone, or have another grant now."""
 
-    level = RELEASE_LEVEL
     is_rate_limited = False
     ignores_token = True
     reads_tokens = True

@@ -14,8 +14,7 @@ import msgspec
 
 from registry.errors import Rejected
 from registry.state.backup.dump import Pair
-from registry.state.level import LEVEL_KEY, RELEASE_LEVEL
-from registry.state.retired.names import RUNNING_CANARIES
+from registry.state.level import LEVEL_KEY
 from registry.state.schema import declared_in
 from registry.state.tables import PlainRows, ReadRow, Table
 from registry.storage.keys import STATE, decode_u64
@@ -42,8 +41,6 @@ class RowReader:
     def __init__(self, families: Sequence[ModuleType]) -> None:
         self.highest_index = 0
         self.need = NO_NEED
-        #: The prefixes of the tables that had rows.
-        self.found: set[bytes] = set()
         self._tables: dict[bytes, ReadRow] = {}
         for rows in declared_in(families, PlainRows):
             self._tables.update(rows.readers)
@@ -54,7 +51,7 @@ class RowReader:
         """Yield the same pairs. Raises `BadRow` at the first invalid one."""
         for key, value in pairs:
             end = key.find(b"\x00\x00") + 2
-            read = self._tables.get(table := key[:end])
+            read = self._tables.get(key[:end])
             if read is None:
                 raise _bad_row(key, end, "this version has no such table")
             try:
@@ -66,9 +63,6 @@ class RowReader:
             self.highest_index = max(self.highest_index, index)
             if key == LEVEL_KEY:
                 self.need = max(self.need, Need(decode_u64(value), "this snapshot"))
-            elif table == RUNNING_CANARIES:  # only servers of 1.0 would go on watching it
-                self.need = max(self.need, Need(RELEASE_LEVEL, "a snapshot with a running canary"))
-            self.found.add(table)
             yield key, value
 
     def _read_record(self, table: Table[Any], key: bytes, value: bytes) -> int:

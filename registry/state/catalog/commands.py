@@ -83,7 +83,6 @@ from registry.state.catalog.records import (
     services_of_node,
     state_checks_topic,
 )
-from registry.state.level import RELEASE_LEVEL, has_level
 from registry.state.topics import table_topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import (
@@ -379,8 +378,7 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
         delete_service(tx, name, service.id)
     for check in list(checks_of_node(tx, name)):
         _remove_check(tx, name, check.check_id)
-    if has_level(tx, RELEASE_LEVEL):
-        tx.drop_index(adjusted_index(name))
+    tx.drop_index(adjusted_index(name))
     coordinates.delete_coordinates(tx, name)
     if node.id:
         NODE_IDS.delete(tx, fold(node.id))
@@ -395,9 +393,8 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
 # Service instances
 
 
-def _service_meta_error(tx: Transaction, meta: dict[str, str]) -> str | None:
-    error = metadata_error(dict(sorted(meta.items())), allow_dots=has_level(tx, RELEASE_LEVEL))
-    return error or (shares_error(meta) if has_level(tx, RELEASE_LEVEL) else None)
+def _service_meta_error(meta: dict[str, str]) -> str | None:
+    return metadata_error(dict(sorted(meta.items()))) or shares_error(meta)
 
 
 def set_service(tx: Transaction, service: Service, *, has_node: bool = False) -> Refused | None:
@@ -406,7 +403,7 @@ def set_service(tx: Transaction, service: Service, *, has_node: bool = False) ->
     existing = get_service(tx, node, service.id)
     if existing is not None:
         service = without_echo(service, existing)
-    if service.meta and (error := _service_meta_error(tx, service.meta)):
+    if service.meta and (error := _service_meta_error(service.meta)):
         return Refused(f"Invalid Service Meta for node {node} and serviceID {service.id}: {error}")
     if not has_node and get_node(tx, node) is None:
         return MISSING_NODE
@@ -524,7 +521,7 @@ def set_check(tx: Transaction, check: Check, *, has_node: bool = False) -> Refus
 
     A critical check ends the sessions that depend on it.
     """
-    if _is_reserved(tx, check.check_id):
+    if is_drain_id(check.check_id):
         return None
     existing = get_check(tx, check.node, check.check_id)
     check = msgspec.structs.replace(check, status=check.status or CRITICAL)
@@ -550,10 +547,6 @@ def set_check(tx: Transaction, check: Check, *, has_node: bool = False) -> Refus
     if check.status == CRITICAL:
         sessions.invalidate_sessions_of_check(tx, check.node, check.check_id)
     return None
-
-
-def _is_reserved(tx: Transaction, check_id: str) -> bool:
-    return is_drain_id(check_id) and has_level(tx, RELEASE_LEVEL)
 
 
 def _store_check(tx: Transaction, check: Check, existing: Check | None) -> None:
@@ -626,7 +619,7 @@ def _mark_check_changed(tx: Transaction, check: Check) -> None:
 
 def delete_check(tx: Transaction, node: str, check_id: str) -> None:
     """Remove a check and end the sessions that depend on it. An unknown check changes nothing."""
-    if not _is_reserved(tx, check_id):
+    if not is_drain_id(check_id):
         _remove_check(tx, node, check_id)
 
 

@@ -13,7 +13,6 @@ from registry.redaction import MASK, redact_url, redact_urls, sounds_secret
 from registry.state.acl.declarations import has_permission
 from registry.state.base import Transaction
 from registry.state.catalog.records import FULL_DEFINITIONS, fold, instances_of
-from registry.state.level import RELEASE_LEVEL, has_level
 from registry.storage.store import Reader
 from registry.values.catalog import NO_DEFINITION, Check, CheckSpec
 
@@ -61,8 +60,6 @@ def store_credentials(tx: Transaction, check: Check, existing: Check | None) -> 
     A definition that is written back as it was read keeps its credentials. Any other loses them,
     so that they cannot be sent to another target.
     """
-    if not has_level(tx, RELEASE_LEVEL):
-        return check, False
     key = fold(check.node), fold(check.check_id)
     before = FULL_DEFINITIONS.get(tx, *key)
     if before and existing and check.definition in (before, existing.definition):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import cache, lru_cache
 from itertools import chain, groupby
-from typing import Annotated, Any, Self
+from typing import Any, Self
 
 import msgspec
 
@@ -67,7 +67,6 @@ from registry.state.subjects import topic_index
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING, Check, InstanceHealth, Node, Service
-from registry.values.levels import Since
 from registry.values.traffic import is_weightless
 
 #: The tables (and indexes) of queries over the whole catalog.
@@ -281,9 +280,9 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
     With `names`, only of these services. `tags` and `passing_only` are those of `ServiceHealth`.
     """
 
-    names: Annotated[tuple[str, ...], Since(4)] = ()
-    tags: Annotated[tuple[str, ...] | None, Since(4)] = None
-    passing_only: Annotated[bool, Since(4)] = False
+    names: tuple[str, ...] = ()
+    tags: tuple[str, ...] | None = None
+    passing_only: bool = False
 
     kept = Kept(is_stored=True)
     rest_factor = 20

@@ -2,8 +2,8 @@
 
     catalog.check-history   node, check id -> CheckHistory
 
-A history has a bounded size and is deleted with its check. A check from before `HISTORY_LEVEL` gets
-one when its status changes.
+A history has a bounded size and is deleted with its check. A check from a snapshot of Consul
+gets one when its status changes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ import msgspec
 
 from registry.state.base import Listener, Transaction
 from registry.state.catalog.records import fold
-from registry.state.level import HISTORY_LEVEL, RELEASE_LEVEL, has_level
 from registry.state.tables import Table
 from registry.storage.store import Reader
 from registry.values.capacity import CheckPast
@@ -133,7 +132,7 @@ def after_command(tx: Transaction) -> None:
 def update_histories(tx: Transaction, changes: list[tuple[Any, Any]]) -> None:
     """Update the histories of the checks among these changes of the catalog."""
     for old, new in changes:
-        if type(new or old) is Check and has_level(tx, HISTORY_LEVEL):
+        if type(new or old) is Check:
             _update(tx, old, new)
         elif type(old) is Node and new and old.id and new.id and fold(old.id) != fold(new.id):
             _forget_former_agent(tx, new)
@@ -142,7 +141,7 @@ def update_histories(tx: Transaction, changes: list[tuple[Any, Any]]) -> None:
 def _forget_former_agent(tx: Transaction, node: Node) -> None:
     """The leader fails a node to free its name. That is no failure of the node that takes it."""
     key = fold(node.node), fold(SERF_CHECK_ID)
-    if has_level(tx, RELEASE_LEVEL) and _HISTORIES.get(tx, *key):
+    if _HISTORIES.get(tx, *key):
         _HISTORIES.put(tx, CheckHistory(tx.now_ms, tx.now_ms), *key)
 
 

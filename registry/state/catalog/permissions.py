@@ -20,7 +20,6 @@ from registry.state.catalog.records import (
     get_service,
     instances_of,
 )
-from registry.state.level import RELEASE_LEVEL, state_level
 from registry.storage.store import Reader
 from registry.values.catalog import SERF_CHECK_ID, Check, Service, aliases_of
 
@@ -73,8 +72,6 @@ def validate_service_write(
 ) -> None:
     permissions.validate("service", service.name, "write")
     destinations = aliases_of(service.name, service.meta)  # it receives their traffic
-    if destinations and state_level(reader) < RELEASE_LEVEL:  # `apply` repeats this check
-        destinations = []
     if service.kind == "connect-proxy":
         destinations.append(str((service.proxy or {}).get("DestinationServiceName", "")))
     for destination in destinations:

@@ -62,7 +62,7 @@
     agent.accessControl = value.AccessControl;
     agent.keyPlugins = value.KeyPlugins;
     agent.version = value.Version;
-    agent.timeline = value.Timeline;
+    agent.hasTimeline = value.Timeline;
     const { datacenter, page } = router.place;
     if (!page) {
       router.go(router.to("overview", "", {}, datacenter || agent.datacenter), { replace: true });

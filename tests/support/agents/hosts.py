@@ -29,6 +29,7 @@ from registry.server.peers.network import NetworkSettings
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
 from registry.server.skipping import log_failure
+from registry.state.level import announced_level
 from registry.state.machine import StateMachine
 from registry.storage.store import Store
 from registry.testing.serving import shared_builtin_plugins
@@ -84,6 +85,7 @@ def settings_of(
     """The settings of a server that listens at "ip:port"."""
     host, _, port = address.rpartition(":")
     facts = LocalServerFacts(
+        feature_level=announced_level(0),
         node_id=server_id,
         node_name=name,
         address=host,

@@ -13,6 +13,7 @@ from registry.state.backup.restore import PIECE_BYTES, StagePiece, SwitchState, 
 from registry.state.base import Command, Query
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.machine import StateMachine, encode_command
+from registry.state.topics import Topic, feed_topic
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Reader, Store
@@ -84,6 +85,11 @@ def newest_replica(store: Store | None = None) -> Replica:
     replica = Replica(store)
     replica.apply(RaiseLevel(to=FEATURE_LEVEL))
     return replica
+
+
+def key_topics(topics: frozenset[Topic]) -> set[Topic]:
+    """The topics of a write, without those of feeds such as the timeline."""
+    return {each for each in topics if each[0] != feed_topic("")[0]}
 
 
 def checksum(reader: Reader) -> str:

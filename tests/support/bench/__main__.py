@@ -19,7 +19,7 @@ from tempfile import TemporaryDirectory
 
 import msgspec
 
-from support.bench import engines, etcd, picture, programs, scale, tables, timeline
+from support.bench import engines, etcd, picture, programs, scale, tables
 from support.bench.agents import Bench, Fleet
 from support.bench.generator import generate
 from support.bench.goals import REQUIRED
@@ -30,7 +30,7 @@ from support.bench.runs import run_scene
 
 BUILD = Path(__file__).resolve().parents[3] / "build"
 
-_OTHER_SCENES = [etcd.SCENE, *engines.SCENES.values(), timeline.SCENE]
+_OTHER_SCENES = [etcd.SCENE, *engines.SCENES.values()]
 _ALL = [*NAMES, *(name for scene in _OTHER_SCENES for name in scene.rows), scale.NAME]
 
 
@@ -117,7 +117,6 @@ def _measure(options: argparse.Namespace) -> Results:
     peer = programs.the_peer(options.vs, BUILD / "consul")
     results = Results(_setting(options, ours, peer), [str(date.today())], [options.seconds])
     least = dict.fromkeys(REQUIRED, options.required_rounds)
-    least |= dict.fromkeys(timeline.SCENE.rows, timeline.ROUNDS_MIN)
     rounds = {name: max(options.rounds, least.get(name, 1)) for name in _selected(options)}
     options.out.mkdir(parents=True, exist_ok=True)
     profiles = options.out if options.profile else None
@@ -152,9 +151,6 @@ def _measure(options: argparse.Namespace) -> Results:
         for name, scene in engines.SCENES.items():
             with optional(scene):
                 compare(scene, engines.on_engine(ours, name), ours, results.engines)
-        compare(timeline.SCENE, ours, timeline.without_timeline(ours), results.timeline)
-        if results.timeline:
-            print("", tables.timeline_text(results.timeline), sep="\n")
         if scale.NAME in rounds:
             with closing(Fleet(ours, bench)) as fleet:
                 results.scale = scale.run_scale(fleet, options.agents, options.instances, profiles)

@@ -14,9 +14,6 @@ MEAN_RATIO = 2
 #: The last agent should know of a change within this time.
 SPREAD_AIM_MS = 1000
 
-#: The timeline should add less than this share to the CPU time of a write.
-TIMELINE_COST_AIM = 0.1
-
 
 @dataclass(frozen=True)
 class Goal:

@@ -114,8 +114,6 @@ class Results(Struct):
     seconds: list[float]  # their lengths of a round
     rows: dict[str, RowResult] = {}
     scale: ScaleResult | None = None
-    #: The rows whose `peer` is the registry without its timeline.
-    timeline: dict[str, RowResult] = {}
     #: The rows on a log engine, whose `peer` is the registry on Raft.
     engines: dict[str, RowResult] = {}
     #: The rows whose `peer` is etcd.
@@ -126,7 +124,7 @@ class Results(Struct):
 
     @property
     def all_rows(self) -> dict[str, RowResult]:
-        return self.rows | self.etcd | self.engines | self.timeline
+        return self.rows | self.etcd | self.engines
 
     @property
     def has_failed(self) -> bool:
@@ -154,7 +152,6 @@ def merge(parts: Sequence[Results]) -> Results:
         if part.setting != merged.setting:
             raise ValueError(f"the runs are not comparable: {merged.setting} and {part.setting}")
         merged.rows |= part.rows
-        merged.timeline |= part.timeline
         merged.engines |= part.engines
         merged.etcd |= part.etcd
         merged.skipped |= part.skipped

@@ -7,8 +7,8 @@ import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
-from support.bench import engines, etcd, timeline
-from support.bench.goals import GOALS, MEAN_RATIO, REQUIRED, SPREAD_AIM_MS, TIMELINE_COST_AIM
+from support.bench import engines, etcd
+from support.bench.goals import GOALS, MEAN_RATIO, REQUIRED, SPREAD_AIM_MS
 from support.bench.results import Figures, Results, RowResult, ScaleResult, ratios_of
 from support.bench.rows import NAMES, SCENES
 
@@ -16,13 +16,6 @@ PICTURE = "benchmarks.svg"
 
 _COLUMNS = ("row", "ratio", "goal", "CPU, µs", "a second", "p99, ms", "MiB", "rounds")
 _WIDTHS = (21, 7, 22, 23, 17, 15, 13, 6)
-_TIMELINE_COLUMNS = (
-    "row",
-    "CPU, µs: with / without",
-    "cost",
-    "by round",
-    f"aim: under {TIMELINE_COST_AIM:.0%}",
-)
 _ENGINE_COLUMNS = ("row", "ratio", "CPU, µs", "a second", "p99, ms", "the engine's part of the CPU")
 _SCALE_COLUMNS = (
     "a change of",
@@ -153,32 +146,9 @@ def markdown(results: Results) -> str:
         cells = (_engine_cells(name, row) for name, row in results.engines.items())
         note = "Pairs are *on the engine / on Raft*."
         parts += [f"### {engines.TITLE}", note, _table(_ENGINE_COLUMNS, cells)]
-    if results.timeline:
-        parts += [f"### {timeline.SCENE.title}", timeline_text(results.timeline)]
     if results.scale:
         parts += ["### Many agents, without a peer", scale_text(results.scale)]
     return "\n\n".join(parts) + "\n"
-
-
-def timeline_text(rows: dict[str, RowResult]) -> str:
-    """Return the table of costs. Rounds are compared in pairs: the machine's speed drifts."""
-
-    def cells(name: str, row: RowResult) -> list[str]:
-        if row.errors:
-            return [f"`{name}`", "", "FAILED", "; ".join(row.errors.values()), ""]
-        pairs = zip(row.ours, row.peer, strict=True)
-        costs = [
-            one.cpu_us / other.cpu_us - 1 for one, other in pairs if one.cpu_us and other.cpu_us
-        ]
-        return [
-            f"`{name}`",
-            f"{number(row.our_median.cpu_us)} / {number(row.peer_median.cpu_us)}",
-            f"{(cost := statistics.median(costs)):+.1%}",
-            f"{min(costs):+.1%} to {max(costs):+.1%}",
-            "met" if cost < TIMELINE_COST_AIM else "MISSED",
-        ]
-
-    return _table(_TIMELINE_COLUMNS, (cells(name, row) for name, row in rows.items()))
 
 
 def scale_text(scale: ScaleResult) -> str:

@@ -60,7 +60,6 @@ from registry.state.locks import KvLock, KvUnlock
 from registry.state.operator import AutopilotSettings, SetAutopilot
 from registry.state.plugin_store import StoreWrite
 from registry.state.reencryption import NewCiphertext, Reencrypt
-from registry.state.retired.reports import FormerReport
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionRenew
 from registry.state.sinks import AdvanceSink
 from registry.state.txn import (
@@ -323,8 +322,6 @@ class RandomCommands:
 
     def report_running(self) -> Command:
         node, service_id = self._one(*NODES), self._one(*SERVICE_IDS)
-        if self._one(False, False, False, True):
-            return FormerReport(app="web", node=node, service_id=service_id)
         return report_of("web", node, service_id, release=self._one(1, 2))
 
     def lock(self) -> Command:

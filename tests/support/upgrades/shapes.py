@@ -40,7 +40,6 @@ from registry.state.base import ReadOptions
 from registry.state.indexes import Indexes
 from registry.state.level import FEATURE_LEVEL
 from registry.state.machine import SCHEMA
-from registry.state.retired import names as retired
 from registry.state.tables import PlainRows, Table
 from registry.storage.keys import STATE
 from registry.values.levels import level_of_field
@@ -229,7 +228,7 @@ def present() -> Shapes:
     for each in _definitions():
         if isinstance(each, Table):
             roots[_table_root(each.prefix)] = each.decode.__self__.type  # type: ignore[attr-defined]
-        elif isinstance(each, PlainRows) and each is not retired.PLAIN_ROWS:
+        elif isinstance(each, PlainRows):
             # Their structs are in `OTHER_ROOTS`.
             roots |= dict.fromkeys(map(_table_root, each.readers), bytes)
         elif each is DumpCall:

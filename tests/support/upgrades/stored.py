@@ -29,8 +29,7 @@ from registry.agent.local.check_states import boot_id
 from registry.client import Client
 from registry.runtime.private_files import make_private_directory, replace_private_file
 from registry.state.backup.dump import read_dump
-from registry.state.level import FEATURE_LEVEL, LEVEL_KEY, RELEASE_LEVEL
-from registry.state.retired.names import PREFIXES
+from registry.state.level import FEATURE_LEVEL, LEVEL_KEY
 from registry.storage.format import FORMAT_KEY
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch
@@ -64,12 +63,6 @@ class StoredVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def store_format(self) -> int:
         return int(self.store[FORMAT_KEY.decode()])
-
-    @property
-    def kept_answers(self) -> dict[str, Any]:
-        """The answers, without those about the retired releases of 1.0."""
-        retired = ("release/", "appconfig/") if self.level < RELEASE_LEVEL else ()
-        return {path: old for path, old in self.answers.items() if not path.startswith(retired)}
 
     def write_directory(self, data_dir: Path) -> None:
         for name, content in self.files.items():
@@ -216,11 +209,6 @@ def _rows_of(client: Client) -> dict[bytes, bytes]:
 
 def level_of_state(client: Client) -> int:
     return int.from_bytes(_rows_of(client).get(LEVEL_KEY, b"\1"))
-
-
-def retired_tables_in(client: Client) -> list[str]:
-    keys = _rows_of(client)
-    return [name for name, prefix in PREFIXES.items() if any(it.startswith(prefix) for it in keys)]
 
 
 def _escaped(pairs: Iterable[tuple[str | bytes, bytes]]) -> dict[str, str]:

@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from urllib.parse import quote
 
-from registry.state.catalog.commands import Register
-from registry.state.level import RELEASE_LEVEL, RaiseLevel, needed_level
-from registry.values.catalog import Service
 from support.access.guarded import guarded_agent
-from support.agents.state import Replica
 
 META = {"spring.boot.version": "3.4"}
 FOUND = {
@@ -31,12 +27,3 @@ async def test_they_are_registered_and_selected() -> None:
         wanted = {"Service": "web", "ServiceMeta": META, "NodeMeta": {"os.name": "linux"}}
         await agent.ok("POST query", body={"Name": "q", "Service": wanted})
         assert len((await agent.ok("GET query/q/execute"))["Nodes"]) == 1
-
-
-def test_an_entry_of_an_older_leader_is_refused_as_that_refuses_it() -> None:
-    command = Register(node="n", address="10.0.0.1", service=Service(name="web", meta=META))
-    assert needed_level(command).level == RELEASE_LEVEL
-    replica = Replica()
-    assert "Key contains invalid characters" in replica.apply(command).reason
-    replica.apply(RaiseLevel(to=RELEASE_LEVEL))
-    assert replica.apply(command) is True

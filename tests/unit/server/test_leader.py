@@ -320,6 +320,7 @@ async def test_a_leader_refuses_commands_that_other_servers_do_not_know(
 async def test_a_leader_notices_that_a_server_was_downgraded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setattr("registry.state.level.FEATURE_LEVEL", FEATURE_LEVEL + 1)
     async with one_server() as server:
         pool = FakePool(server_member("a", ft_level="2"))
         attach(server, pool)
@@ -335,7 +336,8 @@ async def test_the_level_of_the_state_rises_before_the_first_command_that_needs_
 ) -> None:
     """Otherwise an older server could join, or restore a snapshot with the new data."""
     monkeypatch.setattr(Housekeeping, "_raise_level", AsyncMock())  # it could come first
-    level, server = FEATURE_LEVEL, make_server(MemoryStore())
+    monkeypatch.setattr("registry.state.level.FEATURE_LEVEL", level := FEATURE_LEVEL + 1)
+    server = make_server(MemoryStore())
     attach(server, FakePool(server_member("a", ft_level=str(level - 1))))
     async with running(server):
         assert await server.write(KvSet(key=b"k"))

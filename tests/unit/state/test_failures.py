@@ -11,30 +11,13 @@ import pytest
 
 from registry.errors import CannotApply, NewerFormat, StorageError
 from registry.raft.messages import Entry, EntryKind
-from registry.state.base import Command, Refused, Transaction
+from registry.state.base import Refused, Transaction
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
-from registry.state.machine import SCHEMA, SKIPPED, ApplyFailure, StateMachine, encode_command
+from registry.state.machine import SKIPPED, ApplyFailure, StateMachine, encode_command
 from registry.storage.memory import MemoryStore
 from support.agents.state import Replica, checksum
-
-#: The tags of level 1. A new command needs a higher level; otherwise servers of older versions
-#: would have to stop when they receive it.
-FIRST_TAGS = {
-    "acl-binding-delete", "acl-binding-set", "acl-bootstrap", "acl-legacy-destroy",
-    "acl-legacy-set", "acl-login", "acl-logout", "acl-method-delete", "acl-method-set",
-    "acl-method-shrink", "acl-policy-delete", "acl-policy-set", "acl-replicas-drop",
-    "acl-replicas-store", "acl-role-delete", "acl-role-set", "acl-set-up", "acl-token-clone",
-    "acl-token-create", "acl-token-delete", "acl-token-reap", "acl-token-update",
-    "authority-create", "catalog-deregister", "catalog-deregister-member", "catalog-register",
-    "cluster-create", "cluster-trust-primary", "config-delete", "config-set", "coordinate-update",
-    "kv-cas", "kv-delete", "kv-delete-cas", "kv-delete-tree", "kv-lock", "kv-reap", "kv-release",
-    "kv-set", "kv-unlock", "operator-autopilot", "plugin-store-write",
-    "query-create", "query-delete", "query-update", "rechecked", "restore-drop", "restore-piece",
-    "restore-switch", "session-create", "session-destroy", "session-renew", "sink-advance",
-    "state-level", "txn",
-}  # fmt: skip
 
 
 def command_of(tag: str, **fields: Any) -> bytes:
@@ -170,13 +153,6 @@ def test_an_operator_can_have_an_entry_skipped(data: bytes) -> None:
 def test_an_entry_of_another_term_is_not_skipped() -> None:
     machine = Machine(skipped={(1, 6)})
     assert machine.apply(entries(kept(b"a"))) == [True]
-
-
-@pytest.mark.parametrize("kind", SCHEMA.commands)
-def test_new_commands_need_a_higher_level(kind: type[Command]) -> None:
-    is_first = kind.__struct_config__.tag in FIRST_TAGS
-    assert (kind.level == 1) == is_first
-    assert kind.level <= FEATURE_LEVEL
 
 
 def test_a_server_stops_before_it_uses_a_state_of_a_higher_level(

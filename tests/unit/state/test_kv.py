@@ -24,7 +24,7 @@ from registry.state.kv import (
     next_reap_ms,
 )
 from registry.state.topics import Topic, kv_topic, kv_tree_topic
-from support.agents.state import Replica
+from support.agents.state import Replica, key_topics
 
 U64_MAX = (1 << 64) - 1
 
@@ -141,7 +141,7 @@ def test_deleting_a_tree_wakes_readers_of_its_keys(replica: Replica) -> None:
     woken: list[frozenset[Topic]] = []
     replica.machine.topics.listen(woken.append)
     replica.apply(KvDeleteTree(prefix=b"t/"))
-    assert woken == [frozenset({kv_topic(b"t/a"), kv_topic(b"t/b")})]
+    assert list(map(key_topics, woken)) == [{kv_topic(b"t/a"), kv_topic(b"t/b")}]
 
 
 def test_a_large_tree_is_deleted_as_a_range(replica: Replica) -> None:
@@ -151,7 +151,7 @@ def test_a_large_tree_is_deleted_as_a_range(replica: Replica) -> None:
     replica.machine.topics.listen(woken.append)
     replica.apply(KvDeleteTree(prefix=b"t/"))
     assert keys_of(replica) == [b"t", b"u"]
-    assert woken == [frozenset({kv_tree_topic(b"t/")})]
+    assert list(map(key_topics, woken)) == [{kv_tree_topic(b"t/")}]
 
 
 # Listings

@@ -40,7 +40,7 @@ from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch, Staged, prefix_stop
 from registry.values.catalog import Check
-from support.agents.state import START_MS, Replica, checksum
+from support.agents.state import START_MS, Replica, checksum, key_topics
 
 KEYS = st.sampled_from([b"a", b"a/b", b"a/b/c", b"b", b"\xff"])
 SESSION = "00000000-0000-0000-0000-00000000000"
@@ -93,7 +93,7 @@ def test_raft_and_the_state_machine_use_the_same_number_for_commands() -> None:
 def test_topics_are_published_once_and_after_the_write() -> None:
     replica = Replica()
     seen: list[tuple[frozenset[Topic], int]] = []
-    replica.machine.topics.listen(lambda topics: seen.append((topics, replica.index)))
+    replica.machine.topics.listen(lambda topics: seen.append((key_topics(topics), replica.index)))
     replica.apply_all([KvSet(key=b"a"), KvSet(key=b"b"), KvSet(key=b"a", value=b"2")])
     assert seen == [(frozenset({kv_topic(b"a"), kv_topic(b"b")}), 3)]
 

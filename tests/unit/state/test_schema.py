@@ -16,17 +16,16 @@ PACKAGE = Path(registry.__file__).parent
 PARTS = (Table, PlainRows, Listener, ConsulRecords)
 
 
-def test_the_listeners_run_in_the_order_of_the_first_release() -> None:
+def test_the_listeners_run_in_a_fixed_order() -> None:
     """A listener sees the writes of earlier ones, so another order would make replicas differ."""
     assert [each.__module__.removeprefix("registry.") for each in SCHEMA.listeners] == [
         "state.catalog.history",
-        "state.retired.reports",
         "features.kv.versions.recording",
-        "features.overrides.state",  # new; it does nothing below level 4
+        "features.overrides.state",
         "features.appconfig.store.reports",
         "features.appconfig.rollouts.evidence",
         "features.appconfig.serving.instances",
-        "features.console.state.availability",  # from level 4; it must see what overrides did
+        "features.console.state.availability",  # it must see what overrides did
         "features.console.state.times",
         "features.queries.state",
         "features.timeline.recording",

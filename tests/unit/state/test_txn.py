@@ -28,7 +28,7 @@ from registry.state.txn import (
 )
 from registry.values.catalog import Check, Node, Service
 from registry.values.session import Session
-from support.agents.state import Replica
+from support.agents.state import Replica, key_topics
 
 UNKNOWN = "11111111-2222-3333-4444-555555555555"
 
@@ -125,7 +125,9 @@ def test_trees_that_are_deleted_together_share_the_limit(replica: Replica) -> No
     replica.machine.topics.listen(woken.append)
     assert run(replica, *[kv("delete-tree", tree) for tree in trees]).errors == ()
     assert kv_topic(b"t/0") in woken[0]
-    assert {topic for topic in woken[0] if topic[0] != "kv"} == set(map(kv_tree_topic, trees[1:]))
+    assert {topic for topic in key_topics(woken[0]) if topic[0] != "kv"} == set(
+        map(kv_tree_topic, trees[1:])
+    )
     assert replica.ask(KvKeys()) == []
 
 
@@ -353,7 +355,7 @@ def test_a_transaction_touches_the_topics_of_changed_keys(replica: Replica) -> N
     woken: list[frozenset[Topic]] = []
     replica.machine.topics.listen(woken.append)
     run(replica, kv("set", b"a"), kv("set", b"b"), kv("get", b"a"))
-    assert woken == [frozenset({kv_topic(b"a"), kv_topic(b"b")})]
+    assert list(map(key_topics, woken)) == [{kv_topic(b"a"), kv_topic(b"b")}]
 
 
 def test_a_read_only_transaction_has_the_same_limit_of_operations() -> None:

@@ -54,7 +54,7 @@ from registry.features.queries.state import (
     ListQueries,
     RunQuery,
 )
-from registry.features.timeline.queries import CheckRecords, IsRecording, ReadTimeline
+from registry.features.timeline.queries import CheckRecords, ReadTimeline
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
 from registry.state import kv
@@ -242,7 +242,6 @@ NEVER_BLOCKING = {
     ChangedAfter,
     ChangeTimes,
     CheckRecords,
-    IsRecording,
     FindHints,
     NodeStates,
     NodeZones,

@@ -39,7 +39,6 @@ from registry.http.reads import JsonList, ask, read_response, respond
 from registry.http.schemas.objects import ApiObject
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing
-from registry.state.level import RELEASE_LEVEL
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.times import time_text
@@ -68,7 +67,6 @@ class ListApplications(Listing, tag="config-release-applications", frozen=True, 
 
     app: str = ""
 
-    level = RELEASE_LEVEL
     waits_for = (TOPIC,)
     uses_subject_index = True
     is_slow = True
@@ -107,7 +105,6 @@ class ListOverrides(Listing, tag="config-overrides", frozen=True, kw_only=True):
 
     app: str
 
-    level = RELEASE_LEVEL
     uses_subject_index = True
     visible = unfiltered
 

@@ -38,7 +38,6 @@ from registry.features.appconfig.store.releases import (
 from registry.features.appconfig.store.rights import validate_any
 from registry.state.authors import author_of
 from registry.state.base import Command, NeededStep, Refused, Transaction
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.bounds import Bound, Unsigned
 
@@ -79,7 +78,6 @@ class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
     commit: Annotated[str, Bound(max_length=128)] = ""
     rollback_of: Unsigned = 0
 
-    level = RELEASE_LEVEL
     takes_s = 60.0
     is_slow = has_dry_run = True
 

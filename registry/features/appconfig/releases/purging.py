@@ -19,7 +19,6 @@ from registry.features.appconfig.store.releases import (
 )
 from registry.features.appconfig.store.rights import validate_owner
 from registry.state.base import Command, Refused, Transaction
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 
@@ -32,7 +31,6 @@ class PurgeRelease(Command, tag="config-release-purge", frozen=True, kw_only=Tru
 
     number: Unsigned
 
-    level = RELEASE_LEVEL
     is_slow = True
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:

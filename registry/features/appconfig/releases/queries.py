@@ -34,7 +34,6 @@ from registry.features.appconfig.store.rights import (
 )
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query, Refused
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 
 
@@ -43,7 +42,6 @@ class ListReleases(Listing, tag="config-release-list", frozen=True, kw_only=True
 
     app: str = ""
 
-    level = RELEASE_LEVEL
     waits_for = (TOPIC,)
     uses_subject_index = True
     filtered_by = ("key",)
@@ -81,7 +79,6 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
     #: before counts that all instances got.
     first: int | None = None
 
-    level = RELEASE_LEVEL
     is_slow = True
     filtered_by = ("key",)
     visible = unfiltered
@@ -146,7 +143,6 @@ class GetServed(Query, tag="config-served-get", frozen=True, kw_only=True):
 
     app: str
 
-    level = RELEASE_LEVEL
     is_slow = True
     visible = unfiltered
 

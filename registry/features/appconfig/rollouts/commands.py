@@ -51,7 +51,6 @@ from registry.features.appconfig.store.rights import (
 )
 from registry.state.acl.declarations import has_permission, servers_only, validate_stored
 from registry.state.base import Command, Refused, Transaction
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR
 from registry.values.bounds import Bound, Unsigned
@@ -69,7 +68,6 @@ class RolloutCommand(Command, frozen=True, kw_only=True):
     #: The `modify_index` of the rollout as the leader has judged it; 0 for any.
     judged_index: Unsigned = 0
 
-    level = RELEASE_LEVEL
     is_slow = True  # it may change the trials of thousands of instances
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:

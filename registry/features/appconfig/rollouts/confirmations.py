@@ -12,7 +12,6 @@ from registry.features.appconfig.store.reports import bucket_of
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Command, Query, Transaction
 from registry.state.catalog.records import fold, get_service
-from registry.state.level import RELEASE_LEVEL
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.bounds import Bound, Unsigned
@@ -29,7 +28,6 @@ class AskedChecks(Query, tag="config-asked-checks", frozen=True, kw_only=True):
 
     node: str
 
-    level = RELEASE_LEVEL
     uses_subject_index = True
     authorize = any_token
     visible = unfiltered
@@ -50,7 +48,6 @@ class ConfirmChecks(Command, tag="config-confirm-checks", frozen=True, kw_only=T
     #: The id of each instance, and the `asked_index` that this answers.
     instances: Annotated[tuple[tuple[str, Unsigned], ...], Bound(max_length=CONFIRMED_AT_ONCE)]
 
-    level = RELEASE_LEVEL
     repeatable = True
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:

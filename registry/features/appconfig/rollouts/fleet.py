@@ -15,10 +15,9 @@ from registry.features.appconfig.rollouts.records import (
     is_failure,
 )
 from registry.features.appconfig.store.reports import REPORTS, Report
-from registry.membership.agent_tags import feature_level_of
+from registry.membership.agent_tags import is_consul
 from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.history import HOUR_MS, history_of
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.capacity import MAINTENANCE
 from registry.values.catalog import (
@@ -78,8 +77,8 @@ def _place(found: InstanceHealth) -> Place:
 
 
 def attesting_nodes(members: Iterable[Member]) -> set[str]:
-    """The nodes whose agents confirm that checks have run. Those of Consul and of 1.0 do not."""
-    return {fold(each.name) for each in members if feature_level_of(each.tags) >= RELEASE_LEVEL}
+    """The nodes whose agents confirm that checks have run. Those of Consul do not."""
+    return {fold(each.name) for each in members if not is_consul(each.tags)}
 
 
 def services_of(reader: Reader, target: Target) -> list[str]:

@@ -27,7 +27,6 @@ from registry.features.appconfig.store.releases import (
 from registry.features.appconfig.store.rights import folder_of, may_list, may_read_folder
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Query, Refused
-from registry.state.level import RELEASE_LEVEL
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
@@ -108,7 +107,6 @@ class GetRollout(Query, tag="config-rollout-get", frozen=True, kw_only=True):
 
     number: int
 
-    level = RELEASE_LEVEL
     uses_subject_index = True
     filtered_by = ("key", "node", "service")
     authorize = any_token

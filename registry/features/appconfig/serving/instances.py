@@ -14,7 +14,6 @@ from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listener, Query, Transaction
 from registry.state.catalog.records import INSTANCES, SERVICES, fold, get_check, get_node
 from registry.state.indexes import last_indexes
-from registry.state.level import RELEASE_LEVEL, has_level
 from registry.state.subjects import topic_index
 from registry.state.tables import rows_under
 from registry.state.topics import Topic
@@ -38,7 +37,7 @@ def bucket_indexes(reader: Reader, buckets: Iterable[int]) -> list[int]:
 def after_command(tx: Transaction) -> None:
     for old, new in tx.catalog_changes:
         is_change = type(new or old) is Service and not (old and new and old.name == new.name)
-        if is_change and has_level(tx, RELEASE_LEVEL):
+        if is_change:
             tx.touch(bucket_topic(bucket_of((new or old).id)))
 
 
@@ -47,7 +46,6 @@ class WatchInstances(Query, tag="config-watch-instances", frozen=True, kw_only=T
 
     buckets: Annotated[tuple[int, ...], Bound(max_length=BUCKETS)]
 
-    level = RELEASE_LEVEL
     authorize = any_token
     visible = unfiltered
 

@@ -39,7 +39,6 @@ from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Kept, Query
 from registry.state.catalog.records import fold
 from registry.state.indexes import last_indexes
-from registry.state.level import RELEASE_LEVEL
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.bounds import Bound, Unsigned
@@ -126,7 +125,6 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     is_node_guessed: bool = False  # then the instance may be on another node
     is_loopback: bool = False  # whether the client is on the host of that node
 
-    level = RELEASE_LEVEL
     kept = Kept(outlasts_servers=True, is_stored=True)
     authorize = any_token
     visible = unfiltered

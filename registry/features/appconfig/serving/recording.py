@@ -33,7 +33,6 @@ from registry.features.appconfig.store.rights import prefix_of
 from registry.state.acl.declarations import unfiltered, validate_stored, would_pass
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.catalog.records import fold, get_service
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.bounds import Bound, TimeMs, Unsigned
 from registry.values.catalog import Service
@@ -108,7 +107,6 @@ class StoreReports(Command, tag="config-report", frozen=True, kw_only=True):
     #: Further instances whose notices equal the first. After a release, most do.
     others: Annotated[tuple[str, ...], Bound(max_length=STORED_AT_ONCE)] = ()
 
-    level = RELEASE_LEVEL
     repeatable = True
     is_contested = True
 
@@ -180,7 +178,6 @@ class CheckReports(Query, tag="config-check-reports", frozen=True, kw_only=True)
     node: str
     notices: Annotated[tuple[Notice, ...], Bound(max_length=CHECKED_AT_ONCE)]
 
-    level = RELEASE_LEVEL
     visible = unfiltered
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:

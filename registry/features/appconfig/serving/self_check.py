@@ -19,7 +19,6 @@ from registry.runtime.wall_clock import now_ms
 from registry.state.acl.declarations import needs
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.records import checks_of_instance, get_service, node_level_checks
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING
 from registry.values.findings import Finding
@@ -38,7 +37,6 @@ class OutdatedServices(Query, tag="config-outdated", frozen=True, kw_only=True):
 
     until_ms: int
 
-    level = RELEASE_LEVEL
     is_slow = True
     filtered_by = ("service",)
     authorize = needs("operator", "read")

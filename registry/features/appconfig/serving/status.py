@@ -22,7 +22,6 @@ from registry.features.appconfig.store.rights import folder_of, prefix_of
 from registry.state.acl.declarations import unfiltered
 from registry.state.base import Query
 from registry.state.catalog.records import fold, instances_of, service_topic
-from registry.state.level import RELEASE_LEVEL
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
@@ -41,7 +40,6 @@ class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
 
     app: str
 
-    level = RELEASE_LEVEL
     uses_subject_index = True
     filtered_by = ("node", "service")
     visible = unfiltered

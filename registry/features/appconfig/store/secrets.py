@@ -8,7 +8,6 @@ from registry.acl.permissions import Permissions
 from registry.features.appconfig.store.objects import OBJECTS, SECRET
 from registry.state.acl.declarations import any_token
 from registry.state.kv import SecretsQuery, SecretValue
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 
 #: The secrets of one revision. A configuration has those of two.
@@ -25,7 +24,6 @@ class ReadSecrets(SecretsQuery, tag="config-secrets", frozen=True, kw_only=True)
 
     ids: tuple[str, ...]
 
-    level = RELEASE_LEVEL
     authorize = any_token
 
     def run(self, reader: Reader) -> tuple[int, _Secrets]:

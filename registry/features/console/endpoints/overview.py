@@ -33,9 +33,7 @@ from registry.http.params import CONSISTENCY, DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.schemas.log_status import EngineConditionObject, condition_field
 from registry.http.schemas.objects import ApiObject
-from registry.server.peers.members import server_of
 from registry.state.catalog.queries import CountUsage
-from registry.state.level import HISTORY_LEVEL
 
 routes = Routes(is_namespaced=True)
 
@@ -92,22 +90,20 @@ class TotalsObject(ApiObject, frozen=True):
 
 
 _AccessControl = Literal["off", "enforce", "observe"]
-_Timeline = Literal["on", "off", "waiting"]
 
 
 class StartObject(ApiObject, frozen=True):
     """`AccessControl` is "off", "enforce" or "observe".
 
     `KeyPlugins` names the features in use among those that the page of keys needs. `Version`
-    is that of this program, not that of Consul. `Timeline` is "on", "off" without that feature, or
-    "waiting" while a server of this datacenter announces too low a feature level.
+    is that of this program, not that of Consul. `Timeline` is false if that feature is disabled.
     """
 
     datacenter: str
     access_control: _AccessControl
     key_plugins: list[str]
     version: str
-    timeline: _Timeline
+    timeline: bool
 
 
 @routes.get("/v1/internal/ui/start", OPEN)
@@ -117,13 +113,8 @@ async def start(request: ApiRequest) -> StartObject:
     acl = agent.config.acl
     installed = {plugin["Name"] for plugin in agent.plugins.report()}
     mode = cast("_AccessControl", acl.mode) if acl.enabled else "off"
-    servers = filter(None, map(server_of, agent.membership.members()))
-    is_waiting = any(each.feature_level < HISTORY_LEVEL for each in servers)
-    timeline: _Timeline = (
-        "off" if "timeline" not in installed else "waiting" if is_waiting else "on"
-    )
     key_plugins = sorted(installed & _KEY_PLUGINS)
-    return StartObject(agent.datacenter, mode, key_plugins, __version__, timeline)
+    return StartObject(agent.datacenter, mode, key_plugins, __version__, "timeline" in installed)
 
 
 @routes.get("/v1/internal/ui/summary", DATACENTER, *CONSISTENCY)

@@ -5,7 +5,7 @@
     availability.removals  number % REMOVALS_MAX  -> Removal     the key "last" has the latest
 
 A history outlasts the instances, because replacing them is how many outages end. A service from
-before `RELEASE_LEVEL`, or from a snapshot of Consul, gets one when an instance changes.
+a snapshot of Consul gets one when an instance changes.
 """
 
 from __future__ import annotations
@@ -27,7 +27,6 @@ from registry.state.catalog.records import (
     service_index,
     services_of_node,
 )
-from registry.state.level import RELEASE_LEVEL, has_level
 from registry.state.tables import Table
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import CRITICAL, PASSING, Check, Service
@@ -75,7 +74,7 @@ def availability(reader: Reader, name: str, now_ms: int) -> float | None:
 
 @Listener
 def after_command(tx: Transaction) -> None:
-    if not tx.catalog_changes or not has_level(tx, RELEASE_LEVEL):
+    if not tx.catalog_changes:
         return
     gains: dict[str, int] = {}
     for key in dict.fromkeys(map(_key, _affected(tx))):

@@ -21,7 +21,6 @@ from registry.state.catalog.health import AllHealth, ServiceHealth, health_of
 from registry.state.catalog.history import past_of
 from registry.state.catalog.permissions import may_read_check, may_read_node, may_read_service
 from registry.state.catalog.records import INSTANCES, NODE_CHECKS, NODES, fold, node_level_checks
-from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values import capacity
 from registry.values.capacity import CheckState, InstanceState
@@ -110,7 +109,6 @@ class NodeZone(msgspec.Struct, frozen=True, array_like=True):
 class NodeZones(Listing, tag="node-zones", frozen=True, kw_only=True):
     """Where each node runs."""
 
-    level = RELEASE_LEVEL
     filtered_by = ("node",)
     authorize = any_token
     visible = rows_where(may_read_node)

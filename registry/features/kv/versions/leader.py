@@ -12,7 +12,6 @@ from registry.features.kv.versions.storage import STATUS, Status
 from registry.runtime.tasks import is_set_within
 from registry.runtime.wall_clock import now_ms
 from registry.server.host import ReplicatedState, try_write
-from registry.state.level import LEVEL_TOPIC
 from registry.storage.store import Reader
 
 logger = logging.getLogger("registry.kv")
@@ -54,7 +53,7 @@ async def tidy(state: ReplicatedState) -> None:
     """Run until cancelled. Sleeps while no work is due."""
     timer = WorkTimer()
     while True:
-        with state.machine.topics.waiting((WORK_TOPIC, LEVEL_TOPIC)) as changed:
+        with state.machine.topics.waiting((WORK_TOPIC,)) as changed:
             wait_s = timer.wait_s(state.machine.reader, now_ms(), time.monotonic())
             if wait_s is None:
                 await changed.event.wait()

@@ -4,8 +4,7 @@ Work that grows with the number of keys is done in pieces: copying the existing 
 prefix, dropping the versions of a removed one, deleting a tree, and trimming. The command that
 causes it does the first piece, and the leader proposes `TidyVersions` for the others.
 
-If the versions are too large, the largest of the `shares` loses some. Below `RELEASE_LEVEL`, and
-until the versions from before it are counted, the oldest go instead.
+If the versions are too large, the largest of the `shares` loses some.
 
 The constants here are a part of `apply`. A change of one needs a feature level.
 """
@@ -51,7 +50,6 @@ from registry.state.acl.declarations import needs, servers_only
 from registry.state.authors import author_of
 from registry.state.base import Command, Event, Listener, Refused, Transaction
 from registry.state.kv import ENTRIES, KvEntry, KvValue, SecretValue, decode_entry, get_entry
-from registry.state.level import CONFIG_LEVEL, RELEASE_LEVEL, has_level, state_level
 from registry.state.tables import rows_under
 from registry.state.topics import feed_topic
 from registry.storage.keys import decode_u64, encode_u64
@@ -82,17 +80,13 @@ _REASON_MAX: Final = 1024
 #: Touched when the leader's next work may be due earlier.
 WORK_TOPIC: Final = feed_topic("versions")
 
-NOT_YET: Final = Refused(
-    f"versions of keys begin when all servers have feature level {CONFIG_LEVEL}", "conflict"
-)
+NOT_YET: Final = Refused("no key has versions yet", "conflict")
 
 
 @Listener
 def after_command(tx: Transaction) -> None:
     """Record the changes of the current command."""
     if (writer := tx.decoded.get(HEADS)) is None:
-        if not has_level(tx, CONFIG_LEVEL):
-            return
         writer = _Writer.of(tx)
     for key, old, new in tx.key_changes:
         if key.startswith(writer.names) or (old is new and writer.status.overlaps(key)):
@@ -112,12 +106,9 @@ class SetVersioning(Command, tag="versions-set", frozen=True, kw_only=True):
     age_ms_max: int | None = None
     bytes_max: int | None = None
 
-    level = CONFIG_LEVEL
     authorize = needs("operator", "write")
 
     def apply(self, tx: Transaction) -> Versioning | Refused:
-        if not has_level(tx, CONFIG_LEVEL):
-            return NOT_YET
         writer = _Writer.of(tx)
         status = writer.status
         given = {name: getattr(self, name) for name in Limits.__struct_fields__}
@@ -178,14 +169,10 @@ class PurgeVersions(Command, tag="versions-purge", frozen=True, kw_only=True):
     is_prefix: bool = False
     start: bytes = b""
 
-    level = CONFIG_LEVEL
-
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("key", self.key, "write-tree" if self.is_prefix else "write")
 
     def apply(self, tx: Transaction) -> Purged | Refused:
-        if not has_level(tx, CONFIG_LEVEL):
-            return NOT_YET
         writer, keys = _Writer.of(tx), [self.key]
         if self.is_prefix:
             keys = [key for key, _ in rows_from(tx, HEADS, self.key, self.start, PIECE + 1)]
@@ -207,12 +194,10 @@ class PurgeVersions(Command, tag="versions-purge", frozen=True, kw_only=True):
 class TidyVersions(Command, tag="versions-tidy", frozen=True, kw_only=True):
     """Do a piece of the work that is due. The leader proposes it by `next_work_ms`."""
 
-    level = CONFIG_LEVEL
     authorize = servers_only
 
     def apply(self, tx: Transaction) -> None:
-        if has_level(tx, CONFIG_LEVEL):
-            _Writer.of(tx).tidy(tx)
+        _Writer.of(tx).tidy(tx)
 
 
 def next_work_ms(reader: Reader) -> int | None:
@@ -222,7 +207,7 @@ def next_work_ms(reader: Reader) -> int | None:
     is_copying = any(each.since is None for each in status.prefixes)
     if is_copying or status.removed or any(rows_under(reader, TREES, limit=1)):
         return 0
-    if state_level(reader) >= RELEASE_LEVEL and shares.total(reader) != status.replaced_bytes:
+    if shares.total(reader) != status.replaced_bytes:
         return 0
     for row, _ in rows_from(reader, QUEUE, b"", encode_u64(status.queue_start), 1):
         return _due_ms(status, row, get_head(reader, row[8:]))
@@ -414,7 +399,7 @@ class _Writer:
 
     def _has_shares(self, tx: Transaction) -> bool:
         """Whether each row of the queue counts in the shares."""
-        return has_level(tx, RELEASE_LEVEL) and shares.total(tx) == self.status.replaced_bytes
+        return shares.total(tx) == self.status.replaced_bytes
 
     def _is_too_large(self) -> bool:
         return self.status.replaced_bytes > self.status.limits.bytes_max
@@ -430,7 +415,7 @@ class _Writer:
             self._copy(tx, copied)
         elif self.status.removed:
             self._drop_removed(tx, self.status.removed[0])
-        elif has_level(tx, RELEASE_LEVEL) and not self._has_shares(tx):
+        elif not self._has_shares(tx):
             self._count(tx, PIECE)
         elif self._is_too_large() and self._has_shares(tx):
             self._evict(tx, PIECE)
@@ -516,8 +501,8 @@ class _Writer:
         return deleted
 
     def _count(self, tx: Transaction, room: int) -> None:
-        """Add rows of the queue to the shares, if some are from before `RELEASE_LEVEL`."""
-        if not has_level(tx, RELEASE_LEVEL) or self._has_shares(tx):
+        """Add rows of the queue to the shares, if some are missing there."""
+        if self._has_shares(tx):
             return
         rows = list(rows_from(tx, QUEUE, b"", _uncounted_from(tx), room))
         for row, size in rows:

@@ -7,7 +7,6 @@ from typing import Annotated, Final
 from registry.acl.permissions import Permissions
 from registry.errors import Rejected
 from registry.state.base import Transaction
-from registry.state.level import CONFIG_LEVEL
 from registry.state.txn import KvOperation, Txn, TxnOutcome
 from registry.storage.store import Reader
 from registry.values.bounds import Bound
@@ -24,7 +23,6 @@ class RestoreKeys(Txn, tag="versions-restore", frozen=True, kw_only=True):
 
     operations: Annotated[tuple[KvOperation, ...], Bound(max_length=KEYS_MAX)]
 
-    level = CONFIG_LEVEL
     is_slow = True
     is_contested = False
     rpc_name, timer = "", ""

@@ -10,6 +10,5 @@ export const agent = $state({
   accessControl: "off" as "off" | "enforce" | "observe",
   /** The installed plugins among those that the key/value page uses. */
   keyPlugins: [] as string[],
-  /** "waiting" while a server has too low a feature level. */
-  timeline: "off" as "off" | "waiting" | "on",
+  hasTimeline: false,
 });

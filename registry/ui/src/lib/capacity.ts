@@ -22,7 +22,7 @@ const keyOf = (check: { Node: string; CheckID: string }) => JSON.stringify([chec
 export class Histories extends Reloaded<Map<string, History>> {
   constructor(subject: { service: string } | { node: string }) {
     super(async () => {
-      if (agent.timeline === "off") return { value: new Map() };
+      if (!agent.hasTimeline) return { value: new Map() };
       const { value } = await get<History[]>("/v1/timeline/checks", subject);
       return { value: new Map(value.map((each) => [keyOf(each), each])) };
     });

@@ -26,7 +26,6 @@ from registry.runtime.background import ComputationCancelled, Throttle, Unthrott
 from registry.state.base import Command, Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.kv import KvSet, list_entries
-from registry.state.level import RELEASE_LEVEL, state_level
 from registry.state.machine import encode_command
 from registry.storage.store import Reader
 from registry.values.catalog import Service
@@ -277,7 +276,6 @@ async def test_no_server_shows_half_a_release_when_its_leader_dies() -> None:
     async with cluster_of(3) as cluster:
         leader = await cluster.leader()
         machines = [each.server.machine for each in cluster.members]
-        await until(lambda: all(state_level(each.reader) >= RELEASE_LEVEL for each in machines))
         for machine in machines:
             machine.topics.listen(lambda _, at=machine.reader: seen.add(len(values(at))))  # type: ignore[misc]
         command = encode_command(release_of({"web": numbered(count - 1), "_shared": {"a": 1}}))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from unittest.mock import patch
 
 import pytest
 
@@ -14,7 +15,7 @@ from registry.features.overrides.state import SetOverride
 from registry.state.base import Command, Transaction
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.history import HOUR_MS, START_MS_MAX
-from registry.state.level import RELEASE_LEVEL, RaiseLevel
+from registry.state.machine import SCHEMA
 from registry.values.catalog import Check, Service
 from registry.values.overrides import Override, Target
 from support.agents.state import Replica, RowCounter, newest_replica
@@ -99,16 +100,16 @@ def test_it_agrees_with_looking_each_minute(seed: int) -> None:
     assert other.checksum() == replica.checksum()
 
 
-def upgraded(signs: str) -> Replica:
+def imported(signs: str) -> Replica:
+    """Instances without a history, as a snapshot of Consul brings them."""
     replica = Replica()
-    replica.apply(RaiseLevel(to=RELEASE_LEVEL - 1))
-    replica.apply_all([change(node, sign) for node, sign in enumerate(signs)])
-    replica.apply(RaiseLevel(to=RELEASE_LEVEL))
+    with patch.object(SCHEMA, "listeners", ()):
+        replica.apply_all([change(node, sign) for node, sign in enumerate(signs)])
     return replica
 
 
-def test_instances_from_before_the_upgrade_count_from_the_first_change_on() -> None:
-    replica = upgraded("+" + "-" * 98 + "+")
+def test_instances_without_a_history_count_from_the_first_change_on() -> None:
+    replica = imported("+" + "-" * 98 + "+")
     assert shares(replica) == {"web": None}
     for node, share in (0, 1), (99, 1 / 2):
         replica.apply(change(node, "-"))
@@ -117,7 +118,7 @@ def test_instances_from_before_the_upgrade_count_from_the_first_change_on() -> N
 
 
 def test_the_cost_of_a_change_does_not_grow_with_the_service() -> None:
-    replica = upgraded("+" * 300)
+    replica = imported("+" * 300)
     for command in (*(change(node, "-") for node in range(300)), change(7, "+"), change(7, "-")):
         reader = RowCounter(replica.machine.reader)
         command.apply(tx := Transaction(reader, replica.index + 1, replica.now_ms))

@@ -17,7 +17,7 @@ from registry.features.kv.versions.recording import PIECE
 from registry.features.kv.versions.restoring import RestoreKeys
 from registry.hooks import KvValidator, KvWrite, WriteRefused, hookimpl
 from registry.state.txn import KvOperation
-from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.access.guarded import Guarded, guarded_agent
 from support.agents.state import newest_replica
 from support.leaks.cluster import new_key, write_keys
 
@@ -181,16 +181,6 @@ async def test_a_rollback_is_validated_and_yields_to_another_write(
     monkeypatch.setattr(rollback.Rollback, "_write", overtaken)
     assert await agent.status(back) == 409
     assert await raw(agent, "v/a") == "3"
-
-
-async def test_versions_begin_after_the_restore_of_an_older_snapshot(agent: Guarded) -> None:
-    async with guarded_agent(tokens={}, feature_level_max=2) as older:
-        await put(older, "old", 1)
-        assert "feature level 3" in (await older.send("GET /v1/operator/versioning")).text
-        snapshot = (await older.send("GET /v1/snapshot")).content
-    await agent.http.put(f"/v1/snapshot?token={ROOT}", content=snapshot)
-    found = await agent.until("/v1/history/config/old", lambda page: page["Versions"])
-    assert found["Versions"][0]["Time"] is None
 
 
 async def test_a_rollback_that_is_refused_halfway_gets_no_429(

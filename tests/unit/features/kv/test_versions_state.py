@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import re
 from typing import Any
 
 import pytest
@@ -18,7 +17,6 @@ from registry.features.kv.versions.queries import (
     ListVersions,
 )
 from registry.features.kv.versions.recording import (
-    NOT_YET,
     PIECE,
     PurgeVersions,
     SetVersioning,
@@ -29,7 +27,6 @@ from registry.features.kv.versions.storage import DAY_MS, Point
 from registry.state import kv
 from registry.state.base import Command, Refused, Transaction
 from registry.state.kv import KvDelete, KvDeleteTree, KvSet
-from registry.state.level import CONFIG_LEVEL, RELEASE_LEVEL, RaiseLevel
 from registry.state.tables import rows_under
 from registry.state.txn import KvOperation, Txn
 from registry.storage.keys import decode_u64
@@ -93,18 +90,15 @@ def random_command(rng: random.Random, *, has_limits: bool) -> Command:
 
 
 @pytest.mark.parametrize("has_limits", [False, True])
-@pytest.mark.parametrize(("seed", "upgrade_at"), [(0, 0), (1, 0), (2, 0), (3, 0), (4, 30), (5, 90)])
+@pytest.mark.parametrize("seed", range(6))
 def test_an_answer_is_the_true_earlier_state_or_a_refusal(
-    seed: int, upgrade_at: int, has_limits: bool, monkeypatch: pytest.MonkeyPatch
+    seed: int, has_limits: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(recording, "PIECE", 1)
     monkeypatch.setattr(kv, "TREE_KEYS_MAX", 2)
     rng, replica, past, answered = random.Random(seed), Replica(), [], 0
     monkeypatch.setattr(storage, "GAPS_MAX", 2)
-    replica.apply(RaiseLevel(to=CONFIG_LEVEL))
-    for step in range(120):
-        if step == upgrade_at:
-            replica.apply(RaiseLevel(to=RELEASE_LEVEL))
+    for _ in range(120):
         replica.now_ms += 1000
         result = replica.apply(random_command(rng, has_limits=has_limits))
         assert not (isinstance(result, Refused) and result.kind == "invalid")
@@ -139,24 +133,6 @@ def test_an_answer_is_the_true_earlier_state_or_a_refusal(
     for table in ("HEADS", "VERSIONS", "VALUES", "LIVE", "QUEUE", "TREES"):
         assert rows(replica, getattr(storage, table)) == []
     assert rows(replica, shares.SHARES) == rows(replica, shares.MEMBERS) == []
-
-
-def test_a_lower_level_records_nothing_and_its_keys_are_copied_later() -> None:
-    replica = Replica()
-    replica.apply(RaiseLevel(to=CONFIG_LEVEL - 1))
-    replica.apply_all([KvSet(key=b"config/%03d" % at, value=b"old") for at in range(3 * PIECE)])
-    assert replica.apply(SetVersioning(add=(b"",))) == NOT_YET
-    assert b"versions" not in replica.dump()
-
-    replica.apply(RaiseLevel(to=CONFIG_LEVEL))
-    assert len(rows(replica, storage.HEADS)) == PIECE
-    replica.apply(KvSet(key=b"config/150", value=b"new"))
-    assert values(replica, b"config/150") == [b"new", b"old"]
-    assert "still being copied" in str(tree_at(replica, b"config/", Point(replica.index)))
-    tidy(replica)
-    (copied,) = replica.ask(ListVersions(key=b"config/191")).revisions
-    assert (copied.value, copied.version.time_ms, copied.version.author) == (b"old", 0, None)
-    assert "begin at index" in str(tree_at(replica, b"config/", Point(5)))
 
 
 def test_a_deleted_tree_costs_the_same_for_any_size_and_is_complete_at_once() -> None:
@@ -314,26 +290,3 @@ def test_only_the_folders_that_lost_deleted_keys_cannot_be_rolled_back() -> None
     for prefix in (b"config/", b"config/a/", b"config/z/"):
         assert "begin at index" in str(tree_at(replica, prefix, first))
     assert len(storage.gaps_of(replica.machine.reader)) <= storage.GAPS_MAX
-
-
-def test_the_level_of_1_0_drops_the_oldest_versions() -> None:
-    replica = Replica()
-    replica.apply(RaiseLevel(to=CONFIG_LEVEL))
-    with_quiet_team(replica, b"quiet/")
-    flood(replica, b"z/*")
-    assert len(values(replica, b"quiet/a")) == 1
-    assert not re.search(rb"versions-(share|gaps)", replica.dump())
-
-
-def test_the_versions_of_1_0_are_counted_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(recording, "PIECE", 4)
-    replica = Replica()
-    replica.apply(RaiseLevel(to=CONFIG_LEVEL))
-    with_quiet_team(replica, b"quiet/")
-    flood(replica, b"z/*", 30)
-    replica.apply_all([RaiseLevel(to=RELEASE_LEVEL), TidyVersions()])
-    assert next_work_ms(replica.machine.reader) == 0
-    tidy(replica)
-    replica.apply_all([KvSet(key=b"quiet/a", value=bytes([at]) * 1000) for at in range(5)])
-    assert len(values(replica, b"quiet/a")) == 8
-    assert 19_000 < replica.ask(GetVersioning()).replaced_bytes <= 20_000

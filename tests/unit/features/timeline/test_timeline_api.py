@@ -58,7 +58,6 @@ async def test_an_incident_has_its_authors_and_survives_a_restore(http: httpx.As
     found = await entries(http, "since=10m&service=pay&prefix=db/")
     _, written, failed, maintenance = found
     assert await entries(http, "service=pay&prefix=") == found
-    assert (await http.get("/v1/timeline?service=none")).json()["Recording"]
     assert written not in await entries(http, "service=pay")
     author = {"Description": "ann", "AccessorID": ann["AccessorID"], "Address": "127.0.0.1"}
     assert (written["Key"], written["Reason"]) == ("db/pool", "smaller")
@@ -105,8 +104,8 @@ async def test_a_change_through_an_agent_has_its_caller_as_the_author(
     assert (authors[-1]["Address"], authors[-1]["Node"]) == ("127.0.0.1", "test-node")
 
 
-async def test_the_restore_of_a_snapshot_without_a_timeline_is_recorded() -> None:
-    async with agent_in_process(config={"feature_level_max": 1}) as old:
+async def test_a_restore_is_recorded() -> None:
+    async with agent_in_process() as old:
         await old.http.put("/v1/kv/a")
         snapshot = (await old.http.get("/v1/snapshot")).content
     async with agent_in_process() as agent:
@@ -152,12 +151,7 @@ async def test_the_stream_sends_each_entry_once(http: httpx.AsyncClient) -> None
 async def test_the_key_list_policy_hides_only_keys_that_may_not_be_listed() -> None:
     async with agent_in_process(config={"acl": ACL | {"enable_key_list_policy": True}}) as agent:
         http = agent.http
-
-        async def is_recording() -> bool:
-            response = await http.get("/v1/timeline")
-            return response.is_success and bool(response.json()["Recording"])
-
-        await until(is_recording)
+        await until(lambda: entries(http, "kind=leader"))
         rules = 'key_prefix "a/" { policy = "list" } key_prefix "b/" { policy = "read" }'
         token = f"token={(await token_with(http, 'ann', rules))['SecretID']}"
         for key in "b/1", "a/1":

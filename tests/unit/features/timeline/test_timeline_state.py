@@ -17,7 +17,6 @@ from registry.features.timeline.queries import (
     FIRST,
     LIMIT_MAX,
     CheckRecords,
-    IsRecording,
     ReadTimeline,
 )
 from registry.features.timeline.recording import (
@@ -26,7 +25,7 @@ from registry.features.timeline.recording import (
     SUBJECT_LIMIT,
     RecordEvent,
 )
-from registry.features.timeline.storage import AGE_MS_MAX, FREQUENT, WINDOW_MS, Entry
+from registry.features.timeline.storage import FREQUENT, WINDOW_MS, Entry
 from registry.server.reading import reads as reading
 from registry.state.acl.tables import save_token
 from registry.state.authors import Author
@@ -34,14 +33,12 @@ from registry.state.base import Command, ReadOptions, Transaction, WriteOrigin
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.history import HOUR_MS, history_of
 from registry.state.kv import KvDelete, KvDeleteTree, KvSet
-from registry.state.level import HISTORY_LEVEL, RELEASE_LEVEL, RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.storage.store import Store
 from registry.testing.consensus import AlwaysLeader
 from registry.values.acl import ANONYMOUS_ACCESSOR, Token
 from registry.values.catalog import SERF_CHECK_ID, Check, Service
-from registry.values.times import time_of
 from support.agents.state import Replica, RowCounter, newest_replica
 from support.timing.waiting import until
 
@@ -96,17 +93,6 @@ def test_changes_of_keys_and_locks_have_entries() -> None:
     replica.apply_all([write(f"tree/{number}") for number in range(5)])
     assert actions(replica, KvDeleteTree(prefix=b"tree/")) == ["key deleted"]
     assert entries(replica, prefix=b"tree/3")[-1].key == b"tree/"
-
-
-def test_nothing_is_recorded_before_all_servers_have_the_level() -> None:
-    replica = Replica()
-    replica.apply_all([write("a"), status("passing"), status("critical")])
-    assert b"timeline" not in replica.dump()
-    assert b"history" not in replica.dump()
-    assert replica.ask(CheckRecords(now_ms=replica.now_ms))[0].past.since is None
-    assert not replica.ask(IsRecording())
-    assert actions(replica, RaiseLevel(to=HISTORY_LEVEL), write("b")) == ["key written"]
-    assert replica.ask(IsRecording())
 
 
 @pytest.mark.parametrize(
@@ -292,7 +278,7 @@ def test_a_read_is_bounded_and_scans_nothing_without_permissions() -> None:
     page = replica.ask(ReadTimeline(limit=10**6))
     assert (len(page.entries), page.has_more) == (LIMIT_MAX, True)
     reader = RowCounter(replica.machine.reader)
-    assert (ReadTimeline().run_as(NO_PERMISSIONS, reader)[1].entries, reader.rows) == ([], 1)
+    assert (ReadTimeline().run_as(NO_PERMISSIONS, reader)[1].entries, reader.rows) == ([], 0)
 
 
 def test_a_leader_with_a_wrong_clock_erases_nothing() -> None:
@@ -301,18 +287,6 @@ def test_a_leader_with_a_wrong_clock_erases_nothing() -> None:
         replica.now_ms += step * 24 * HOUR_MS
         replica.apply(write(key))
     assert {each.key for each in entries(replica)} == {b"before", b"during", b"after"}
-
-
-def test_beside_1_0_old_entries_are_removed_and_the_time_of_a_status_stays() -> None:
-    replica = Replica()
-    replica.apply(RaiseLevel(to=HISTORY_LEVEL))
-    began = replica.now_ms
-    replica.apply_all([status("passing"), status("critical")])
-    replica.now_ms += AGE_MS_MAX + 1
-    replica.apply(write("a"))
-    assert [each.kind for each in entries(replica)] == ["key"]
-    (record,) = replica.ask(CheckRecords(now_ms=replica.now_ms))
-    assert (record.past.since, record.past.availability, record.changes) == (time_of(began), 0.0, 0)
 
 
 def test_availability_is_the_share_of_the_last_day() -> None:
@@ -411,18 +385,16 @@ async def test_a_waiting_read_rests_between_scans_that_find_nothing(
     assert len(scans) == 2
 
 
-@pytest.mark.parametrize(("level", "kept"), [(RELEASE_LEVEL - 1, 0), (RELEASE_LEVEL, 1)])
 def test_a_token_with_many_services_pushes_out_only_its_own_entries(
-    monkeypatch: pytest.MonkeyPatch, level: int, kept: int
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(storage.BUDGETS, "service", 20)
     replica = Replica()
-    replica.apply(RaiseLevel(to=level))
     for name in ("calm", *(f"loud{number}" for number in range(200))):
         origin = WriteOrigin(accessor=name[:4])
         replica.apply(Register(node="n", address="a", service=Service(name=name), origin=origin))
     names = [each.service for each in entries(replica, kinds=("service",))]
-    assert (names.count("calm"), names[-1]) == (kept, "loud199")
+    assert (names.count("calm"), names[-1]) == (1, "loud199")
     assert 20 <= len(names) < 20 + storage.TRIMMED_AT_ONCE
 
 

@@ -68,6 +68,12 @@ class SharedPool(FakePool):
         self.tell(msgspec.structs.replace(known, status=MemberStatus.LEFT))
 
 
+@pytest.fixture(autouse=True)
+def next_level(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The servers pretend to have a level above the first, so that others can be older."""
+    monkeypatch.setattr("registry.state.level.FEATURE_LEVEL", 2)
+
+
 class Machine:
     """One server. The test provides its gossip."""
 
@@ -85,7 +91,7 @@ class Machine:
         **tags: str,
     ) -> None:
         self.name, self.id, self.address = name, node_id or server_id(name), f"127.0.0.1:{port}"
-        tags = {"ft_level": "2"} | tags  # a pretended next level, to which tests raise the state
+        tags = {"ft_level": "2"} | tags
         tags |= {"id": self.id} | ({"expect": str(expect)} if expect else {})
         self.member = server_member(name, address="127.0.0.1", port=port, tags=tags)
         self.store = store or MemoryStore()

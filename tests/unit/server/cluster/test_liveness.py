@@ -31,9 +31,7 @@ class Fleet:
         self.may_judge = asyncio.Event()
         self.may_judge.set()
         self.pool = FakePool(*map(client_member, "abcdefghijklmnopqrst"))
-        self.liveness = Liveness(
-            cast("Any", self), self.pool, self.ping, lambda: 4, lambda: self.now
-        )
+        self.liveness = Liveness(cast("Any", self), self.pool, self.ping, lambda: self.now)
 
     def followers(self) -> dict[str, FollowerView]:
         silence_s = 0 if self.lost_at is None else self.now - self.lost_at
@@ -81,7 +79,7 @@ async def test_only_many_failures_are_doubted(
 async def test_the_first_failure_is_judged_by_the_pings_of_the_others(
     fleet: Fleet, answering: int, is_cut: bool, seconds: int
 ) -> None:
-    names = [fleet.report(name, ALIVE, ft_level="4").name for name in fleet.pool.by_name]
+    names = [fleet.report(name, ALIVE, ft_level="1").name for name in fleet.pool.by_name]
     fleet.answering, fleet.silent = set(names[:answering]), set(names if is_cut else ())
     assert await fleet.seconds_until(fleet.report("t", FAILED), FAILED) == seconds
 
@@ -188,16 +186,15 @@ async def test_a_grace_begins_with_its_announcement(
 
 
 @pytest.mark.parametrize(
-    ("level", "answering", "news", "seconds"),
-    [("4", "a", {}, 0), ("4", "", {}, 60), ("4", "", {"build": "new"}, 0), ("3", "", {}, 0)],
+    ("answering", "news", "seconds"), [("a", {}, 0), ("", {}, 60), ("", {"build": "new"}, 0)]
 )
 async def test_a_return_needs_more_than_an_old_report(
-    fleet: Fleet, level: str, answering: str, news: dict[str, str], seconds: int
+    fleet: Fleet, answering: str, news: dict[str, str], seconds: int
 ) -> None:
-    await fleet.seconds_until(fleet.report("a", FAILED, ft_level=level), FAILED)
+    await fleet.seconds_until(fleet.report("a", FAILED, ft_level="1"), FAILED)
     fleet.answering = set(answering)
     for _ in range(2):  # each pass repeats it
-        member = fleet.report("a", ALIVE, ft_level=level, **news)
+        member = fleet.report("a", ALIVE, ft_level="1", **news)
     assert await fleet.seconds_until(member, ALIVE) == seconds
 
 

@@ -134,9 +134,7 @@ class Cluster:
             self,
             pool,
             foreign_servers=CONSUL_SERVERS,
-            liveness=Liveness(
-                self, pool, self.ping, lambda: 4, options.get("monotonic", time.monotonic)
-            ),
+            liveness=Liveness(self, pool, self.ping, options.get("monotonic", time.monotonic)),
             **options,
         )
 

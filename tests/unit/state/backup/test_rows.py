@@ -45,12 +45,11 @@ from registry.state.cluster import CreateIdentity
 from registry.state.freeze import SetFreeze
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import RELEASED_MAX, KvDelete, KvDeleteTree, KvReap, KvRelease, KvSet
-from registry.state.level import CONFIG_LEVEL, FEATURE_LEVEL, RaiseLevel
+from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.machine import SCHEMA, encode_command
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
 from registry.state.plugin_store import StoreWrite
-from registry.state.retired import names as retired
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionsOfNode
 from registry.state.sinks import AdvanceSink
 from registry.state.tables import Table
@@ -93,7 +92,6 @@ def full() -> Replica:
     commands: list[Command] = [
         AdvanceSink(name="sink", cursor=Cursor(1, 1)),
         StoreWrite(plugin="p", key="a", value=b"1"),
-        RaiseLevel(to=CONFIG_LEVEL),
         KvSet(key=b"config/large", value=bytes(50_000)),
         KvDelete(key=b"config/large"),
         RaiseLevel(to=FEATURE_LEVEL),
@@ -169,11 +167,7 @@ def test_rows_of_all_tables_are_valid() -> None:
     assert list(reader.validate_rows(pairs)) == pairs
     assert reader.highest_index == replica.index
     held = {table_of(key) for key, _ in pairs}
-    missing = {
-        key
-        for key in reader._tables
-        if key not in held | {*retired.PREFIXES.values()} and b"restore" not in key
-    }
+    missing = {key for key in reader._tables if key not in held and b"restore" not in key}
     assert not missing, "the replica has no rows in these tables"
 
 

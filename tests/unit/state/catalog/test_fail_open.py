@@ -9,7 +9,6 @@ from registry.features.queries.state import run_query
 from registry.state.base import Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import AllHealth, ServiceHealth
-from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.values.catalog import Check, Service
 from support.agents.state import Replica
 
@@ -41,7 +40,6 @@ def registration(node: str, event: str, share: str) -> Register:
 def after(story: str, share: str = "50%") -> Replica:
     """Each word is an event and its nodes, 10 s after the last. A comma is an hour."""
     replica = Replica()
-    replica.apply(RaiseLevel(to=FEATURE_LEVEL))
     for event, *nodes in story.split():
         replica.now_ms += 3_600_000 if event == "," else 10_000
         for node in nodes:

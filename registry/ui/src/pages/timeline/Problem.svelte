@@ -8,10 +8,8 @@
   const { feed }: { feed: Feed } = $props();
 </script>
 
-{#if agent.timeline === "off"}
+{#if !agent.hasTimeline}
   <div><Notice kind="warn" title={t("off")}>{t("offAbout")}</Notice></div>
-{:else if !feed.isRecording}
-  <div><Notice kind="warn" title={t("waiting")}>{t("waitingAbout")}</Notice></div>
 {:else if feed.problem}
   <div><Notice kind="warn" title={t("failed")}>{feed.problem}</Notice></div>
 {/if}

@@ -28,7 +28,7 @@
   const rows = $derived(groups.flatMap((each) => each.slice(-ROWS_MAX)).sort(byAge).reverse());
 </script>
 
-{#if agent.timeline !== "off"}
+{#if agent.hasTimeline}
   <section class="card" aria-label={t("recent")}>
     <header><h2>{t("recent")}</h2><a class="push small" href={router.to("timeline")}>{t("open")}</a></header>
     <Problem feed={all} />
@@ -50,7 +50,7 @@
         {/each}
       </ol>
       {#if groups.some((each) => each.length > ROWS_MAX)}<p class="inside faint small">{t("selection", { n: ROWS_MAX })}</p>{/if}
-    {:else if all.isReady && all.isRecording}
+    {:else if all.isReady}
       <p class="inside faint">{t("none", { time: t("hours", { n: 24 }) })}</p>
     {/if}
   </section>

@@ -24,7 +24,7 @@
   const filter = $derived(feed.filter());
 </script>
 
-{#if agent.timeline !== "off"}
+{#if agent.hasTimeline}
   <section class="card" aria-label={t("title")}>
     <header>
       <h2><a href={addressOf(filter)} title={t("open")}>{t("title")}</a></h2>

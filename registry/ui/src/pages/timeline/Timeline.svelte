@@ -26,7 +26,7 @@
   });
   const kinds = $derived(filter.kind?.split(",") ?? []);
 
-  if (agent.timeline !== "off") followWithTimeline({}, { index: "now" });
+  if (agent.hasTimeline) followWithTimeline({}, { index: "now" });
   const feed = new Feed(() => filter, { withFailing: true });
 
   const isChosen = (own: string[]) => own.some((kind) => kinds.includes(kind));

@@ -64,7 +64,7 @@
       <Line {row} before={rows[at + 1]} isPointed={row.id === pointed} {point} />
     {/each}
   </ol>
-{:else if feed.isReady && feed.isRecording && !feed.cutAtMs}
+{:else if feed.isReady && !feed.cutAtMs}
   <p class="none faint">{t("none", { time: duration(filter.rangeMs) })}</p>
 {/if}
 {#if rows.length > shownMax || feed.cutAtMs}

@@ -39,8 +39,8 @@ export function followWithTimeline<T extends Record<string, unknown>>(
   topics: { [Name in keyof T]: string },
   options: Options = {},
 ): { [Name in keyof T]: Items<T[Name]> } {
-  // Servers of an older version refuse a stream with this topic, and the page needs its other topics.
-  const isSafe = agent.timeline === "on" && router.place.datacenter === agent.datacenter;
+  // An agent without the timeline refuses a stream with this topic, and the page needs its other topics.
+  const isSafe = agent.hasTimeline && router.place.datacenter === agent.datacenter;
   const hasTopic = isSafe || !Object.keys(topics).length;
   const found = follow<Record<string, unknown>>(hasTopic ? { ...topics, [TOPIC]: TOPIC } : topics, {
     ...options,
@@ -96,7 +96,7 @@ export class Feed {
     const asked = $derived(JSON.stringify(filter()));
     $effect(() => {
       void asked;
-      if (agent.timeline === "off") return;
+      if (!agent.hasTimeline) return;
       const listener = (index: number) => void this.#update(index);
       untrack(() => {
         this.#page = undefined;
@@ -122,11 +122,6 @@ export class Feed {
 
   get isReady(): boolean {
     return this.#page !== undefined;
-  }
-
-  /** False while a server has an older version. Such a server may also fail the request. */
-  get isRecording(): boolean {
-    return this.#page?.Recording ?? !(this.problem && agent.timeline === "waiting");
   }
 
   /** The time of the oldest loaded entry, if the range has older ones. */
