@@ -18,7 +18,7 @@ from registry.storage.keys import STATE
 from registry.storage.store import Reader
 
 #: Starts the data of a log entry that is no command, and at which each server computes a digest.
-#: The id of the comparison follows. Version 1.0.0 ignores the data of such an entry.
+#: The id of the comparison follows.
 MARK: Final = b"digest:"
 
 #: Stands for rows outside any table, so that a report never shows a part of a damaged key.

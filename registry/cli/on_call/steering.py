@@ -149,7 +149,7 @@ def _set(call: Invocation, edit: _Edit) -> int:
     _, outcome = _change(call, lambda old: _with_expiry(call, old, edit))
     if "weight" in call.flags.given and (count := _old_agents(call)):
         agents = screen.counted(count, "agent")
-        warn(f"Warning! On {agents} of Consul or of 1.0, DNS A records ignore weights, even 0.")
+        warn(f"Warning! On {agents} of Consul, DNS A records ignore weights, even 0.")
     if not outcome["Instances"]:
         warn("Warning! No instance matches yet. For a wrong name, use `registry override remove`.")
     elif "weight" in call.flags.given and (count := outcome["Shadowed"]):

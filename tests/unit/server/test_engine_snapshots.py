@@ -257,7 +257,7 @@ async def test_the_pieces_of_a_later_leader_are_spared(single: LocalCluster) -> 
 
 @pytest.mark.parametrize("loss", ["manifest", "piece", "entries"])
 async def test_a_new_leader_replaces_an_unusable_snapshot(single: LocalCluster, loss: str) -> None:
-    """An earlier version has stored none, or has trimmed the log beyond it."""
+    """A failover may lose a part of the snapshot, or the entries that follow it."""
     await single.kill(server := single.members[0])
     log = log_of(single)
     former = manifest_of(log)
