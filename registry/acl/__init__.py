@@ -2,4 +2,19 @@
 
 The package is pure: it has no state, clock or network. `rules` parses texts, and `permissions`
 decides single requests. Tokens and policies are stored by `registry.state.acl`.
+
+There are three ways to ask `Permissions` about a right:
+
+* `allows`, if the request needs the right. `validate` is the same question, and raises. The use is
+  recorded for `registry acl suggest` (`usage`).
+* `would_allow`, if the request also works without the right, for example to show one more field.
+  The answer is that of `allows`, but nothing is recorded.
+* `hides_some` and `hides_all`, about reading the names below a prefix. They look only at the rules,
+  so a query can skip a scan, or report a filtered answer, without revealing which names exist.
+
+`allows_all` is no decision but a shortcut for lists: if it is false, ask for each name. `explain`
+names the rule behind a decision, for errors and for `registry acl explain`.
+
+Only `observing` decides what observe mode opens, and callers do not ask for the mode. If observe
+mode must not open a decision, ask `permissions.enforced` in the same ways.
 """

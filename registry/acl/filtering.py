@@ -58,11 +58,8 @@ class FilteringPermissions(Permissions):
     def allows_all(self, resource: str, access: str) -> bool:
         return self._permissions.allows_all(resource, access)
 
-    def reads_all(self, resource: str) -> bool:
-        return self._permissions.reads_all(resource)
-
-    def hides(self, resource: str, name: str | bytes) -> bool:
-        return self._permissions.hides(resource, name)
+    def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
+        return self._permissions.would_allow(resource, name, access)
 
     def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
         return self._permissions.hides_some(resource, prefix)

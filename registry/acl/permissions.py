@@ -6,7 +6,8 @@ never opens `acl` or secret values.
 
 The accesses are "read", "list" and "write". Keys have two more. "write-tree" needs write on each
 key that could be below a prefix. "read-secret" needs read on the key, and `secrets = "read"` in the
-most specific rule that has this attribute.
+most specific rule that has this attribute. "read-all" needs read on every name of a resource, for a
+caller that cannot filter; the name is ignored.
 """
 
 from __future__ import annotations
@@ -21,11 +22,14 @@ __all__ = [
     "ACCESSES",
     "ALL_PERMISSIONS",
     "NO_PERMISSIONS",
+    "READ_ALL",
     "CommonPermissions",
     "Decision",
     "Permission",
     "Permissions",
 ]
+
+READ_ALL: Final = "read-all"
 
 _READ_WRITE: Final = ("read", "write")
 
@@ -84,8 +88,8 @@ _NO_RULES: Final = _RuleTable([])
 class Permissions:
     """What one token may do. It never changes. A name is a text, or the bytes of a key.
 
-    `rules` has the winning rule for each name and prefix. A subclass can record or observe
-    decisions by overriding `allows` and `allows_all`; `explain` calls neither.
+    `rules` has the winning rule for each name and prefix. The package's docstring says which
+    method to use. Only `validate` calls `allows`, so a subclass can record the uses there.
     """
 
     __slots__ = ("_tables", "accessor", "default_policy", "rules")
@@ -105,7 +109,7 @@ class Permissions:
 
     @property
     def observes(self) -> bool:
-        """Whether `allows` passes most of what the rules deny (`acl.mode = "observe"`)."""
+        """Whether `acl.mode` is "observe". It is for showing the mode, not for decisions."""
         return False
 
     @property
@@ -120,27 +124,23 @@ class Permissions:
     def allows(self, resource: str, name: str | bytes, access: str) -> bool:
         return self._decide(resource, name, access)[0]
 
+    def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
+        """Like `allows`, for a right that the request does not need. It is never recorded."""
+        return self._decide(resource, name, access)[0]
+
     def allows_all(self, resource: str, access: str) -> bool:
         """Whether the access is allowed for every name, so that a list needs no filter."""
         if resource == "key" and access == "read-secret":
             return self._covers("key", "read") and self._covers("secret", "read")
         return self._covers(resource, access)
 
-    def reads_all(self, resource: str) -> bool:
-        """Like `allows_all`, for a caller that cannot filter: it needs read on every name."""
-        return self.allows_all(resource, "read")
-
-    def hides(self, resource: str, name: str | bytes) -> bool:
-        """Whether reading this name is denied. Unlike `allows`, it is never recorded."""
-        return not self.observes and not self._decide(resource, name, "read")[0]
-
     def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
         """Whether reading is denied for some name with this prefix."""
-        return not self.observes and not all(self._readable_below(resource, prefix))
+        return not all(self._readable_below(resource, prefix))
 
     def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
         """Whether reading is denied for each name with this prefix."""
-        return not self.observes and not any(self._readable_below(resource, prefix))
+        return not any(self._readable_below(resource, prefix))
 
     def _readable_below(self, resource: str, prefix: bytes) -> Iterator[bool]:
         """The decision for names without a rule below the prefix, then that of each such rule."""
@@ -168,6 +168,8 @@ class Permissions:
         if access == "read-secret" and resource == "key":
             readable, rule = self._decide("key", name, "read")
             return self._decide("secret", name, "read") if readable else (False, rule)
+        if access == READ_ALL:
+            return self._covers(resource, "read"), None
         table = self._tables.get(resource, _NO_RULES)
         if access == "write-tree":
             rule = table.find_for_tree(name)
@@ -215,8 +217,8 @@ class CommonPermissions(Permissions):
     def allows_all(self, resource: str, access: str) -> bool:
         return all(part.allows_all(resource, access) for part in self._parts)
 
-    def hides(self, resource: str, name: str | bytes) -> bool:
-        return any(part.hides(resource, name) for part in self._parts)
+    def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
+        return all(part.would_allow(resource, name, access) for part in self._parts)
 
     def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
         return any(part.hides_some(resource, prefix) for part in self._parts)
@@ -235,6 +237,8 @@ class CommonPermissions(Permissions):
 
     @property
     def enforced(self) -> Permissions:
+        if not self.observes:
+            return self
         return CommonPermissions(*(part.enforced for part in self._parts))
 
 

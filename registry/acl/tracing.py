@@ -76,6 +76,10 @@ class TracedPermissions(Permissions):
         self._trace.add_name(resource, name, access)
         return self._permissions.allows(resource, name, access)
 
+    def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
+        self._trace.add_name(resource, name, access)
+        return self._permissions.would_allow(resource, name, access)
+
     def explain(self, permission: Permission) -> Decision:
         """Only `allowed` is traced. The other fields are for errors, which are not shared."""
         self._trace.add_name(*permission)

@@ -10,7 +10,7 @@ from registry.acl.permissions import Permissions
 from registry.calls.base import Call, LeaderCall, decode, encode
 from registry.raft.messages import EngineCondition, LogPosition, Peer
 from registry.raft.shell.reports import LogStatus
-from registry.state.acl.declarations import any_token, has_permission, needs, would_pass
+from registry.state.acl.declarations import any_token, needs
 from registry.state.operator import AutopilotSettings
 
 
@@ -117,8 +117,8 @@ class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
     def visible(self, permissions: Permissions, value: ServerFacts) -> ServerFacts:
         """The addresses are public. The configuration is for operators, and for snapshots."""
         # Not recorded: most callers only want the addresses.
-        is_operator = would_pass(permissions, "operator", "", "read")
-        if is_operator or has_permission(permissions, "acl", "", "write"):
+        is_operator = permissions.would_allow("operator", "", "read")
+        if is_operator or permissions.would_allow("acl", "", "write"):
             return value
         return ServerFacts(
             value.leader_address,

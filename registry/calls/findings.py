@@ -7,7 +7,7 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.calls.base import Call
 from registry.errors import PermissionDenied
-from registry.state.acl.declarations import needs, would_pass
+from registry.state.acl.declarations import needs
 from registry.storage.store import Reader
 from registry.values.findings import Finding
 from registry.values.server_profile import ServerProfile
@@ -43,14 +43,14 @@ class Findings(msgspec.Struct, frozen=True):
     servers: tuple[str, ...] = ()
 
     def visible_to(self, permissions: Permissions) -> list[Finding]:
-        is_operator = would_pass(permissions, "operator", "")
+        is_operator = permissions.would_allow("operator", "", "read")
 
         def is_shown(it: Finding) -> bool:
             is_known = not it.node or (is_operator and it.node in self.servers)
             return (
                 (is_operator or it.is_public)
-                and (is_known or would_pass(permissions, "node", it.node))
-                and (not it.service or would_pass(permissions, "service", it.service))
+                and (is_known or permissions.would_allow("node", it.node, "read"))
+                and (not it.service or permissions.would_allow("service", it.service, "read"))
             )
 
         hides = any(not (each.is_public or is_shown(each)) for each in self.found)
@@ -66,7 +66,7 @@ class AllFindingsCall(Call[Findings], frozen=True, array_like=True):
     is_fresh: bool = False
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        if self.is_fresh and not would_pass(permissions, "operator", ""):
+        if self.is_fresh and not permissions.would_allow("operator", "", "read"):
             raise PermissionDenied
 
     def visible(self, permissions: Permissions, value: Findings) -> Findings:

@@ -10,7 +10,6 @@ from typing import Final
 import msgspec
 
 from registry.acl.permissions import Permissions
-from registry.state.acl.declarations import has_permission
 from registry.state.acl.tables import find_token
 from registry.state.base import Transaction
 from registry.state.catalog.records import get_node
@@ -54,7 +53,7 @@ def shown_author(permissions: Permissions, author: Author | None) -> Author | No
     # All callers without a token have the same accessor.
     own = permissions.accessor
     is_own = own not in ("", ANONYMOUS_ACCESSOR) and own == author.accessor_id
-    if not is_own and not has_permission(permissions, "acl", "", "read"):
+    if not is_own and not permissions.would_allow("acl", "", "read"):
         return None
-    may_read_node = has_permission(permissions, "node", author.node, "read")
+    may_read_node = permissions.enforced.would_allow("node", author.node, "read")
     return author if may_read_node else msgspec.structs.replace(author, node="")

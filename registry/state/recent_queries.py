@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import ALL_PERMISSIONS, READ_ALL, Permissions
 from registry.state.acl.declarations import (
     any_token,
     unfiltered,
@@ -95,7 +95,9 @@ def _readable(
 ) -> tuple[bytes, ...] | None:
     """The changed items that the token may read; None if the client must read the part again."""
     resource, names = _RESOURCES.get(part.kind, part.kind), memory.recent.after(index, part)
-    if not names or part.kind == "feed" or permissions.reads_all(resource):  # a feed filters itself
+    if (
+        not names or part.kind == "feed" or permissions.allows(resource, "", READ_ALL)
+    ):  # a feed filters itself
         return names
     if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
         return None
@@ -115,7 +117,7 @@ def _may_read_item(
     permissions: Permissions, reader: Reader, resource: str, name: bytes
 ) -> bool | None:
     """None for a deleted node or service: rules go by its spelling, which the store has lost."""
-    if resource == "key" or permissions.reads_all(resource):
+    if resource == "key" or permissions.allows(resource, "", READ_ALL):
         return permissions.allows(resource, name, "read")
     if resource == "service":
         service = next(instances_of(reader, name.decode()), None)

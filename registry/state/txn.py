@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.errors import OperationsDenied, PermissionDenied, Rejected
 from registry.state import kv, locks
-from registry.state.acl.declarations import has_permission
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.catalog import commands as catalog
 from registry.state.catalog.permissions import (
@@ -201,7 +200,7 @@ def _may_read(permissions: Permissions, row: Result, *, writes_catalog: bool) ->
     if isinstance(row, Node):
         return may_read_node(permissions, row)
     service = row.name if isinstance(row, Service) else row.service_name
-    if service and writes_catalog and has_permission(permissions, "service", service, "write"):
+    if service and writes_catalog and permissions.enforced.would_allow("service", service, "write"):
         return True  # the result of a write needs no permission on the node
     return (not service or permissions.allows("service", service, "read")) and may_read_node(
         permissions, row

@@ -98,7 +98,7 @@ def _is_readable(change: Change, permissions: Permissions) -> bool:
         return permissions.allows("node", change.key, "read")
     # A deletion does not name its service. A receiver that got only some would keep old instances.
     return change.kind == "reset" or (
-        permissions.reads_all("service") and permissions.reads_all("node")
+        permissions.allows("service", "", "read-all") and permissions.allows("node", "", "read-all")
     )
 
 

@@ -44,8 +44,10 @@ class LocalPermissions:
     def validate_new_service(self, service: ServiceDefinition) -> None:
         if self._permissions is ALL_PERMISSIONS:
             return
-        if self._permissions.observes and any(check.args for check in service_checks(service)):
-            self._enforced().validate_new_service(service)
+        runs_program = any(check.args for check in service_checks(service))
+        (self._enforced() if runs_program else self)._validate_new_service(service)
+
+    def _validate_new_service(self, service: ServiceDefinition) -> None:
         for name in (service.name, *aliases_of(service.name, service.meta)):
             self._permissions.validate("service", name, "write")
         if self._local.service(service_id := service.id or service.name):
@@ -59,8 +61,9 @@ class LocalPermissions:
         """Raises `Rejected` if the check's service does not exist."""
         if self._permissions is ALL_PERMISSIONS:
             return
-        if self._permissions.observes and check.args:
-            self._enforced().validate_new_check(check)
+        (self._enforced() if check.args else self)._validate_new_check(check)
+
+    def _validate_new_check(self, check: CheckDefinition) -> None:
         self._local.validate_owner(check.service_id)
         try:
             self._validate_owner(check.service_id, "write")
@@ -96,7 +99,7 @@ class LocalPermissions:
         permissions, need = self._permissions, self._need(service_id, access)
         if permissions.allows(*need):
             return
-        if service_id and not permissions.explain(need._replace(access="read")).allowed:
+        if service_id and not permissions.enforced.would_allow("service", need.name, "read"):
             # The client sent an id, and must not learn the name behind it.
             hidden = Decision(need._replace(name=HIDDEN), False, permissions.accessor, "", "")
             raise PermissionDenied(decision=hidden)

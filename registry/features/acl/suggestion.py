@@ -9,9 +9,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 
-from registry.acl.permissions import Permission, Permissions
+from registry.acl.permissions import READ_ALL, Permission, Permissions
 from registry.acl.rules import UNNAMED, AclRule
-from registry.acl.usage import READ_ALL
 from registry.values.hcl import quote_hcl
 
 

@@ -21,7 +21,6 @@ from registry.http.reads import ask, read_response
 from registry.http.schemas.objects import ApiObject
 from registry.http.targets import in_datacenter
 from registry.runtime.background import in_background
-from registry.state.acl.declarations import has_permission
 from registry.state.base import ReadResult
 from registry.state.catalog.health import ServiceHealth
 from registry.values.catalog import InstanceHealth
@@ -207,7 +206,7 @@ async def _denials(
     if read.filtered is Filtered.NO:
         return _no_denials
     visible = {(each.node.node, each.service.id) for each in read.value}
-    reads_service = has_permission(await agent.permissions(), "service", service, "read")
+    reads_service = (await agent.permissions()).enforced.would_allow("service", service, "read")
     is_local = agent.is_home  # elsewhere, other policies may apply
 
     def denials(each: InstanceHealth) -> list[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from itertools import islice
 from typing import Annotated, Literal
 
@@ -12,7 +11,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permission, Permissions
 from registry.calls.base import LeaderCall
 from registry.errors import PermissionDenied
-from registry.state.acl.declarations import any_token, has_permission, would_pass
+from registry.state.acl.declarations import any_token
 from registry.storage.store import Reader
 from registry.values.catalog import CheckSpec
 
@@ -66,7 +65,7 @@ class HeartbeatCall(LeaderCall[Work], frozen=True, array_like=True):
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Jobs have credentials. So a prefix, the default policy and observe mode do not count."""
         decision = permissions.explain(Permission("service", PROBER_SERVICE, "write"))
-        if decision.rule != PROBER_RULE and not has_permission(permissions, "acl", "", "write"):
+        if decision.rule != PROBER_RULE and not permissions.would_allow("acl", "", "write"):
             raise PermissionDenied(f"Permission denied: a prober needs the rule {PROBER_RULE}")
         permissions.validate("service", PROBER_SERVICE, "write")
         permissions.validate("node", self.node, "write")
@@ -96,16 +95,19 @@ class ExternalChecksCall(LeaderCall[list[ExternalCheck]], frozen=True, array_lik
     checks: tuple[tuple[str, str], ...] = ()
 
     def visible(self, permissions: Permissions, value: list[ExternalCheck]) -> list[ExternalCheck]:
-        may = partial(would_pass, permissions)
+        may = permissions.would_allow
 
         def is_shown(check: ExternalCheck) -> bool:
             if self.checks and check.service and may("service", check.service, "write"):
                 return True  # its registration needs no right on the node
-            return may("node", check.node) and (not check.service or may("service", check.service))
+            return may("node", check.node, "read") and (
+                not check.service or may("service", check.service, "read")
+            )
 
-        if self.service and not may("service", self.service):
+        def with_shown_probers(check: ExternalCheck) -> ExternalCheck:
+            probers = {node: it for node, it in check.probers.items() if may("node", node, "read")}
+            return replace(check, probers=probers)
+
+        if self.service and not may("service", self.service, "read"):
             return []
-        return [
-            replace(each, probers={n: found for n, found in each.probers.items() if may("node", n)})
-            for each in islice(filter(is_shown, value), LISTED_MAX)
-        ]
+        return [with_shown_probers(each) for each in islice(filter(is_shown, value), LISTED_MAX)]

@@ -13,7 +13,7 @@ from registry.errors import PermissionDenied
 from registry.features.overrides import storage
 from registry.features.overrides.matching import Matcher
 from registry.features.overrides.storage import OVERRIDES, StoredOverride, get_override, key_of
-from registry.state.acl.declarations import any_token, has_permission, servers_only, validate_stored
+from registry.state.acl.declarations import any_token, servers_only, validate_stored
 from registry.state.authors import author_of, shown_author
 from registry.state.base import (
     Command,
@@ -91,7 +91,7 @@ class SetOverride(Command, tag="override-set", frozen=True, kw_only=True):
         if isinstance(value, Refused):
             return value
         names = [
-            it for it in value.endangered if has_permission(permissions, "service", it, "read")
+            it for it in value.endangered if permissions.enforced.would_allow("service", it, "read")
         ]
         hidden = [HIDDEN] if len(names) < len(value.endangered) else []
         return replace(value, endangered=(*names, *hidden))

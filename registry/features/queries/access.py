@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.features.queries.definitions import PreparedQuery
-from registry.state.acl.declarations import has_permission, validate_stored
+from registry.state.acl.declarations import validate_stored
 
 #: Shown instead of a token.
 HIDDEN_TOKEN = "<hidden>"
@@ -33,14 +33,14 @@ def one_query(self: Any, permissions: Permissions, value: PreparedQuery) -> Prep
     """A declaration of `visible`. Raises `PermissionDenied` if the query may not be read."""
     if has_name(value):
         validate_stored(permissions, "query", value.name, "read")
-    return value if has_permission(permissions, "acl", "", "write") else without_token(value)
+    return value if permissions.would_allow("acl", "", "write") else without_token(value)
 
 
 def listed_queries(
     self: Any, permissions: Permissions, value: list[PreparedQuery]
 ) -> list[PreparedQuery]:
     """A declaration of `visible`. Only acl write shows tokens, and queries without a name."""
-    if has_permission(permissions, "acl", "", "write"):
+    if permissions.would_allow("acl", "", "write"):
         return value
     named = filter(has_name, value)
     return [without_token(each) for each in named if permissions.allows("query", each.name, "read")]

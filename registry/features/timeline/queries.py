@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.features.timeline.storage import TOPIC, Entry, Position, kind_topic, runs
-from registry.state.acl.declarations import any_token, has_permission, rows_where, unfiltered
+from registry.state.acl.declarations import any_token, rows_where, unfiltered
 from registry.state.authors import shown_author
 from registry.state.base import Listing, Query, max_index
 from registry.state.catalog.history import HOUR_MS, history_of
@@ -96,7 +96,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
     def _omits_keys(self, permissions: Permissions) -> bool:
         if not self.only_listable or not any(map(self._has_kind, KEY_KINDS)):
             return False
-        return not (permissions.observes or has_permission(permissions, "key", "", "list"))
+        return not permissions.would_allow("key", "", "list")
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, TimelinePage]:
         if self._hides_all(permissions):
@@ -129,8 +129,11 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         merged = heapq.merge(*found, key=lambda entry: entry.position, reverse=reverse)
         if self.prefix and permissions.hides_some("key", self.prefix):
             # Before the comparison, whose time would tell hidden keys letter by letter.
-            hides = partial(permissions.hides, "key")
-            merged = (each for each in merged if not (each.kind in KEY_KINDS and hides(each.key)))
+            merged = (
+                each
+                for each in merged
+                if each.kind not in KEY_KINDS or permissions.would_allow("key", each.key, "read")
+            )
         hosted_since = cache(partial(_hosted_since, permissions, reader, self.service))
         return (entry for entry in merged if self._fits(entry, hosted_since))
 
@@ -176,7 +179,7 @@ def shown_entry(permissions: Permissions, entry: Entry) -> Entry | None:
         return entry
     if not _may_read(permissions, entry):
         return None
-    if entry.kind == "lock" and not has_permission(permissions, "session", entry.node, "read"):
+    if entry.kind == "lock" and not permissions.enforced.would_allow("session", entry.node, "read"):
         entry = replace(entry, node="", name="")
     return replace(entry, author=shown_author(permissions, entry.author))
 

@@ -18,6 +18,7 @@ import msgspec
 
 from registry import REVISION
 from registry.acl.filtering import FilteringPermissions
+from registry.acl.permissions import READ_ALL
 from registry.agent.acl.tokens import KINDS, OLD_KINDS
 from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
@@ -419,7 +420,9 @@ async def _reads_all_names(request: ApiRequest) -> bool:
         return True  # this token is for repairs while no server answers
     permissions = await request.agent.permissions()
     named = ("key", "service", "node", "session", "event", "query")
-    return permissions.allows("acl", "", "read") and all(map(permissions.reads_all, named))
+    return permissions.allows("acl", "", "read") and all(
+        permissions.allows(each, "", READ_ALL) for each in named
+    )
 
 
 async def _lines(tap: LogTap, level: int, *, as_json: bool, is_bare: bool) -> AsyncIterator[bytes]:

@@ -81,8 +81,6 @@ async def prometheus_metrics(request: ApiRequest) -> ApiResponse:
 async def _hidden(agent: AgentFacade) -> Hides:
     """`agent:read` does not show the names of services."""
     permissions = await agent.permissions()
-    if permissions.observes:
-        return lambda _: False
     return lambda it: "service" in it and hides_name(permissions, "service", it["service"])
 
 

@@ -14,8 +14,6 @@ def filtered(
     query: Query, permissions: FilteringPermissions, token: str, *, is_empty: bool
 ) -> Filtered:
     """`permissions` are those with which the query has run."""
-    if permissions.observes:
-        return Filtered.NO
     if is_anonymous(token):
         return Filtered.MAYBE if query.may_hide(permissions) else Filtered.NO
     is_filtered = (

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from registry.acl.observing import ObservingPermissions
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.usage import NAME_BYTES_MAX, RecordingPermissions, UsageLog
 from registry.runtime.log_limiter import LogLimiter
@@ -41,8 +42,10 @@ class PermissionsObserver:
     ) -> Permissions:
         """Return permissions that pass each use to `on_use`, or else record it in `usage`."""
         on_use = on_use or partial(self.usage.add, permissions.accessor)
-        report = partial(self._report, asyncio.get_running_loop()) if self._observes else None
-        return RecordingPermissions(permissions, on_use, report)
+        if not self._observes:
+            return RecordingPermissions(permissions, on_use)
+        report = partial(self._report, asyncio.get_running_loop())
+        return ObservingPermissions(permissions, on_use, report)
 
     def _report(self, loop: asyncio.AbstractEventLoop, denial: Decision) -> None:
         resource, name, access = denial.permission

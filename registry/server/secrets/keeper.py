@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from registry.acl.permissions import Permission, Permissions
+from registry.acl.permissions import Permissions
 from registry.errors import SecretUnavailable
 from registry.hooks import KeyService
 from registry.state.base import Command, Query, Refused, max_index
@@ -229,6 +229,4 @@ class SecretKeeper:
 
 
 def _may_read(permissions: Permissions, key: bytes) -> bool:
-    # `explain` decides also in the mode "observe"; `allows` records the use for `acl suggest`.
-    permission = Permission("key", key.decode("utf-8", "surrogateescape"), "read-secret")
-    return permissions.explain(permission).allowed and permissions.allows(*permission)
+    return permissions.allows("key", key, "read-secret")

@@ -41,29 +41,17 @@ def needs(resource: str, access: str, field: str = "") -> Callable[..., None]:
 
     def authorize(self: Any, permissions: Permissions, reader: Reader) -> None:
         name = getattr(self, field) if field else ""
-        if not permissions.allows(
-            resource, name, access
-        ):  # not `validate`: saves a call in each read
+        # Not `validate`, to save a call in each read.
+        if not permissions.allows(resource, name, access):
             text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
             raise PermissionDenied(decision=permissions.explain(Permission(resource, text, access)))
 
     return authorize
 
 
-def has_permission(permissions: Permissions, resource: str, name: str, access: str) -> bool:
-    """Like `Permissions.allows`, for a permission that the request does not need. It is not
-    recorded."""
-    return permissions.explain(Permission(resource, name, access)).allowed
-
-
-def would_pass(permissions: Permissions, resource: str, name: str, access: str = "read") -> bool:
-    """Like `has_permission`, but always true in observe mode."""
-    return permissions.observes or has_permission(permissions, resource, name, access)
-
-
 def hides_name(permissions: Permissions, resource: str, name: str) -> bool:
     """Rules respect letter case and the catalog ignores it, so `DB` also asks for `db`."""
-    return not all(has_permission(permissions, resource, it, "read") for it in (name, name.lower()))
+    return not all(permissions.would_allow(resource, it, "read") for it in (name, name.lower()))
 
 
 def validate_stored(permissions: Permissions, resource: str, name: str, access: str) -> None:
@@ -71,7 +59,7 @@ def validate_stored(permissions: Permissions, resource: str, name: str, access: 
 
     The error has the name and the rule only if the token may read that name.
     """
-    if has_permission(permissions, resource, name, "read"):
+    if permissions.enforced.would_allow(resource, name, "read"):
         permissions.validate(resource, name, access)
     elif not permissions.allows(resource, name, access):
         permission = Permission(resource, "<hidden>", access)

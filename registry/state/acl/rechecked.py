@@ -34,11 +34,22 @@ class CheckedPermissions(Permissions):
         self._permissions = permissions
         self.writes: set[str] = set()
 
+    @property
+    def enforced(self) -> Permissions:
+        if (permissions := self._permissions.enforced) is self._permissions:
+            return self
+        checked = CheckedPermissions(permissions)
+        checked.writes = self.writes
+        return checked
+
     def allows(self, resource: str, name: str | bytes, access: str) -> bool:
         allowed = self._permissions.allows(resource, name, access)
         if allowed and resource != "key":  # permissions on keys never depend on the state
             self.writes.add(f"{resource}:{name!s}")
         return allowed
+
+    def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
+        return self._permissions.would_allow(resource, name, access)
 
     def explain(self, permission: Permission) -> Decision:
         return self._permissions.explain(permission)

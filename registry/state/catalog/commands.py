@@ -30,9 +30,6 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.errors import Rejected
 from registry.state import sessions
-from registry.state.acl.declarations import (
-    has_permission,
-)
 from registry.state.base import Command, Refused, Transaction, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.credentials import store_credentials
@@ -222,7 +219,7 @@ class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Write on the node is enough to remove anything on it."""
         owner = ""
-        if not has_permission(permissions, "node", self.node, "write"):
+        if not permissions.enforced.would_allow("node", self.node, "write"):
             check = get_check(reader, self.node, self.check_id)
             owner = self.service_id or (check.service_id if check else "")
             is_unknown = (

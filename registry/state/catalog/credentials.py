@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.redaction import MASK, redact_url, redact_urls, sounds_secret
-from registry.state.acl.declarations import has_permission
 from registry.state.base import Transaction
 from registry.state.catalog.records import FULL_DEFINITIONS, fold, instances_of
 from registry.storage.store import Reader
@@ -39,17 +38,19 @@ def with_credentials(reader: Reader, check: Check) -> Check:
 
 def may_be_esm(permissions: Permissions, reader: Reader) -> bool:
     """Whether consul-esm is registered, and could have this token."""
-    may_register = has_permission(permissions, "service", ESM_SERVICE, "write")
+    may_register = permissions.enforced.would_allow("service", ESM_SERVICE, "write")
     return may_register and any(instances_of(reader, ESM_SERVICE))
 
 
 def as_esm_reads(permissions: Permissions, reader: Reader, check: Check) -> Check:
     """Add the credentials if the token may write the check's node and service."""
-    if check.definition == NO_DEFINITION or not has_permission(
-        permissions, "node", check.node, "write"
+    if check.definition == NO_DEFINITION or not permissions.enforced.would_allow(
+        "node", check.node, "write"
     ):
         return check
-    if check.service_id and not has_permission(permissions, "service", check.service_name, "write"):
+    if check.service_id and not permissions.enforced.would_allow(
+        "service", check.service_name, "write"
+    ):
         return check
     return replace(with_credentials(reader, check), shows_credentials=True)
 

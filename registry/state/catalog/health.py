@@ -9,7 +9,7 @@ from typing import Any, Self
 
 import msgspec
 
-from registry.acl.permissions import Permissions
+from registry.acl.permissions import READ_ALL, Permissions
 from registry.state.acl.declarations import (
     any_token,
     hides_name,
@@ -299,7 +299,7 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Any, None, int]:
         """The index must not show whether a hidden service exists."""
         index = yield from super().rows_as(permissions, reader)
-        shows_all = permissions.reads_all("service") or all(
+        shows_all = permissions.allows("service", "", READ_ALL) or all(
             may_read_name(permissions, reader, name) for name in self.names
         )
         return index if shows_all else max_index(reader, *_TABLES)

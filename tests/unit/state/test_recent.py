@@ -125,7 +125,7 @@ def test_the_index_of_another_cluster_is_unknown(index: int, cluster_id: str, kn
 def test_a_removal_resets_nothing_and_is_shown_by_its_spelling(
     kind: RecentKind, name: str, shown: tuple[bytes, ...]
 ) -> None:
-    rights: Any = SimpleNamespace(reads_all=lambda _: False, allows=lambda *it: it[1] == "Open")
+    rights: Any = SimpleNamespace(allows=lambda *it: it[1] == "Open")
     replica = Replica()
     replica.apply(Register(node=name, address="10.0.0.1", service=Service(id="a", name=name)))
     query = ChangedAfter(index=replica.index, parts=(Followed(kind),))

@@ -7,7 +7,7 @@ import asyncio
 from typing import Final
 
 from registry.acl.legacy import translate_rules
-from registry.acl.permissions import ACCESSES, Permission, Permissions
+from registry.acl.permissions import ACCESSES, Permissions
 from registry.acl.rules import RULES_LENGTH_MAX
 from registry.errors import InvalidRules
 from registry.features.acl.http.common import NO_UUID, NOT_FOUND, TOO_LARGE, AclRoutes, find_one
@@ -102,4 +102,4 @@ def _allows(permissions: Permissions, asked: AuthorizationObject) -> bool:
         raise _BAD_RESOURCE.error(resource)
     if access not in ACCESSES[resource]:
         raise _BAD_ACCESS.error(resource, asked.access)
-    return permissions.explain(Permission(resource, asked.segment, access)).allowed
+    return permissions.enforced.would_allow(resource, asked.segment, access)

@@ -30,7 +30,7 @@ from registry.features.acl.state.validation import (
     size_refusal,
     with_merged_identities,
 )
-from registry.state.acl.declarations import any_token, has_permission
+from registry.state.acl.declarations import any_token
 from registry.state.acl.tables import (
     LOGINS,
     AclCommand,
@@ -304,7 +304,7 @@ class GetAuthMethod(AclQuery, tag="acl-method", frozen=True, kw_only=True):
     uses_subject_index = True
 
     def visible(self, permissions: Permissions, value: Any) -> Any:
-        if value is None or has_permission(permissions.enforced, "acl", "", "write"):
+        if value is None or permissions.would_allow("acl", "", "write"):
             return value
         return value.without_secrets()
 

@@ -40,7 +40,6 @@ from registry.features.appconfig.store.rights import (
     prefix_of,
 )
 from registry.features.appconfig.store.secrets import SECRETS_MAX
-from registry.state.acl.declarations import has_permission
 from registry.storage.store import Reader
 
 #: Each read of a configuration decodes two revisions on the event loop.
@@ -119,7 +118,8 @@ class Draft:
         """A schema of `_shared` could test hidden values, so only its writers hear of those."""
         prefixes = _changed_prefixes(SHARED, self.old[SHARED], self.new.get(SHARED, EMPTY))
         is_writer = self.was_published or all(
-            has_permission(permissions, "key", each.decode(), "write-tree") for each in prefixes
+            permissions.enforced.would_allow("key", each.decode(), "write-tree")
+            for each in prefixes
         )
         return [app for app in dependents if is_writer or may_read_folder(permissions, app)]
 

@@ -49,7 +49,7 @@ from registry.features.appconfig.store.rights import (
     validate_approver,
     validate_rollback,
 )
-from registry.state.acl.declarations import has_permission, servers_only, validate_stored
+from registry.state.acl.declarations import servers_only, validate_stored
 from registry.state.base import Command, Refused, Transaction
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR
@@ -103,7 +103,9 @@ def may_see(permissions: Permissions, rollout: Rollout) -> bool:
 
 
 def may_promote(permissions: Permissions, rollout: Rollout) -> bool:
-    return all(has_permission(permissions, "key", each, "write-tree") for each in rollout.prefixes)
+    return all(
+        permissions.enforced.would_allow("key", each, "write-tree") for each in rollout.prefixes
+    )
 
 
 def validate_stopper(permissions: Permissions, rollout: Rollout) -> None:

@@ -30,7 +30,7 @@ from registry.features.appconfig.store.reports import (
 )
 from registry.features.appconfig.store.revisions import Scope
 from registry.features.appconfig.store.rights import prefix_of
-from registry.state.acl.declarations import unfiltered, validate_stored, would_pass
+from registry.state.acl.declarations import unfiltered, validate_stored
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.catalog.records import fold, get_service
 from registry.storage.store import Reader
@@ -232,11 +232,11 @@ class CheckReports(Query, tag="config-check-reports", frozen=True, kw_only=True)
 
 
 def _owns(permissions: Permissions, service: Service | None) -> bool:
-    return service is not None and would_pass(permissions, "service", service.name, "write")
+    return service is not None and permissions.would_allow("service", service.name, "write")
 
 
 def _writes_any_service(permissions: Permissions) -> bool:
     """Without that, a token must not cause a search of the catalog."""
-    return would_pass(permissions, "service", "\0", "write") or any(
+    return permissions.would_allow("service", "\0", "write") or any(
         each.resource == "service" and each.access == "write" for each in permissions.rules
     )

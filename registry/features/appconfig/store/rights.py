@@ -18,7 +18,7 @@ from msgspec.structs import astuple, replace
 from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied
 from registry.features.appconfig.store.revisions import Override, Revision, Scope
-from registry.state.acl.declarations import has_permission, validate_stored
+from registry.state.acl.declarations import validate_stored
 from registry.state.authors import Author, shown_author
 from registry.values.quote import first_few
 
@@ -71,11 +71,11 @@ def may_list(permissions: Permissions, owner: str) -> bool:
 
 
 def may_approve(permissions: Permissions, owner: str) -> bool:
-    return has_permission(permissions, "key", f"config/{owner}/approve", "write")
+    return permissions.enforced.would_allow("key", f"config/{owner}/approve", "write")
 
 
 def may_roll_back(permissions: Permissions, owner: str) -> bool:
-    return has_permission(permissions, "key", _rollback_key(owner), "write")
+    return permissions.enforced.would_allow("key", _rollback_key(owner), "write")
 
 
 def validate_approver(permissions: Permissions, owners: Collection[str]) -> None:

@@ -109,7 +109,7 @@ class _Search:
         self._to_beat: Rank | None = None
         self._needles = _needles(pasted, None)
         self._hides_some = any(map(permissions.hides_some, CatalogSearch.filtered_by))
-        self._hides = lru_cache(_DECISIONS_MAX)(permissions.hides)
+        self._may = lru_cache(_DECISIONS_MAX)(permissions.would_allow)
 
     def run(self) -> Places:
         hides_all = self._permissions.hides_all
@@ -151,7 +151,9 @@ class _Search:
                     break
 
     def _is_hidden(self, node: str, service: str = "") -> bool:
-        return self._hides("node", node) or (bool(service) and self._hides("service", service))
+        if not self._may("node", node, "read"):
+            return True
+        return bool(service) and not self._may("service", service, "read")
 
     def _may_read(self, service: Service) -> bool:
         permissions = self._permissions

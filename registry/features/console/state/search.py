@@ -118,7 +118,7 @@ class Text:
             return None
         if permissions.hides_all("key", prefix):
             return []
-        return [at for at in range(count) if not permissions.hides("key", self.key(at))]
+        return [at for at in range(count) if permissions.would_allow("key", self.key(at), "read")]
 
 
 class _Column:

@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from registry.acl.permissions import Permission, Permissions
+from registry.acl.permissions import Permissions
 from registry.errors import RegistryError
 from registry.features.kv.versions.queries import (
     CompareVersions,
@@ -131,7 +131,7 @@ class Rollback:
         if old.is_erased:
             return "its value at that point was erased"
         name = difference.key.decode("utf-8", "surrogateescape")
-        may_read = self.permissions.explain(Permission("key", name, "read-secret")).allowed
+        may_read = self.permissions.would_allow("key", name, "read-secret")
         if old.version.is_secret and not (may_read and self.request.agent.config.acl.enabled):
             return "its value at that point is a secret, which needs read-secret"
         return None

@@ -6,12 +6,12 @@ import itertools
 import random
 from collections.abc import Iterator
 
-from registry.acl.permissions import ACCESSES, NO_PERMISSIONS, Permission, Permissions
+from registry.acl.observing import ObservingPermissions
+from registry.acl.permissions import ACCESSES, NO_PERMISSIONS, READ_ALL, Permission, Permissions
 from registry.acl.rules import parse_rules
 from registry.acl.usage import (
     PERMISSIONS_MAX,
     TOKEN_PERMISSIONS_MAX,
-    RecordingPermissions,
     UsageLog,
 )
 from registry.features.acl.suggestion import suggest_rules
@@ -62,9 +62,9 @@ def test_the_rules_suffice_and_none_can_be_dropped_or_lowered() -> None:
 
 def test_a_reader_of_all_names_gets_a_prefix_rule() -> None:
     used: list[Permission] = []
-    permissions = RecordingPermissions(NO_PERMISSIONS, used.append, lambda denial: None)
-    assert not permissions.enforced.reads_all("service")
-    assert permissions.reads_all("node")
+    permissions = ObservingPermissions(NO_PERMISSIONS, used.append, lambda denial: None)
+    assert not permissions.enforced.allows("service", "", READ_ALL)
+    assert permissions.allows("node", "", READ_ALL)
     assert permissions.allows("node", "a", "read")
     assert suggest_rules(used) == ['node_prefix "" { policy = "read" }']
 
@@ -89,6 +89,6 @@ def test_a_report_cannot_claim_what_observe_mode_keeps_closed() -> None:
         Permission("acl", "", "write"),
         Permission("x\n", "", "read"),
     ]
-    permissions = RecordingPermissions(NO_PERMISSIONS, used.append, lambda denial: None)
+    permissions = ObservingPermissions(NO_PERMISSIONS, used.append, lambda denial: None)
     permissions.record([*claims, Permission("key", "a", "read")])
     assert used == [Permission("key", "a", "read")]

@@ -1,0 +1,65 @@
+"""Observe mode (`acl.mode = "observe"`): what the rules deny is reported, and allowed.
+
+This module alone decides what the mode opens.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from registry.acl.permissions import Decision, Permission, Permissions
+from registry.acl.usage import RecordingPermissions
+
+
+class ObservingPermissions(RecordingPermissions):
+    """Recording permissions that report a denial to `on_denial`, and allow the access."""
+
+    __slots__ = ("_enforced", "_on_denial")
+
+    def __init__(
+        self,
+        plain: Permissions,
+        on_use: Callable[[Permission], None],
+        on_denial: Callable[[Decision], None],
+    ) -> None:
+        super().__init__(plain, on_use)
+        self._enforced, self._on_denial = RecordingPermissions(plain, on_use), on_denial
+
+    @property
+    def observes(self) -> bool:
+        return True
+
+    @property
+    def enforced(self) -> Permissions:
+        return self._enforced
+
+    def record(self, used: Iterable[Permission]) -> None:
+        # The other authorizer has already reported its denials.
+        quiet = ObservingPermissions(self._plain, self._on_use, lambda denial: None)
+        RecordingPermissions.record(quiet, used)
+
+    def _passes(self, permission: Permission) -> bool:
+        if self._plain.allows(*permission):
+            return True
+        if _is_always_enforced(*permission):
+            return False
+        self._on_denial(self.explain(permission))
+        return True
+
+    def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
+        is_opened = not _is_always_enforced(resource, name, access)
+        return is_opened or self._plain.would_allow(resource, name, access)
+
+    def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
+        return False
+
+    def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
+        return False
+
+
+def _is_always_enforced(resource: str, name: str | bytes, access: str) -> bool:
+    """Whether observe mode still enforces a permission: it reveals secrets or runs programs."""
+    if resource in ("event", "key") and access == "write":
+        text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
+        return text.partition("/")[0] == "_rexec"  # `registry exec`
+    return resource in ("acl", "keyring") or access == "read-secret"
