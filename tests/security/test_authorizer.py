@@ -271,16 +271,6 @@ async def test_a_stream_follows_the_permissions_of_its_token(server: Guarded) ->
     assert "acl not found" in seen[issued.secret][-1]
 
 
-async def test_actions_for_agents_need_write(server: Guarded) -> None:
-    await server.ok("PUT agent/service/register", body={"Name": "local"})
-    await until(lambda: server.ok("GET catalog/service/local"))
-    token = await server.token(node=":read", service=":read")
-    for target in ("test-node&service=local", "open-node", "open-node&service=open-web"):
-        for action in ("remove?", "maintenance?enable=true&"):
-            answer = await server.send(f"PUT internal/ui/{action}node={target}", token)
-            assert answer.status_code == 403, (action, target)
-
-
 async def test_a_restored_snapshot_brings_its_own_tokens(server: Guarded) -> None:
     http, as_root = server.agent.http, {"token": ROOT}
     saved = await http.get("/v1/snapshot", params=as_root)

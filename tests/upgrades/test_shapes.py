@@ -8,8 +8,8 @@ from typing import Annotated, Any
 import msgspec
 import pytest
 from msgspec import UNSET, UnsetType, defstruct
-from registry.state.retired import names as retired
 
+from registry.state.retired import names as retired
 from registry.values.bounds import Unsigned
 from registry.values.levels import Since
 from support.upgrades.shapes import RECORD, Shapes, differences, present
