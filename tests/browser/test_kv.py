@@ -208,11 +208,11 @@ def test_a_locked_key_stays_when_its_folder_moves(page: Page, client: Client) ->
     assert client.kv_get("tasks/leader") == b"worker"
 
 
-def test_the_search_finds_and_marks_text_in_values(page: Page, client: Client) -> None:
-    client.kv_put("own/mail", b"relay = smtp-7.example\n")
+def test_the_search_finds_and_marks_text_in_names(page: Page, client: Client) -> None:
+    client.kv_put("smtp-7.example/mail", b"relay")
     page.goto("kv")
     page.get_by_role("searchbox").fill("smtp-7")
-    found = page.get_by_role("link", name="own/mail").filter(has_text="relay")
+    found = page.get_by_role("list", name="Matching keys").get_by_role("link")
     expect(found.locator("mark")).to_have_text("smtp-7")
     found.click()
     expect(page.get_by_role("heading", name="mail")).to_be_visible()

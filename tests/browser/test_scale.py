@@ -45,14 +45,6 @@ WATCH_KEYS = """() => {
     .observe({ type: "event", durationThreshold: 16 });
 }"""
 
-#: Records the time from the last key press until the list of found keys has changed.
-WATCH_RESULTS = """() => {
-  let pressed;
-  addEventListener("keydown", (event) => (pressed = event.timeStamp));
-  new MutationObserver(() => (window.resultsMs = performance.now() - pressed))
-    .observe(document.querySelector(".side"), { childList: true, subtree: true });
-}"""
-
 
 def content() -> Iterator[Command]:
     for number in range(KEYS):
@@ -127,22 +119,14 @@ def test_filtering_services_is_fast(crowd: AgentProcess, open_window: Callable[.
     assert_quick("a key press in the filter", 50, search)
 
 
-def test_searching_keys_is_fast(crowd: AgentProcess, open_window: Callable[..., Page]) -> None:
-    """The server loads the text when the field gets the focus, before the user types."""
-
-    def search() -> float:
-        restart(crowd)
-        with open_window(crowd) as page:
-            page.goto("kv")
-            with page.expect_response(lambda answer: "/ui/search" in answer.url):
-                page.get_by_role("searchbox", name="Search").focus()
-            page.evaluate(WATCH_RESULTS)
-            page.keyboard.type("value 98765", delay=100)
-            expect(page.get_by_text("1 key found", exact=True)).to_be_visible()
-            expect(page.get_by_role("link", name="098765")).to_be_visible()
-            return float(page.evaluate("resultsMs"))
-
-    assert_quick("a search in 100,000 values", 50, search)
+def test_the_search_finds_one_of_all_keys(
+    crowd: AgentProcess, open_window: Callable[..., Page]
+) -> None:
+    with open_window(crowd) as page:
+        page.goto("kv")
+        page.get_by_role("searchbox", name="Search").press_sequentially("098765", delay=100)
+        expect(page.get_by_text("1 key found", exact=True)).to_be_visible()
+        expect(page.get_by_role("link", name="098765")).to_be_visible()
 
 
 def test_a_page_has_one_stream(crowd: AgentProcess, open_window: Callable[..., Page]) -> None:

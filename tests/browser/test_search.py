@@ -1,4 +1,4 @@
-"""A text from an alert leads to its instance or node, and the plots start with their past."""
+"""An id or an address leads to its instance or node, and the plots start with their past."""
 
 from __future__ import annotations
 
@@ -12,27 +12,27 @@ from registry.testing.process import AgentProcess, wait_until
 from support.inputs import shop
 
 
-def paste(page: Page, text: str, first: str) -> None:
+def search(page: Page, text: str, first: str) -> None:
     page.keyboard.press("Control+k")
     page.get_by_role("dialog").get_by_role("combobox").fill(text)
     expect(page.get_by_role("dialog").get_by_role("status")).to_be_empty()
     expect(page.get_by_role("option", selected=True)).to_contain_text(first)
 
 
-def test_a_text_from_an_alert_leads_to_its_place(
+def test_an_id_or_an_address_leads_to_its_place(
     page: Page, agent: AgentProcess, take_picture: Callable[[Page, str], None]
 ) -> None:
     wanted = agent.client.get("/v1/catalog/service/payments").json()[-1]
     name, node = wanted["ServiceID"], wanted["Node"]
-    url = f"http://{wanted['ServiceAddress']}:{wanted['ServicePort']}/health"
+    address = f"{wanted['ServiceAddress']}:{wanted['ServicePort']}"
     title = page.get_by_role("heading", level=1)
     instances = page.get_by_role("list", name="Instances").locator("> [role=listitem]")
     page.goto("services")
     expect(title).to_have_text("Services")
 
-    for text in (name, f"service:{name}", f"version={wanted['ServiceMeta']['version']}", url):
-        paste(page, text, f"{name} of payments on {node}")
-        if text == url:
+    for text in (name, address):
+        search(page, text, f"{name} of payments on {node}")
+        if text == address:
             take_picture(page, "search")
             assert_accessible(page, {})
         page.keyboard.press("Enter")
@@ -43,10 +43,9 @@ def test_a_text_from_an_alert_leads_to_its_place(
     page.get_by_role("button", name="Show all").click()
     expect(instances).not_to_have_count(1)
 
-    for text, place in {"10.20.0.11:9100": shop.NODES[1], "cart.service.consul": "cart"}.items():
-        paste(page, text, place)
-        page.keyboard.press("Enter")
-        expect(title).to_have_text(place)
+    search(page, "10.20.0.11", shop.NODES[1])
+    page.keyboard.press("Enter")
+    expect(title).to_have_text(shop.NODES[1])
 
 
 def test_a_plot_has_its_past_when_the_page_opens(

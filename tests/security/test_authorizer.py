@@ -96,7 +96,7 @@ async def test_lists_leave_out_hidden_names(
         *("health/service/open-web?cached", "health/checks/open-web", "session/list"),
         *("internal/ui/nodes", "internal/ui/services"),
         *("internal/ui/services?filter=Service.Port==0", "timeline"),
-        *("internal/ui/search?text=text", "internal/ui/search-catalog?text=-check"),
+        *("internal/ui/search?text=lock", "internal/ui/search-catalog?text=10.0"),
     ):
         assert "covert" in (await server.send(f"GET {path}")).text.lower(), path
         answer = await server.send(f"GET {path}", token)

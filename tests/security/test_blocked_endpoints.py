@@ -52,7 +52,6 @@ TO_BLOCKED_PARTS = [
     "GET /v1/stream?topic=services&topic=key:config/pay/x",
     "GET /v1/stream?topic=prefix:",
     "GET /v1/stream?topic=names:config/pay/",
-    "GET /v1/internal/ui/search?text=x",
     "GET /v1/history/config/pay/x",
     "GET /v1/history-diff/config?recurse&from=1",
     "PUT /v1/history-rollback/config/pay/x?to=1",
@@ -82,7 +81,7 @@ BESIDE_BLOCKED_PARTS = [
     "GET /v1/kv/config/?keys",
     "GET /v1/kv/config/web/?recurse",
     "GET /v1/stream?topic=prefix:config/web/&topic=names:&topic=service:web",
-    "GET /v1/internal/ui/search?text=x&prefix=config/web/",
+    "GET /v1/internal/ui/search?text=x",
     "GET /v1/history/config/web/x",
     "GET /v1/appconfig/web",
     kv("set", "config/web/x"),
@@ -98,10 +97,12 @@ def test_a_blocked_part_is_blocked_on_every_way_and_nothing_else_is() -> None:
 def test_the_search_leaves_out_blocked_services() -> None:
     with agent_with(http_config={"block_endpoints": ["/v1/health/service/pay"]}) as client:
         for name in ("pay", "web"):
-            service = {"Service": name, "Tags": ["blue"]}
+            service = {"Service": name, "Port": 80}
             body = {"Node": "n", "Address": "10.0.0.1", "Service": service}
             client.put("/v1/catalog/register", json_body=body)
-        found = client.get("/v1/internal/ui/search-catalog", {"text": "blue"}).json()["Found"]
+        found = client.get("/v1/internal/ui/search-catalog", {"text": "10.0.0.1:80"}).json()[
+            "Found"
+        ]
         assert [each["Service"] for each in found] == ["web"]
 
 
@@ -114,6 +115,8 @@ def test_lists_of_keys_leave_out_blocked_names() -> None:
         client.put("/v1/snapshot", body=snapshot)
         assert client.get("/v1/kv/", {"keys": True}).json() == ["config/web/x"]
         assert client.get("/v1/kv/", {"keys": True, "separator": "/"}).json() == ["config/"]
+        found = client.get("/v1/internal/ui/search", {"text": "/x"}).json()["Found"]
+        assert found == ["config/web/x"]
         with closing(HTTPConnection(client.url.removeprefix("http://"), timeout=30)) as connection:
             connection.request("GET", "/v1/stream?topic=names:")
             events = b"".join(takewhile(b"event: ready\n".__ne__, connection.getresponse()))

@@ -9,8 +9,7 @@ import pytest
 
 from registry.acl.permissions import Permissions
 from registry.acl.rules import parse_rules
-from registry.features.console.state.catalog_search import CatalogSearch
-from registry.features.console.state.search import KvSearch
+from registry.features.console.state.search import CatalogSearch, KvSearch
 from registry.features.timeline.queries import ReadTimeline
 from registry.state.base import Query
 from registry.state.catalog.commands import Register

@@ -7,9 +7,8 @@ The UI itself is in `registry/ui`. It also uses the ordinary API and `/v1/stream
     endpoints/      what the UI requests beyond the API
     state/          the tables, commands and queries of these endpoints
     health_cache    on each server: the health of all services and nodes, with its history
-    search_cache    on each server: the text of the keys, while users search it
     summary_cache   on each server: the summaries of all services
 
-An agent that disables this feature serves no UI. A server then answers searches and summaries
-from its store, more slowly.
+An agent that disables this feature serves no UI. A server then answers summaries from its store,
+more slowly.
 """

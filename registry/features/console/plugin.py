@@ -17,16 +17,9 @@ if TYPE_CHECKING:
 
 @state_hook
 def registry_state() -> list[ModuleType]:
-    from registry.features.console.state import (
-        availability,
-        catalog_search,
-        health,
-        overview,
-        search,
-        times,
-    )
+    from registry.features.console.state import availability, health, overview, search, times
 
-    return [availability, catalog_search, health, overview, search, times]
+    return [availability, health, overview, search, times]
 
 
 @agent_hook
@@ -34,14 +27,12 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
     if not config.server:
         return AgentExtension()
     from registry.features.console.health_cache import NodeHealthCache, ServiceHealthCache
-    from registry.features.console.search_cache import SearchCache
     from registry.features.console.summary_cache import SummaryCache
     from registry.runtime.wall_clock import now_ms
 
     warms_up = config.ui_config.enabled and not config.dev_mode  # a development agent starts empty
     return AgentExtension(
         query_caches=[
-            SearchCache,
             lambda machine: ServiceHealthCache(machine, now_ms),
             lambda machine: NodeHealthCache(machine, now_ms),
             lambda machine: SummaryCache(machine, warms_up=warms_up),

@@ -32,10 +32,9 @@ from registry.features.appconfig.serving.self_check import OutdatedServices
 from registry.features.appconfig.serving.status import ReleaseStatus
 from registry.features.appconfig.store.reports import bucket_of
 from registry.features.appconfig.store.secrets import ReadSecrets
-from registry.features.console.state.catalog_search import CatalogSearch
 from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
 from registry.features.console.state.overview import KvCount, LockWaits
-from registry.features.console.state.search import KvSearch
+from registry.features.console.state.search import CatalogSearch, KvSearch
 from registry.features.console.state.times import ChangeTimes
 from registry.features.dns.names_below import DottedServices, HasNamesBelow
 from registry.features.kv.versions import queries as versions
@@ -136,7 +135,6 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     KvGet: asked(KvGet, key=KEYS),
     KvList: asked(KvList, prefix=(*PREFIXES, b"a/b/c/d")),
     KvKeys: asked(KvKeys, prefix=PREFIXES, separator=(b"", b"/")),
-    KvSearch: asked(KvSearch, text=("a", "1"), prefix=PREFIXES, limit=(1, 100)),
     ReadOverrides: asked(ReadOverrides, service=("", "db")),
     KvCount: asked(KvCount),
     # Without keys: the readers of a busy one wake only once a second.
@@ -232,11 +230,12 @@ ACL_QUERIES = (
 )
 ACL_HISTORY = acl_history(random.Random(SEED), 400)
 
-#: Transactions, `GetLease`, `CatalogSearch` and `GetOrigin` do not block.
+#: Transactions, `GetLease`, the searches and `GetOrigin` do not block.
 #: The other queries are about past events.
 NEVER_BLOCKING = {
     GetLease,
     CatalogSearch,
+    KvSearch,
     GetOrigin,
     TxnRead,
     ChangedAfter,

@@ -4,7 +4,6 @@
   import { actions } from "../lib/actions.svelte";
   import { get } from "../lib/api";
   import { favourites, recent } from "../lib/favourites.svelte";
-  import { addressOf, findPlaces, type Place, type Places } from "../lib/places";
   import { router } from "../lib/router.svelte";
   import type { Api } from "../lib/schema";
   import { words } from "../lib/words";
@@ -16,7 +15,7 @@
   const t = words(
     {
       title: "Search or jump to",
-      hint: "A name, ID, address, tag, key or action",
+      hint: "A name, ID, address or action",
       recent: "Recent",
       favourites: "Favourites",
       actions: "On this page",
@@ -26,21 +25,15 @@
       pages: "Pages",
       nothing: "Nothing found",
       exact: "Exact matches",
-      similar: "IDs, addresses and labels",
+      similar: "IDs and addresses",
       instance: "{id} of {service} on {node}",
-      id: "ID {value}",
-      check: "Check {value}",
-      address: "Address {value}",
-      name: "Host or DNS name",
-      tag: "Tag {value}",
-      meta: "Metadata {value}",
       searching: "Searching…",
       more: "There are more matches. Enter more of the text to narrow them down.",
       failed: "IDs and addresses could not be searched: {problem}",
     },
     {
       title: "搜索或跳转",
-      hint: "名称、ID、地址、标签、键或操作",
+      hint: "名称、ID、地址或操作",
       recent: "最近访问",
       favourites: "收藏",
       actions: "当前页面",
@@ -50,14 +43,8 @@
       pages: "页面",
       nothing: "没有结果",
       exact: "完全匹配",
-      similar: "ID、地址和标签",
+      similar: "ID 和地址",
       instance: "{node} 上 {service} 的 {id}",
-      id: "ID {value}",
-      check: "检查 {value}",
-      address: "地址 {value}",
-      name: "主机名或 DNS 名称",
-      tag: "标签 {value}",
-      meta: "元数据 {value}",
       searching: "正在搜索…",
       more: "还有更多结果。请输入更完整的文本以缩小范围。",
       failed: "无法搜索 ID 和地址：{problem}",
@@ -67,8 +54,8 @@
   interface Entry {
     id: string;
     title: string;
-    /** What matches, such as a part of a key's value. */
-    excerpt?: string | null;
+    /** The address of a node or an instance. */
+    detail?: string;
     denial?: string;
     icon: IconName;
     run: () => void;
@@ -78,19 +65,17 @@
     entries: Entry[];
   }
 
-  type Found = Api["HitObject"];
+  type Place = Api["PlaceObject"];
 
   const SHOWN_MAX = 8;
-  const SEARCH_PAUSE_MS = 80;
-  /** Longer, because each search of the catalog scans it. */
-  const CATALOG_PAUSE_MS = 200;
+  /** Each search scans the keys or the catalog on a server, so it waits for a pause in typing. */
+  const SEARCH_PAUSE_MS = 200;
 
   let text = $state("");
   let services = $state.raw<string[]>([]);
   let nodes = $state.raw<string[]>([]);
-  let keys = $state.raw<Found[]>([]);
-  let datacenters: string[] = [];
-  let catalog = $state.raw<Places>();
+  let keys = $state.raw<string[]>([]);
+  let catalog = $state.raw<Api["PlacesObject"]>();
   let status = $state("");
 
   /** After a choice, the focus goes to the new page instead of the previous element. */
@@ -104,7 +89,6 @@
     // If these requests fail, the palette still offers pages and recent items.
     get<Record<string, string[]>>("/v1/catalog/services").then(({ value }) => (services = Object.keys(value)), () => {});
     get<Api["NodeObject"][]>("/v1/catalog/nodes").then(({ value }) => (nodes = value.map((each) => each.Node)), () => {});
-    get<string[]>("/v1/catalog/datacenters").then(({ value }) => (datacenters = value), () => {});
   });
 
   $effect(() => {
@@ -115,9 +99,8 @@
     }
     const abort = new AbortController();
     const timer = setTimeout(async () => {
-      const query = { text: wanted, in: "all", limit: SHOWN_MAX };
-      const found = get<Api["FoundObject"]>("/v1/internal/ui/search", query, { signal: abort.signal });
-      const shown = await found.then(({ value }) => value.Found, () => []);
+      const found = get<Api["FoundObject"]>("/v1/internal/ui/search", { text: wanted }, { signal: abort.signal });
+      const shown = await found.then(({ value }) => value.Found.slice(0, SHOWN_MAX), () => []);
       if (!abort.signal.aborted) keys = shown;
     }, SEARCH_PAUSE_MS);
     return () => {
@@ -136,12 +119,12 @@
     const abort = new AbortController();
     const timer = setTimeout(async () => {
       try {
-        catalog = await findPlaces(wanted, datacenters, abort.signal);
+        catalog = (await get<Api["PlacesObject"]>("/v1/internal/ui/search-catalog", { text: wanted }, { signal: abort.signal })).value;
         status = catalog.More ? t("more") : "";
       } catch (problem) {
         if (!abort.signal.aborted) status = t("failed", { problem: (problem as Error).message });
       }
-    }, CATALOG_PAUSE_MS);
+    }, SEARCH_PAUSE_MS);
     return () => {
       clearTimeout(timer);
       abort.abort();
@@ -164,7 +147,7 @@
       list.filter(fits).map((each) => ({ id: `${name}:${each.address}`, title: each.title, icon, run: open_(each.address) }));
     // The name of a service or node stays the first choice, also if instances have it as their ID.
     const isName = [...services, ...nodes].some((name) => name.toLowerCase() === wanted);
-    const matches = (catalog?.Found ?? []).filter((each) => each.Service || each.Node.toLowerCase() !== wanted);
+    const matches = catalog?.Found ?? [];
     const isFirst = (each: Place) => each.Exact && !isName;
     const all: Group[] = [
       { title: t("exact"), entries: matches.filter(isFirst).map(matched) },
@@ -184,16 +167,16 @@
   const firstId = $derived(groups[0]?.entries[0]?.id ?? "");
   let selected = $derived(firstId);
 
-  function matched(place: Place): Entry {
-    const { Node, Service, ServiceID, Field, Value } = place;
-    const address = addressOf(place, catalog?.datacenter ?? "");
-    const title = ServiceID ? t("instance", { id: ServiceID, service: Service, node: Node }) : Service || Node;
-    return { id: address, title, excerpt: t(Field, { value: Value }), icon: Service ? "services" : "nodes", run: open_(address) };
+  function matched({ Node, Service, ServiceID, Address }: Place): Entry {
+    const id = `${Node}/${ServiceID}`;
+    const link = Service ? router.to("services", Service, { instance: id, open: id }) : router.to("nodes", Node);
+    const title = Service ? t("instance", { id: ServiceID, service: Service, node: Node }) : Node;
+    return { id: link, title, detail: Address, icon: Service ? "services" : "nodes", run: open_(link) };
   }
 
-  function found({ Key, Excerpt }: Found): Entry {
-    const address = router.to("kv", Key.endsWith("/") || writeDenial("key", Key) ? Key : `${Key}/edit`);
-    return { id: `kv/${Key}`, title: Key, excerpt: Excerpt, icon: "kv", run: open_(address) };
+  function found(key: string): Entry {
+    const address = router.to("kv", key.endsWith("/") || writeDenial("key", key) ? key : `${key}/edit`);
+    return { id: `kv/${key}`, title: key, icon: "kv", run: open_(address) };
   }
 
   function run(entry: Entry): void {
@@ -222,7 +205,7 @@
                       <Icon name={entry.denial ? "shield" : entry.icon} size={16} />
                       <span class={["cut", entry.denial && "faint"]}>
                         {entry.title}
-                        {#if entry.denial}<small class="denial">{entry.denial}</small>{:else if entry.excerpt}<small class="cut">{entry.excerpt}</small>{/if}
+                        {#if entry.denial}<small class="denial">{entry.denial}</small>{:else if entry.detail}<small class="cut">{entry.detail}</small>{/if}
                       </span>
                     </Command.Item>
                   {/each}

@@ -12,14 +12,11 @@ from registry.acl.permissions import Permissions
 from registry.agent.build import AgentParts
 from registry.agent.process.banner import start_banner
 from registry.agent.protocols import Backend
-from registry.features.console.search_cache import SearchCache
-from registry.features.console.state.search import KvSearch
 from registry.features.console.summary_cache import SummaryCache
 from registry.hooks import HttpRoute, hookimpl
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.summaries import SumUpServices
-from registry.state.kv import KvSet
 from registry.testing.in_process import agent_in_process
 from registry.values.catalog import Service
 
@@ -54,28 +51,20 @@ async def test_a_server_answers_the_same_with_and_without_the_caches(
     is_on: bool, backends: list[Backend], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cached: list[Query] = []
+    find = SummaryCache.find
 
-    def record_use(cache: type[SearchCache | SummaryCache]) -> None:
-        find = cache.find
+    async def recorded(self: Any, query: Any, permissions: Permissions) -> tuple[int, Any] | None:
+        cached.append(query)
+        return await find(self, query, permissions)
 
-        async def recorded(self: Any, query: Any, permissions: Permissions) -> tuple[int, Any]:
-            cached.append(query)
-            return await find(self, query, permissions)
-
-        monkeypatch.setattr(cache, "find", recorded)
-
-    record_use(SearchCache)
-    record_use(SummaryCache)
-    search, summaries = KvSearch(text="two"), SumUpServices()
+    monkeypatch.setattr(SummaryCache, "find", recorded)
+    summaries = SumUpServices()
     async with agent_in_process(config={} if is_on else WITHOUT):
         (backend,) = backends
         await backend.write(WEB)
-        await backend.write(KvSet(key=b"a", value=b"one two"))
-        hits = (await backend.read(search, ReadOptions())).value.hits
         rows = (await backend.read(summaries, ReadOptions())).value
-    assert [hit.key for hit in hits] == [b"a"]
     assert [row.nodes for row in rows if row.name == "web"] == [["n1"]]
-    assert cached == ([search, summaries] if is_on else [])
+    assert cached == ([summaries] if is_on else [])
 
 
 class Intruder:

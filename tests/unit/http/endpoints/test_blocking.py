@@ -70,7 +70,6 @@ URLS: dict[str, tuple[str, ...]] = {
     "/v1/health/state/{state}": ("/v1/health/state/any", "/v1/health/state/critical"),
     "/v1/internal/ui/node/{node}": ("/v1/internal/ui/node/n1",),
     "/v1/internal/ui/nodes": ("/v1/internal/ui/nodes",),
-    "/v1/internal/ui/search": ("/v1/internal/ui/search?text=a",),
     "/v1/internal/ui/instances": ("/v1/internal/ui/instances",),
     "/v1/internal/ui/services": ("/v1/internal/ui/services",),
     "/v1/kv/": ("/v1/kv/?recurse", "/v1/kv/?keys"),

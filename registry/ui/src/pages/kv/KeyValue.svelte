@@ -8,15 +8,15 @@
   import KeyTree from "./KeyTree.svelte";
   import { followKeys, onChange } from "./live.svelte";
   import { isFolder } from "./names";
-  import Search, { prepareSearch } from "./Search.svelte";
+  import Search from "./Search.svelte";
   import { Tree } from "./tree.svelte";
 
   /** The key tree or the search results, next to the open folder or key. */
   const { name }: { name: string } = $props();
 
   const t = words(
-    { search: "Search names and values", failed: "The keys could not be loaded" },
-    { search: "搜索名称和值", failed: "无法加载键" },
+    { search: "Search names", failed: "The keys could not be loaded" },
+    { search: "搜索名称", failed: "无法加载键" },
   );
 
   followKeys();
@@ -41,7 +41,6 @@
 
   function onfocus(): void {
     isSearching = true;
-    prepareSearch();
   }
 
   function oninput(event: Event & { currentTarget: HTMLInputElement }): void {

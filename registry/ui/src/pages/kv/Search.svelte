@@ -1,60 +1,49 @@
-<script lang="ts" module>
-  import { get } from "../../lib/api";
-
-  const SEARCH = "/v1/internal/ui/search";
-
-  /** Makes the server load the text of all keys, so that the first search is as fast as later ones. */
-  export function prepareSearch(): void {
-    // The search itself reports an error if the problem remains.
-    get(SEARCH).catch(() => {});
-  }
-</script>
-
 <script lang="ts">
-  import { untrack } from "svelte";
+  import { get } from "../../lib/api";
   import type { Api } from "../../lib/schema";
   import { words } from "../../lib/words";
   import Icon from "../../parts/Icon.svelte";
   import Marked from "./Marked.svelte";
   import { placeOf } from "./places";
 
-  /** The keys whose name or value contains the text. The server does the search. */
+  /** The keys whose name contains the text. The server does the search. */
   const { text, name }: { text: string; name: string } = $props();
 
   const t = words(
     {
       found: "{n} {n|key|keys} found",
       more: "These are the first {n}. Type more to see others.",
-      nothing: "No key or value has this text",
+      nothing: "No key has this text in its name",
       results: "Matching keys",
     },
     {
       found: "找到 {n} 个键",
       more: "仅显示前 {n} 个，请输入更多内容以缩小范围。",
-      nothing: "没有键或值包含此文本",
+      nothing: "没有键的名称包含此文本",
       results: "找到的键",
     },
   );
 
-  type Found = Api["HitObject"];
+  /** Each search scans the keys on a server, so it waits for a pause in typing. */
+  const PAUSE_MS = 200;
 
-  const SHOWN_MAX = 200;
-
-  let found = $state.raw<{ Found: Found[]; More: boolean }>();
+  let found = $state.raw<Api["FoundObject"]>();
   let problem = $state("");
   let list = $state<HTMLElement>();
 
   $effect(() => {
     const wanted = text;
     const abort = new AbortController();
-    void untrack(() => search(wanted, abort.signal));
-    return () => abort.abort();
+    const timer = setTimeout(() => search(wanted, abort.signal), PAUSE_MS);
+    return () => {
+      clearTimeout(timer);
+      abort.abort();
+    };
   });
 
   async function search(wanted: string, signal: AbortSignal): Promise<void> {
     try {
-      const query = { text: wanted, limit: SHOWN_MAX };
-      found = (await get<typeof found>(SEARCH, query, { signal })).value;
+      found = (await get<typeof found>("/v1/internal/ui/search", { text: wanted }, { signal })).value;
       problem = "";
     } catch (failure) {
       if (signal.aborted) return;
@@ -85,11 +74,10 @@
     </p>
     <!-- svelte-ignore a11y_no_noninteractive_element_interactions -->
     <ul aria-label={t("results")} bind:this={list} {onkeydown}>
-      {#each found.Found as each (each.Key)}
+      {#each found.Found as key (key)}
         <li>
-          <a href={placeOf(each.Key)} aria-current={each.Key === name ? "true" : undefined}>
-            <span class="key"><Icon name="file" size={15} /><span><Marked text={each.Key} part={text} /></span></span>
-            {#if each.Excerpt !== null}<code><Marked text={each.Excerpt} part={text} /></code>{/if}
+          <a href={placeOf(key)} aria-current={key === name ? "true" : undefined}>
+            <span class="key"><Icon name="file" size={15} /><span><Marked text={key} part={text} /></span></span>
           </a>
         </li>
       {/each}
@@ -107,5 +95,4 @@
   .key { display: flex; gap: 0.4rem; overflow-wrap: anywhere; line-height: 1.35; }
   .key > span { min-width: 0; }
   .key :global(svg) { color: var(--faint); margin-top: 0.1rem; }
-  code { padding-left: 1.35rem; color: var(--faint); white-space: pre-wrap; display: -webkit-box; -webkit-line-clamp: 3; line-clamp: 3; -webkit-box-orient: vertical; overflow: hidden; }
 </style>
