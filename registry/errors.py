@@ -266,7 +266,7 @@ class ConnectionLost(Unavailable):
 
 
 class SecretUnavailable(RegistryError):
-    """A secret value cannot be encrypted or decrypted: a key is missing or wrong."""
+    """A secret cannot be encrypted or decrypted: a key is missing or wrong."""
 
 
 class ProtocolError(RegistryError):

@@ -387,8 +387,6 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     | "reset" | "" | None |
     | "complete" | "" | None |
 
-    The `Value` of a secret is None, and its `Secret` is True.
-
     A `value` of None means that the object was deleted, or that the member left. "reset" means that
     earlier changes may be missing: the complete state follows as changes with one index, and
     objects that are not among them no longer exist. It is the first change for a new sink, and
@@ -446,8 +444,7 @@ class KvWrite(msgspec.Struct, frozen=True, kw_only=True):
     """A requested write of one key.
 
     `verb` is "set", "cas", "lock", "unlock", "delete", "delete-cas" or "delete-tree" (`key` is then
-    the prefix). `value` is None for deletions. With `secret`, the value is the plain text of a
-    secret: do not log or store it. The text of a refusal or an exception is then not shown.
+    the prefix). `value` is None for deletions.
     """
 
     verb: str
@@ -455,7 +452,6 @@ class KvWrite(msgspec.Struct, frozen=True, kw_only=True):
     value: bytes | None = None
     flags: int = 0
     origin: Origin | None = None
-    secret: bool = False
 
 
 class KvValidator(msgspec.Struct, frozen=True, kw_only=True):
@@ -475,7 +471,7 @@ class KvValidator(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class KeyService(msgspec.Struct, frozen=True, kw_only=True):
-    """Protects the data keys that encrypt secret values. `secrets.key_service` selects it by name.
+    """Protects the data keys that encrypt secrets. `secrets.key_service` selects it by name.
 
     `wrap` receives a data key of 32 bytes and returns it encrypted, as bytes. `unwrap` reverses
     this, on any server and at any later time. The second argument of both is `secrets.key_file`, or
@@ -1192,7 +1188,7 @@ def registry_kv_validators() -> Iterable[KvValidator]:
 
 @hookspec
 def registry_key_services() -> Iterable[KeyService]:
-    """Return services that protect the keys of secret values.
+    """Return services that protect the keys that encrypt the secrets of releases.
 
     Called once at start, on servers with access control. The functions run on the plugin's own
     event loop if they are async, otherwise in a worker thread. If the hook raises, this plugin's

@@ -79,8 +79,8 @@ class Rule(msgspec.Struct, frozen=True):
     """A permission that a plugin declares, like a rule of a policy. The most specific rule decides.
 
     `Rule("service", "write", name="web")` is for one name, `Rule("key", "read", prefix="app/")` for
-    all names with a prefix, and `Rule("node", "read")` for all names. "write" includes "read". The
-    value of a secret needs "read" on both "key" and "secret". Snapshots need "write" on "acl".
+    all names with a prefix, and `Rule("node", "read")` for all names. "write" includes "read". A
+    release's secret needs "read" on both "key" and "secret". Snapshots need "write" on "acl".
     """
 
     resource: Literal["key", "secret", "service", "node", "session", "acl"]
@@ -153,9 +153,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     """A key with its value. Bytes of a key that are not UTF-8 are surrogates, as in file names."""
 
     key: str
-    value: bytes = b""  # empty for a secret that may not be read; other secrets are never empty
+    value: bytes = b""
     flags: int = 0
-    is_secret: bool = False
     session: str = ""  # the holder of the lock
     lock_index: int = 0
     create_index: int = 0
@@ -177,7 +176,6 @@ class KeyOperation(msgspec.Struct, frozen=True):
     flags: int = 0
     index: int = 0
     session: str = ""
-    secret: bool = False
 
 
 class SnapshotInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -265,15 +263,7 @@ class Keys(Protocol):
         """The keys with this prefix, each cut after the first `separator` that follows it."""
         ...
 
-    async def put(
-        self,
-        key: str,
-        value: bytes,
-        *,
-        flags: int = 0,
-        cas: int | None = None,
-        secret: bool = False,
-    ) -> bool:
+    async def put(self, key: str, value: bytes, *, flags: int = 0, cas: int | None = None) -> bool:
         """Write a value. Returns False if `cas` is not the key's modify index (0: no such key)."""
         ...
 

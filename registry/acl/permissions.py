@@ -2,7 +2,7 @@
 
 An exact rule beats each prefix, and the longest prefix beats the others. Among rules for the same
 name, deny beats write beats list beats read. Without a rule the default policy decides, but it
-never opens `acl` or secret values.
+never opens `acl` or the secrets of releases.
 
 The accesses are "read", "list" and "write". Keys have two more. "write-tree" needs write on each
 key that could be below a prefix. "read-secret" needs read on the key, and `secrets = "read"` in the

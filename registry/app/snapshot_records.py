@@ -61,7 +61,7 @@ class SnapshotRow(NamedTuple):
         """Return the row as JSON data. Not for `INTERNAL` rows. Raises `Corrupt`."""
         try:
             if self.table == kv.ENTRIES:
-                return {"Key": self.name, **_entry(kv.decode_entry(self.value))}
+                return {"Key": self.name, **_plain(kv.decode_entry(self.value))}
             return _record(_tables()[self.table].decode(self.value))
         except msgspec.MsgspecError as error:
             raise Corrupt(f"cannot read a row of the type {self.type}: {error}") from error
@@ -109,12 +109,6 @@ def read_rows(chunks: Iterable[bytes]) -> Iterator[SnapshotRow]:
         table, _, rest = key.partition(SEPARATOR)
         kind = types.get(table + SEPARATOR, INTERNAL)
         yield SnapshotRow(kind, table + SEPARATOR, rest, value)
-
-
-def _entry(entry: kv.KvEntry) -> Any:
-    if isinstance(entry.value, kv.SecretValue):
-        return _plain(entry) | {"Value": None, "Secret": True}
-    return _plain(entry)
 
 
 def _record(record: Any) -> Any:

@@ -13,7 +13,6 @@ from registry.runtime.background import in_background
 from registry.runtime.shares import has_written
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Query, ReadOptions, ReadResult
-from registry.state.kv import plain_value
 from registry.state.machine import encode_command, encode_query
 from registry.state.pages import Pages
 from registry.state.results import decode_result
@@ -52,7 +51,7 @@ class CommandCall(LeaderCall[Any], frozen=True, kw_only=True):
     @property
     def takes_s(self) -> float:
         """Large values get a second more for each MiB."""
-        size = sum([len(plain_value(each.value)) for each in value_writes(self.command)])
+        size = sum([len(each.value) for each in value_writes(self.command)])
         return self.command.takes_s + (size >> 20)
 
     async def send(self, target: CallTarget) -> Any:

@@ -160,14 +160,7 @@ def _secrets(config: AgentConfig) -> _Errors:
     if not config.acl.enabled:
         yield "secrets", "secrets requires 'acl.enabled = true': only tokens can read secrets"
     if not config.server:
-        yield "secrets", "secrets requires 'server = true': only servers encrypt values"
-    if secrets.key_service == "file" and not secrets.key_file:
-        yield "secrets.prefixes", "secrets.prefixes requires secrets.key_file or a key_service"
-    if any(prefix.startswith("/") for prefix in secrets.prefixes):
-        yield (
-            "secrets.prefixes",
-            "secrets.prefixes must not begin with a '/', because keys never do",
-        )
+        yield "secrets", "secrets requires 'server = true': only servers encrypt secrets"
 
 
 def _secrets_file(config: AgentConfig) -> _Errors:

@@ -381,12 +381,10 @@ class Ports(Struct, frozen=True):
 
 
 class SecretsConfig(Struct, frozen=True):
-    #: On servers: the file with the keys that encrypt secret values.
+    #: On servers: the file with the keys that encrypt the secrets of releases.
     key_file: str = ""
     #: The key service of a plugin, in place of that file.
     key_service: str = "file"
-    #: Values under these prefixes of the KV store are secret, also without `?secret`.
-    prefixes: tuple[str, ...] = ()
 
 
 class Telemetry(Struct, frozen=True):

@@ -58,7 +58,7 @@ from registry.plugins.judges import isolate_judge
 from registry.plugins.leader_tasks import isolate_leader_task
 from registry.plugins.login_isolation import isolate_login_type
 from registry.plugins.record import PluginRecord, timeout_text
-from registry.plugins.secret_isolation import isolate_key_service, without_error_text
+from registry.plugins.secret_isolation import isolate_key_service
 from registry.plugins.self_checks import isolate_self_check
 from registry.plugins.server_protocols import isolate_server_protocol
 from registry.plugins.service_sources import isolate_service_source
@@ -255,12 +255,15 @@ def isolate_sink(sink: ChangeSink, record: PluginRecord, hook: str) -> ChangeSin
 
 def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -> KvValidator:
     """Makes `validate` async. It raises nothing but `WriteRefused`."""
-    given = without_error_text(validator.validate, lambda writes: any(w.secret for w in writes))
 
     async def validate(writes: Sequence[KvWrite]) -> None:
         try:
             await record.call_isolated(
-                hook, given, writes, limit_s=VALIDATE_LIMIT_S, allowed_errors=(WriteRefused,)
+                hook,
+                validator.validate,
+                writes,
+                limit_s=VALIDATE_LIMIT_S,
+                allowed_errors=(WriteRefused,),
             )
         except RegistryError as error:
             if validator.on_failure == "refuse":

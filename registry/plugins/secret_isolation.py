@@ -1,5 +1,5 @@
-"""Isolates plugin code that sees secrets. The text of its exceptions may quote a secret, so only
-their type is reported."""
+"""Isolates key services. The text of an exception may quote a data key, so only its type is
+reported."""
 
 from __future__ import annotations
 
@@ -10,34 +10,30 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.hooks import KeyService, WriteRefused
+from registry.hooks import KeyService
 from registry.plugins.record import PluginRecord, is_async
 
 #: Time limit for wrapping or unwrapping one data key, because a client is waiting.
 KEY_LIMIT_S = 5.0
 
 
-def without_error_text(
-    function: Callable[..., Any], is_secret: Callable[[Any], bool] = lambda argument: True
-) -> Callable[..., Any]:
-    """Wrap a function, so that its failures have no text if its first argument is secret."""
+def _without_error_text(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a function, so that its failures have no text."""
 
     @contextmanager
-    def hiding(argument: Any) -> Iterator[None]:
+    def hiding() -> Iterator[None]:
         try:
             yield
         except Exception as error:
-            if isinstance(error, WriteRefused) or not is_secret(argument):
-                raise
             name = type(error).__name__
             raise RuntimeError(f"{name} (its text is hidden: it may quote a secret)") from None
 
     def call(*arguments: Any) -> Any:
-        with hiding(arguments[0]):
+        with hiding():
             return function(*arguments)
 
     async def call_async(*arguments: Any) -> Any:
-        with hiding(arguments[0]):
+        with hiding():
             return await function(*arguments)
 
     return call_async if is_async(function) else call
@@ -45,7 +41,7 @@ def without_error_text(
 
 def isolate_key_service(service: KeyService, record: PluginRecord, hook: str) -> KeyService:
     call = partial(record.call_isolated, hook, limit_s=KEY_LIMIT_S, result_error=_key_error)
-    wrap = without_error_text(service.wrap)
+    wrap = _without_error_text(service.wrap)
     return replace(service, wrap=partial(call, wrap), unwrap=partial(call, service.unwrap))
 
 

@@ -90,7 +90,7 @@ from registry.server.secrets.trials import KeyTrials
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
-from registry.server.writing.authorization import Authorization, admit_without_token, encryption
+from registry.server.writing.authorization import Authorization, admit_without_token
 from registry.server.writing.levels import FeatureLevels
 from registry.server.writing.missing import refusing_steps
 from registry.server.writing.proposals import Proposer
@@ -272,8 +272,7 @@ def _write_steps(
 ) -> list[WriteStep]:
     """The steps of a client's write on the leader, in their order. `Proposer.finish` follows.
 
-    No plugin or feature sees a write before it is authorized. All that judges or makes a value
-    comes before the encryption.
+    No plugin or feature sees a write before it is authorized.
     """
     restore = partial(prepare_restore, core.machine, validate_level=core.levels.validate)
     guards = [step for each in extensions for step in each.guards]
@@ -284,13 +283,7 @@ def _write_steps(
     ]
     prepared = tuple(kind for step in preparations for kind in step.commands)
     missing = refusing_steps(SCHEMA.needed_steps, [*guards, *preparations], core.network.hello.node)
-    validation = Validation(
-        machine=core.machine,
-        validators=lambda: core.plugins.validators,
-        secret_keys=parts.secret_keys,
-        authorize=access.first_step,
-        later=[*guards, *preparations, *access.encryption],
-    )
+    validation = Validation(validators=lambda: core.plugins.validators, authorize=access.first_step)
     return [
         retry_step(SCHEMA.commands),
         access.first_step,
@@ -299,7 +292,6 @@ def _write_steps(
         WriteStep("validate", (KeyCommand,), validation.run),
         *guards,
         *preparations,
-        *access.encryption,
         WriteStep("renew in memory", (SessionRenew,), sessions.renew),
     ]
 
@@ -419,7 +411,6 @@ class _Access:
     state: ReplicatedState
     #: Decides whether the client may write.
     first_step: WriteStep
-    encryption: Sequence[WriteStep]
     local_reads: LocalReads
     #: Makes the check of calls, once their table is complete.
     local_calls: Callable[[CallHandlers, ReadRouter], LocalCalls]
@@ -436,8 +427,7 @@ def _unchecked_access(core: _Core) -> _Access:
         authorizer=None,
         reads=reads,
         state=state,
-        first_step=WriteStep("admit", (Command,), partial(admit_without_token, others, state)),
-        encryption=(),
+        first_step=WriteStep("admit", (Command,), partial(admit_without_token, others)),
         local_reads=reads,
         local_calls=lambda handlers, _: UncheckedCalls(others, handlers),
         secondary=None,
@@ -462,7 +452,7 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
         machine,
         grants,
         server_tokens,
-        SecretKeeper(machine, acl.secrets),
+        SecretKeeper(acl.secrets),
         host.observer,
         datacenter=datacenter,
         default_policy=acl.default_policy,
@@ -475,7 +465,6 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
         reads=reads,
         state=state,
         first_step=WriteStep("authorize", (Command,), authorization.run),
-        encryption=[encryption(authorizer.secrets)],
         local_reads=(
             SecondaryReads(reads, authorizer, secondary.grants, secondary.primary)
             if secondary
@@ -523,7 +512,6 @@ def _parts(core: _Core, access: _Access) -> ServerParts:
         recorder=core.host.recorder,
         plugins=lambda: core.plugins,
         authorize=access.first_step,
-        secret_keys=authorizer.secrets.secret_keys if authorizer else lambda _: (),
         observer=core.host.observer,
         secrets=authorizer.secrets if authorizer else None,
         secondary=access.secondary,

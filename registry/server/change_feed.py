@@ -31,7 +31,7 @@ from registry.server.restores import WriteCommand
 from registry.server.writing.validation import public_origin
 from registry.state.catalog.records import CHECKS, NODES, SERVICES
 from registry.state.changes import FOLLOWED, LAST, ChangedRow, ChangeJournal, Cursor, RowPosition
-from registry.state.kv import ENTRIES, KvEntry, SecretValue
+from registry.state.kv import ENTRIES, KvEntry
 from registry.state.machine import StateMachine
 from registry.state.sinks import TOPIC, AdvanceSink, sink_cursor
 from registry.state.topics import ANY_TREE
@@ -262,9 +262,8 @@ def _kv_value(raw: bytes | None) -> dict[str, Any] | None:
     if raw is None:
         return None
     entry = _decode_entry(raw)
-    is_secret = isinstance(entry.value, SecretValue)
     return {
-        **({"Value": None, "Secret": True} if is_secret else {"Value": entry.value}),
+        "Value": entry.value,
         "Flags": entry.flags,
         "Session": entry.session,
         "LockIndex": entry.lock_index,

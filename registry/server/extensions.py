@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -20,7 +20,6 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.server.secrets.keeper import SecretKeeper
     from registry.server.settings import ServerSettings
     from registry.server.writing.steps import WriteStep
-    from registry.state.base import Command
     from registry.values.recorder import Recorder
 
 
@@ -38,8 +37,6 @@ class ServerParts:
     plugins: Callable[[], ServerPlugins]
     #: The step that has admitted each write. Run it again after a long wait: a token may end.
     authorize: WriteStep
-    #: Returns the keys whose values a command would store as secrets now.
-    secret_keys: Callable[[Command], Collection[bytes]]
     #: None unless this server records the use of permissions.
     observer: PermissionsObserver | None
     #: None while access control is off.
@@ -56,7 +53,7 @@ class ServerExtension:
     calls: CallHandlers = field(default_factory=dict)
     #: Steps that judge the writes of clients, after the token and the validators have passed them.
     guards: Sequence[WriteStep] = ()
-    #: Steps that complete a command which all guards have passed. Secrets are encrypted after them.
+    #: Steps that complete a command which all guards have passed.
     preparations: Sequence[WriteStep] = ()
     leader_tasks: Sequence[Task] = ()
 

@@ -276,9 +276,6 @@ class Kept(msgspec.Struct, frozen=True, kw_only=True):
     #: Whether a query with these arguments has a result that also changes without its topics, or
     #: topics that cost as much as the read. Any write then drops its cached responses.
     is_untracked: Callable[[Any], object] = lambda query: False
-    #: Whether this value may have a decrypted secret, so that its response is not stored. Only the
-    #: core's reads of keys decrypt. Views look at each row (`registry.server.views.rows`).
-    shows_secret: Callable[[Any], object] = lambda value: False
     #: Whether blocking reads in the default mode wait on a view too. The leader still answers each
     #: of them, so this pays only if many clients of one agent watch the same result.
     has_many_watchers: bool = False

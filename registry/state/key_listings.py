@@ -53,10 +53,9 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
     """All entries whose key starts with `prefix`, with their keys, in key order."""
 
     prefix: bytes = b""
-    reveals: bool = False  # decrypt the secrets that the token may read
 
     rpc_name = "KVS.List"
-    kept = Kept(shows_secret=lambda rows: True)  # to find out, all pages would have to be decoded
+    kept = Kept()
     authorize = any_token
     visible = unfiltered
 

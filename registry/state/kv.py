@@ -34,14 +34,12 @@ from registry.state.acl.declarations import (
     servers_only,
     unfiltered,
 )
-from registry.state.base import Command, Kept, Query, Refused, Transaction, max_index
-from registry.state.secret_rows import SecretRows
+from registry.state.base import Command, Kept, Query, Transaction, max_index
 from registry.state.tables import PlainRows, any_row, prefixes_of, rows_under, u64_row
 from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
 from registry.values.bounds import Unsigned
-from registry.values.quote import quote
 
 #: How long a deletion counts for the index of a listing.
 TOMBSTONE_TTL_MS: Final = 15 * 60 * 1000
@@ -82,45 +80,7 @@ RELEASES_TOPIC: Final = table_topic("kv-releases")
 #: Touched when tombstones are removed, which can lower the index of any listing.
 REAPED_TOPIC: Final = table_topic("kv-tombstones")
 
-#: Touched when a secret is written. Its index shows whether the state has ever had a secret.
-SECRETS_INDEX: Final = "kv-secrets"
-SECRETS_TOPIC: Final = table_topic(SECRETS_INDEX)
-
 _TOMBSTONE_DUE, _TREE_DUE, _DELAY_DUE = b"t", b"p", b"d"
-
-
-class SecretValue(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """A secret in the place of a value (`registry.server.secrets`). A secret is never empty.
-
-    The log and the store have only the ciphertext, `sealed`. A write on its way to the leader, and
-    the result for a token that may read the secret, have only `plain`. Otherwise both are empty.
-    """
-
-    plain: bytes = b""
-    sealed: bytes = b""
-
-    def __repr__(self) -> str:
-        return "SecretValue(…)"
-
-
-KvValue = bytes | SecretValue
-
-
-class SecretsQuery(Query, frozen=True, kw_only=True):
-    """A feature's read of secrets in its own tables. Its value maps names to `(key, SecretValue)`.
-
-    The server decrypts each as the value of that key, or hides it.
-    """
-
-
-def plain_value(value: KvValue) -> bytes:
-    """The bytes of a value; empty for a hidden secret."""
-    return value.plain if isinstance(value, SecretValue) else value
-
-
-def sealed_value(value: KvValue) -> bytes:
-    """The ciphertext of a stored value; empty unless it is a secret."""
-    return value.sealed if isinstance(value, SecretValue) else b""
 
 
 class KvEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -131,7 +91,7 @@ class KvEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
     flags: int
     lock_index: int  # how often the lock was acquired
     session: str  # the session that holds the lock, or ""
-    value: KvValue
+    value: bytes
 
 
 class Tombstone(msgspec.Struct, frozen=True, array_like=True):
@@ -185,38 +145,12 @@ PLAIN_ROWS: Final = PlainRows(
 )
 
 
-def _reseal(tx: Transaction, row: bytes, raw: bytes, sealed: bytes) -> None:
-    entry = msgspec.structs.replace(decode_entry(raw), value=SecretValue(sealed=sealed))
-    tx.put(row, _encode(entry))
-    tx.touch(kv_topic(row[len(ENTRIES) :]))  # caches hold the ciphertext
-
-
-SECRET_ROWS: Final = SecretRows(
-    "keys",
-    ENTRIES,
-    sealed=lambda raw: sealed_value(decode_entry(raw).value),
-    key=lambda row, raw: row[len(ENTRIES) :],
-    reseal=_reseal,
-)
-
-
 # Reading
 
 
 def get_entry(reader: Reader, key: bytes) -> KvEntry | None:
     raw = reader.get(ENTRIES + key)
     return None if raw is None else decode_entry(raw)
-
-
-def holds_secret(reader: Reader, key: bytes) -> bool:
-    entry = get_entry(reader, key)
-    return entry is not None and isinstance(entry.value, SecretValue)
-
-
-def plain_over_secret(key: bytes) -> Refused:
-    """The refusal of a plain value for a key that holds a secret."""
-    remedy = "write it as a secret, or delete it first"
-    return Refused(f"key {quote(key)} holds a secret: {remedy}", "conflict")
 
 
 def list_entries(reader: Reader, prefix: bytes) -> Iterator[KvPair]:
@@ -275,15 +209,13 @@ def _trees_index(reader: Reader, key: bytes) -> int:
 # the topics.
 
 
-def set_key(tx: Transaction, key: bytes, value: KvValue, flags: int) -> KvEntry | Refused:
+def set_key(tx: Transaction, key: bytes, value: bytes, flags: int) -> KvEntry:
     """Write unconditionally. The lock keeps its holder, but its lock index becomes 0 (observed)."""
     existing = entry_to_change(tx, key)
     return put_entry(tx, key, existing, value, flags, 0, existing.session if existing else "")
 
 
-def cas_key(
-    tx: Transaction, key: bytes, value: KvValue, flags: int, index: int
-) -> KvEntry | Refused | None:
+def cas_key(tx: Transaction, key: bytes, value: bytes, flags: int, index: int) -> KvEntry | None:
     """Write if the entry's modify index is `index`; 0 requires that the key does not exist. Returns
     None if it was not written."""
     existing = entry_to_change(tx, key)
@@ -296,14 +228,12 @@ def put_entry(
     tx: Transaction,
     key: bytes,
     existing: KvEntry | None,
-    value: KvValue,
+    value: bytes,
     flags: int,
     lock_index: int,
     session: str,
-) -> KvEntry | Refused:
+) -> KvEntry:
     """Replace the current entry `existing` and return the new one. Equal values change nothing."""
-    if existing and type(existing.value) is SecretValue and isinstance(value, bytes):
-        return plain_over_secret(key)
     if (
         existing is not None
         and existing.value == value
@@ -319,13 +249,11 @@ def put_entry(
     if (holder := existing.session if existing is not None else "") != session:
         _move_lock(tx, key, holder, session)
     tx.mark_changed(_INDEX, kv_topic(key))
-    if type(value) is SecretValue:
-        tx.mark_changed(SECRETS_INDEX, SECRETS_TOPIC)
     return entry
 
 
 def add_entry(tx: Transaction, key: bytes, entry: KvEntry) -> None:
-    """Write the entry of a new key with the indexes that it has. It must not hold a secret."""
+    """Write the entry of a new key with the indexes that it has."""
     tx.put(ENTRIES + key, _encode(entry))
     _move_lock(tx, key, "", entry.session)
     tx.mark_changed(_INDEX, kv_topic(key))
@@ -542,7 +470,7 @@ class KeyWrite(msgspec.Struct, frozen=True, gc=False):
 
     verb: str
     key: bytes  # for "delete-tree", the prefix
-    value: KvValue | None = None  # None deletes
+    value: bytes | None = None  # None deletes
     flags: int = 0
     session: str = ""  # of "lock" and "unlock"
 
@@ -559,7 +487,7 @@ class KvSet(KeyCommand, tag="kv-set", frozen=True, kw_only=True):
     """Write a value. Returns True."""
 
     key: bytes
-    value: KvValue = b""
+    value: bytes = b""
     flags: Unsigned = 0
 
     rpc_name, timer = "KVS.Apply", "kvs.apply"
@@ -569,9 +497,9 @@ class KvSet(KeyCommand, tag="kv-set", frozen=True, kw_only=True):
     def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("set", self.key, self.value, self.flags),)
 
-    def apply(self, tx: Transaction) -> bool | Refused:
-        entry = set_key(tx, self.key, self.value, self.flags)
-        return entry if type(entry) is Refused else True
+    def apply(self, tx: Transaction) -> bool:
+        set_key(tx, self.key, self.value, self.flags)
+        return True
 
 
 class KvCas(KeyCommand, tag="kv-cas", frozen=True, kw_only=True):
@@ -581,7 +509,7 @@ class KvCas(KeyCommand, tag="kv-cas", frozen=True, kw_only=True):
     """
 
     key: bytes
-    value: KvValue = b""
+    value: bytes = b""
     flags: Unsigned = 0
     index: Unsigned
 
@@ -591,9 +519,8 @@ class KvCas(KeyCommand, tag="kv-cas", frozen=True, kw_only=True):
     def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("cas", self.key, self.value, self.flags),)
 
-    def apply(self, tx: Transaction) -> bool | Refused:
-        entry = cas_key(tx, self.key, self.value, self.flags, self.index)
-        return entry if isinstance(entry, Refused) else entry is not None
+    def apply(self, tx: Transaction) -> bool:
+        return cas_key(tx, self.key, self.value, self.flags, self.index) is not None
 
 
 class KvDelete(KeyCommand, tag="kv-delete", frozen=True, kw_only=True):
@@ -717,10 +644,9 @@ class KvGet(Query, tag="kv-get", frozen=True, kw_only=True):
     """One entry or None. The index is its modify index, or that of its deletion."""
 
     key: bytes
-    reveals: bool = False  # decrypt a secret if the token may read it
 
     rpc_name = "KVS.Get"
-    kept = Kept(shows_secret=lambda entry: entry and type(entry.value) is not bytes)
+    kept = Kept()
     authorize = needs("key", "read", "key")
     visible = unfiltered
 

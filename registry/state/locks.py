@@ -21,7 +21,7 @@ from registry.state.acl.declarations import (
     unfiltered,
 )
 from registry.state.base import Query, Refused, Transaction
-from registry.state.kv import KeyCommand, KeyWrite, KvEntry, KvValue, SecretValue
+from registry.state.kv import KeyCommand, KeyWrite, KvEntry
 from registry.state.sessions import find_session
 from registry.state.topics import Topic
 from registry.storage.store import Reader
@@ -34,7 +34,7 @@ KEYS_NAMED_MAX: Final = 100
 
 
 def lock_key(
-    tx: Transaction, key: bytes, value: KvValue, flags: int, session_id: str
+    tx: Transaction, key: bytes, value: bytes, flags: int, session_id: str
 ) -> KvEntry | Refused | None:
     """Write the value and make the session the holder.
 
@@ -50,12 +50,11 @@ def lock_key(
         lock_index += 1
     elif holder != session_id:
         return None
-    value = _kept(existing, value)
     return kv.put_entry(tx, key, existing, value, flags, lock_index, session_id)
 
 
 def unlock_key(
-    tx: Transaction, key: bytes, value: KvValue, flags: int, session_id: str
+    tx: Transaction, key: bytes, value: bytes, flags: int, session_id: str
 ) -> KvEntry | Refused | None:
     """Write the value and release the lock. Returns None if the session does not hold the lock."""
     if not session_id:
@@ -63,15 +62,7 @@ def unlock_key(
     existing = kv.entry_to_change(tx, key)
     if existing is None or existing.session != session_id:
         return None
-    value = _kept(existing, value)
     return kv.put_entry(tx, key, existing, value, flags, existing.lock_index, session="")
-
-
-def _kept(existing: KvEntry | None, value: KvValue) -> KvValue:
-    """The value to write. Locking or unlocking without a value keeps a secret."""
-    if not value and existing and isinstance(existing.value, SecretValue):
-        return existing.value
-    return value
 
 
 class KvLock(KeyCommand, tag="kv-lock", frozen=True, kw_only=True):
@@ -81,7 +72,7 @@ class KvLock(KeyCommand, tag="kv-lock", frozen=True, kw_only=True):
     """
 
     key: bytes
-    value: KvValue = b""
+    value: bytes = b""
     flags: Unsigned = 0
     session: str
 
@@ -103,7 +94,7 @@ class KvUnlock(KeyCommand, tag="kv-unlock", frozen=True, kw_only=True):
     """Release a lock. Returns whether the session held it."""
 
     key: bytes
-    value: KvValue = b""
+    value: bytes = b""
     flags: Unsigned = 0
     session: str
 

@@ -1,7 +1,6 @@
 """Replaces the ciphertexts of secrets, after their key was rotated.
 
-The values stay the same, so this is no write of a key: indexes, flags and locks stay, no version is
-added, and a client's check-and-set still succeeds.
+The values stay the same, so this makes no release and wakes no reader.
 """
 
 from __future__ import annotations
@@ -12,8 +11,7 @@ import msgspec
 
 from registry.state.acl.declarations import needs
 from registry.state.base import Command, Transaction
-from registry.state.kv import SECRETS_INDEX, SECRETS_TOPIC
-from registry.state.secret_rows import SECRET_TABLES
+from registry.state.secret_rows import SECRET_TABLES, SECRETS_INDEX
 
 
 class NewCiphertext(msgspec.Struct, frozen=True, array_like=True):
@@ -43,5 +41,5 @@ class Reencrypt(Command, tag="secrets-reencrypt", frozen=True, kw_only=True):
                 raw = tx.get(new.row) if new.row.startswith(table.prefix) else None
                 if raw and hashlib.sha256(table.sealed(raw)).digest() == new.old_digest:
                     table.reseal(tx, new.row, raw, new.sealed)
-                    tx.mark_changed(SECRETS_INDEX, SECRETS_TOPIC)
+                    tx.mark_changed(SECRETS_INDEX)
         return self.next_start

@@ -1,15 +1,42 @@
-"""Declares where the state has ciphertexts, so that a server can find the keys that they need."""
+"""What the state knows of secrets: which rows have ciphertexts, and how a feature reads them."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from registry.state.base import Transaction
+import msgspec
+
+from registry.state.base import Query, Transaction
+
+#: The index of the last command that stored a ciphertext; 0 if the state has never had one.
+SECRETS_INDEX: Final = "secrets"
+
+
+class SecretValue(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """A secret in the result of a `SecretsQuery`. A secret is never empty.
+
+    The query returns only the ciphertext, `sealed`. The server replaces it by `plain` for a token
+    that may read the secret. For any other token it leaves both empty.
+    """
+
+    plain: bytes = b""
+    sealed: bytes = b""
+
+    def __repr__(self) -> str:
+        return "SecretValue(…)"
+
+
+class SecretsQuery(Query, frozen=True, kw_only=True):
+    """A feature's read of secrets in its own tables. Its value maps names to `(key, SecretValue)`.
+
+    The server decrypts each secret if the token has `read-secret` on its key. The query must not
+    declare `kept`, because no cache may hold a decrypted secret.
+    """
 
 
 class SecretRows(NamedTuple):
-    """Rows that may hold a secret. A command that stores a new one must mark `kv.SECRETS_INDEX`."""
+    """Rows that may hold a secret. A command that stores a new one must mark `SECRETS_INDEX`."""
 
     name: str  # what operators call these rows, in the plural
     prefix: bytes
@@ -19,8 +46,6 @@ class SecretRows(NamedTuple):
     key: Callable[[bytes, bytes], bytes]
     #: Takes a row, its value and a new ciphertext of the same secret, and stores that.
     reseal: Callable[[Transaction, bytes, bytes, bytes], None]
-    #: Whether only reads of the past need these rows.
-    is_history: bool = False
 
 
 #: Those of all modules of the state, in the order of the store. `Schema.add` fills it.

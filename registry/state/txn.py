@@ -32,7 +32,7 @@ from registry.state.catalog.records import (
     get_node_by_id,
     get_service,
 )
-from registry.state.kv import KeyCommand, KeyWrite, KvEntry, KvValue, SecretValue
+from registry.state.kv import KeyCommand, KeyWrite, KvEntry
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
 from registry.values import limits
@@ -53,8 +53,8 @@ GET_BYTES_MAX: Final = 144 << 20
 TOO_MANY: Final = "Transaction contains too many operations"
 
 #: The verbs that store the value of their operation.
-VALUE_VERBS: Final = frozenset({"set", "cas", "lock", "unlock"})
-_KV_WRITES: Final = VALUE_VERBS | {"delete", "delete-tree", "delete-cas"}
+_VALUE_VERBS: Final = frozenset({"set", "cas", "lock", "unlock"})
+_KV_WRITES: Final = _VALUE_VERBS | {"delete", "delete-tree", "delete-cas"}
 
 #: The access that a verb needs, if it is not "write". Consul wants write for check-not-exists.
 _KV_ACCESS: Final = {
@@ -76,7 +76,7 @@ class KvOperation(
 
     verb: str
     key: bytes
-    value: KvValue = b""
+    value: bytes = b""
     flags: Unsigned = 0
     index: Unsigned = 0
     session: str = ""
@@ -220,7 +220,7 @@ class Txn(KeyCommand, tag="txn", frozen=True, kw_only=True):
     def key_writes(self) -> Sequence[KeyWrite]:
         return [
             KeyWrite(op.verb, op.key, op.value, op.flags, op.session)
-            if op.verb in VALUE_VERBS
+            if op.verb in _VALUE_VERBS
             else KeyWrite(op.verb, op.key)
             for op in self.operations
             if isinstance(op, KvOperation) and op.verb in _KV_WRITES
@@ -237,22 +237,16 @@ class Txn(KeyCommand, tag="txn", frozen=True, kw_only=True):
         return outcome
 
 
-ValueWrite = kv.KvSet | kv.KvCas | locks.KvLock | locks.KvUnlock | KvOperation
+_ValueWrite = kv.KvSet | kv.KvCas | locks.KvLock | locks.KvUnlock | KvOperation
 
 
-def value_writes(given: Command | TxnOperation) -> Sequence[ValueWrite]:
+def value_writes(given: Command | TxnOperation) -> Sequence[_ValueWrite]:
     """The command itself, or those of its operations, that carry a value for a key."""
-    if isinstance(given, ValueWrite):
+    if isinstance(given, _ValueWrite):
         return (given,)
     if isinstance(given, Txn):
         return [each for each in given.operations if isinstance(each, KvOperation)]
     return ()
-
-
-def carries_secret(command: Command) -> bool:
-    if type(command) is kv.KvSet:  # the most frequent command
-        return isinstance(command.value, SecretValue)
-    return SecretValue in {type(write.value) for write in value_writes(command)}
 
 
 class TxnRead(Query, tag="txn-read", frozen=True, kw_only=True):
@@ -262,7 +256,6 @@ class TxnRead(Query, tag="txn-read", frozen=True, kw_only=True):
     """
 
     operations: tuple[TxnOperation, ...]
-    reveals: bool = False  # decrypt the secrets that the token may read
 
     rpc_name = "Txn.Read"
     authorize = _authorize_each
@@ -309,7 +302,7 @@ def _run(tx: Transaction, operations: Sequence[TxnOperation]) -> TxnOutcome:
             results.append(_run_in_catalog(tx, op))
         elif op.verb == "get":
             results.append(found := _read_key(tx, op))
-            got_bytes += _stored_bytes(found[0].entry.value) if isinstance(found, list) else 0
+            got_bytes += len(found[0].entry.value) if isinstance(found, list) else 0
             if got_bytes > GET_BYTES_MAX:
                 what = f"the values exceed {GET_BYTES_MAX >> 20} MiB; get fewer keys at a time"
                 return _failure([*results[:-1], Refused(what)])
@@ -318,10 +311,6 @@ def _run(tx: Transaction, operations: Sequence[TxnOperation]) -> TxnOutcome:
     if Refused in map(type, results):
         return _failure(results)
     return TxnOutcome(results=tuple(chain.from_iterable(results)))
-
-
-def _stored_bytes(value: kv.KvValue) -> int:
-    return len(value.sealed if isinstance(value, SecretValue) else value)
 
 
 def _failure(results: Sequence[object]) -> TxnOutcome:
@@ -391,8 +380,7 @@ def _failed(action: str, op: KvOperation, reason: str) -> Refused:
 def _without_value(key: bytes, entry: KvEntry | Refused) -> _Outcome:
     if not isinstance(entry, KvEntry):
         return entry
-    value = b"" if isinstance(entry.value, bytes) else SecretValue()
-    return (KvResult(key, replace(entry, value=value)),)
+    return (KvResult(key, replace(entry, value=b"")),)
 
 
 def _read_key(tx: Transaction, op: KvOperation) -> _Outcome:

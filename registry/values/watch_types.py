@@ -111,8 +111,7 @@ def for_handler(kind: str, answer: Any) -> Any:
 
 
 def _key(entry: Mapping[str, Any]) -> dict[str, Any]:
-    rendered = {name: entry.get(name, "") for name in _KEY_ORDER}
-    return {**rendered, "Secret": True} if entry.get("Secret") else rendered
+    return {name: entry.get(name, "") for name in _KEY_ORDER}
 
 
 def _instance(entry: Mapping[str, Any]) -> dict[str, Any]:

@@ -80,7 +80,8 @@ def cluster(shell: Shell, home: Path) -> Iterator[ClusterDirectory]:
     printed = shell("registry init")
     commands = commands_in(printed)
     assert len(commands) == 3
-    assert "Success" in shell(*commands, "registry kv put -secret app/password hunter2")
+    writes = "registry kv put app/port 80", "registry release set app -secret password=hunter2"
+    assert "Success! Release 1" in shell(*commands, *writes)
     shell(*commands_in(shell(f"registry init -add -client=web={CLIENT}")))
     directory = ClusterDirectory(home / "registry-cluster")
     wait_until(lambda: "Synced node info" in log_of(directory, "web"), "its node", seconds=90)
@@ -111,10 +112,10 @@ def test_the_self_checks_find_nothing(cluster: ClusterDirectory) -> None:
 
 
 def test_a_request_needs_a_token(cluster: ClusterDirectory) -> None:
-    assert admin_of(cluster).kv_get("app/password") == b"hunter2"
+    assert admin_of(cluster).kv_get("app/port") == b"80"
     for client in (admin_of(cluster, token_file=""), Client(Settings(f"{CLIENT}:8500"))):
         with pytest.raises(ApiError, match="403"):
-            client.kv_get("app/password")
+            client.kv_get("app/port")
         assert client.get("/v1/catalog/nodes").json() == []
 
 
@@ -173,7 +174,7 @@ def test_the_tokens_of_a_client_agent_have_no_further_rights(
     with pytest.raises(ApiError, match="Permission denied"):
         client.put("/v1/catalog/register", json_body={"Node": node, "Address": "10.0.0.1"})
     with pytest.raises(ApiError, match="Permission denied"):
-        client.kv_get("app/password")
+        client.kv_get("app/port")
 
 
 def test_a_token_is_created_once_and_stays_revoked(cluster: ClusterDirectory, shell: Shell) -> None:
@@ -194,7 +195,7 @@ def test_secrets_are_encrypted_and_requests_are_audited(cluster: ClusterDirector
                 found.append(path.read_bytes())
         return b"".join(found)
 
-    wait_until(lambda: b"/v1/kv/app/password" in content("server-1/audit*"), "an audit line")
+    wait_until(lambda: b"/v1/kv/app/port" in content("server-1/audit*"), "an audit line")
     assert b"hunter2" not in content("**/*")
     assert content("*.log").count(b"Gossip: true, TLS-Outgoing: true, TLS-Incoming: true") == 4
     assert b"access control is on, but" not in content("*.log")

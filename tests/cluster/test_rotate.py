@@ -25,6 +25,7 @@ from registry.http.asgi import http_date
 from registry.runtime.certificates import new_authority, new_key
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
+from support.access.secrets import with_secrets
 
 pytestmark = [
     pytest.mark.slow,
@@ -101,7 +102,9 @@ class Site:
             with suppress(RegistryError):
                 for each in (self.admin(), *map(self.client, self.running)):
                     each.put("/v1/agent/reload")
-                    assert each.get("/v1/kv/pw", {"raw": True, "stale": True}).text == "hunter2"
+                    assert each.get("/v1/appconfig/shop", {"stale": True}).json() == {
+                        "pw": "hunter2"
+                    }
                 return True
             return False
 
@@ -123,7 +126,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     try:
         site.start("a")
         assert site.run("init", "-create-tokens") == 0
-        site.admin().put("/v1/kv/pw", {"secret": True}, body=b"hunter2")
+        site.admin().put("/v1/release/apply", json_body=with_secrets("shop", pw="hunter2"))
         yield site
     finally:
         site.stop()
@@ -161,7 +164,7 @@ def test_it_can_be_killed_after_each_file_and_request(
         patch.setattr(Agents, "ask", dying(Agents.ask))
         patch.setattr(Rotation, "_run_deploy", staticmethod(dying(site.deploy)))
         while (status := site.rotate(kind)) == 130:
-            assert site.client("web").kv_get("pw") == b"hunter2"
+            assert site.client("web").get("/v1/appconfig/shop").json() == {"pw": "hunter2"}
     assert (status, len(seen) > 10) == (0, True)
     for folder in (site.root / "a", site.root / "web", *site.files.hosts.iterdir()):
         assert not [path for path in folder.iterdir() if old in path.read_text()]
@@ -365,7 +368,8 @@ def test_two_copies_of_the_directory_do_not_rotate_at_once(
     monkeypatch.setattr(Rotation, "_run_deploy", overtaken)
     assert site.rotate("secrets") == 0
     assert not list(copy.glob("admin/rotation*"))
-    assert site.admin().get("/v1/kv/", {"keys": True}).json() == ["pw"]
+    with pytest.raises(ApiError, match="404"):  # nothing is left of the lock
+        site.admin().get("/v1/kv/", {"recurse": True})
 
 
 @pytest.mark.parametrize("hours", [-2, 2])

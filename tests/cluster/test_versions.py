@@ -1,4 +1,4 @@
-"""The history on a client agent, after a restore, and of a prefix with a secret."""
+"""The history on a client agent, and after a restore."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from support.leaks.cluster import guarded_cluster
 
 
 @pytest.mark.slow
-def test_a_client_agent_rolls_back_a_restored_prefix_with_a_secret(
+def test_a_client_agent_rolls_back_a_restored_prefix(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     with guarded_cluster(tmp_path) as (_, _, agent):
@@ -30,10 +30,10 @@ def test_a_client_agent_rolls_back_a_restored_prefix_with_a_secret(
 
         def write(value: str, reason: str) -> None:
             kv("put", f"-reason={reason}", "db/pool", value)
-            kv("put", "-secret", "db/password", f"password {value}")
+            kv("put", "db/host", f"host {value}")
 
         write("1", "good")
-        good = agent.ok("GET /v1/history/db/password")["Versions"][0]["Time"]
+        good = agent.ok("GET /v1/history/db/host")["Versions"][0]["Time"]
         wait_until(lambda: now_ms() > datetime.fromisoformat(good).timestamp() * 1000 + 1, "later")
         write("2", "bad")
         before = json.loads(kv("history", "-format=json", "db/"))
@@ -47,5 +47,4 @@ def test_a_client_agent_rolls_back_a_restored_prefix_with_a_secret(
         assert json.loads(kv("history", "-format=json", "db/")) == before
 
         assert "Rolled back 2 keys" in kv("rollback", "db/", good)
-        assert kv("get", "-recurse", "db/") == "db/password:password 1\ndb/pool:1\n"
-        assert agent.ok("GET /v1/kv/db/password")[0]["Secret"]
+        assert kv("get", "-recurse", "db/") == "db/host:host 1\ndb/pool:1\n"

@@ -1,6 +1,6 @@
 """All servers are lost with their disks, and blank ones continue from the engine.
 
-The agents use access control, secret values, TLS and a gossip key.
+The agents use access control, secrets, TLS and a gossip key.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.testing.agent_cluster import AgentCluster, rpc_address
 from registry.testing.process import AgentProcess, wait_until
 from support.access.authorities import ENCRYPT, VERIFY, FileAuthority
+from support.access.secrets import with_secrets
 from support.loads.kv_load import KvLoad
 from support.log_engines.chosen_engine import skip_without
 from support.log_engines.engines import RunningEngine, running_engine
@@ -34,7 +35,7 @@ PATIENCE_S = 120.0
 KEYS_PER_TRANSACTION = 50
 
 MANAGEMENT = str(uuid.uuid4())
-SECRET = b"a secret value"
+SECRET = "a secret value"
 
 #: What requests without a token may do: those of the load, and the waits of `AgentCluster`.
 ANONYMOUS_RULES = 'key_prefix "load/" { policy = "write" } node_prefix "" { policy = "read" }'
@@ -144,8 +145,8 @@ class Contents:
 
     def __init__(self, cluster: AgentCluster) -> None:
         client = admin(cluster.servers[0])
-        client.put("/v1/kv/app/secret", {"secret": True}, body=SECRET)
-        rules = 'key_prefix "app/" { policy = "read" secrets = "read" }'
+        client.put("/v1/release/apply", json_body=with_secrets("app", password=SECRET))
+        rules = 'key_prefix "config/" { policy = "read" secrets = "read" }'
         client.put("/v1/acl/policy", json_body={"Name": "app", "Rules": rules})
         token = client.put("/v1/acl/token", json_body={"Policies": [{"Name": "app"}]}).json()
         self._token = token["SecretID"]
@@ -172,9 +173,9 @@ class Contents:
         client = admin(agent)
         is_equal = client.kv_list("keys/") == self._keys
         assert is_equal  # pytest would take minutes to show the difference
-        assert admin(agent, self._token).kv_get("app/secret") == SECRET
+        assert admin(agent, self._token).get("/v1/appconfig/app").json() == {"password": SECRET}
         with pytest.raises(ApiError, match="403"):
-            agent.client.kv_get("app/secret")
+            agent.client.get("/v1/appconfig/app")
         for node in nodes:
             session = self.sessions[node]
             assert client.get(f"/v1/session/info/{session}").json(), node

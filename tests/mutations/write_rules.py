@@ -10,6 +10,7 @@ from registry.server.writing.validation import Validation
 
 _ORDER = "server/writing/test_order.py::"
 _VALIDATE = 'WriteStep("validate", (KeyCommand,), validation.run),'
+_RENEW = 'WriteStep("renew in memory"'
 
 
 def _moved(step: str, *, before: str) -> list[tuple[Any, str, str]]:
@@ -23,11 +24,6 @@ WRITE_RULES = {
         _moved(_VALIDATE, before="retry_step("),
         _ORDER + "test_no_plugin_sees_a_denied_write",
     ),
-    "later-denial": Rule(
-        "a validator sees a write that a later step denies",
-        [(Validation._later_denial, "in self.later", "in ()")],
-        _ORDER + "test_no_validator_sees_a_write_that_a_later_step_denies",
-    ),
     "authorize-again": Rule(
         "a token that was deleted while a validator worked still writes",
         [(Validation._validate, "self.authorize.run(write, proceed)", "proceed(write)")],
@@ -35,18 +31,13 @@ WRITE_RULES = {
     ),
     "validate-before-guards": Rule(
         "a guard answers before the validators have seen the write",
-        _moved(_VALIDATE, before="*access.encryption,"),
+        _moved(_VALIDATE, before=_RENEW),
         _ORDER + "test_the_first_check_that_fails_answers",
-    ),
-    "encrypt": Rule(
-        "a secret reaches the log as plain text",
-        [(_write_steps, "*access.encryption,", "")],
-        _ORDER + "test_the_writes_of_a_plugin_take_the_same_steps",
     ),
     "retry-overtaken": Rule(
         "a write that another has overtaken is not checked again",
         [(_retry, "is not OVERTAKEN", "is not None")],
-        _ORDER + "test_an_overtaken_write_is_encrypted_in_each_attempt_and_validated_once",
+        _ORDER + "test_an_overtaken_write_is_validated_once",
     ),
     "missing-step": Rule(
         "a leader without the feature appconfig proposes a release that it has not prepared",

@@ -96,7 +96,6 @@ def test_flags_of_reads_can_be_false(client: Client, off: str) -> None:
         assert headers["x-consul-effective-consistency"] == "leader"
     assert "x-cache" not in client.get("/v1/catalog/services", {"cached": off}).headers
     assert client.get("/v1/agent/members", {"wan": off}).json()[0]["Name"] == "test-node"
-    client.put("/v1/kv/plain", {"secret": off}, body=b"v")
 
 
 def test_a_write_stores_the_key_as_it_was_sent(client: Client) -> None:

@@ -16,6 +16,7 @@ from registry.cli.main import main
 from registry.server.secrets import census
 from registry.testing.process import wait_until
 from support.access.guarded import ROOT, GuardedThread, guarded_thread
+from support.access.secrets import with_secrets
 from support.leaks.cluster import new_key, write_keys
 
 OLD, NEW = new_key(), new_key()
@@ -35,6 +36,10 @@ def use_keys(root: Path, agent: GuardedThread, *keys: str) -> None:
 
 def run(agent: GuardedThread, name: str, *words: str) -> int:
     return main([*name.split(), f"-http-addr={agent.address}", f"-token={ROOT}", *words])
+
+
+def release(agent: GuardedThread, app: str, password: str = "text") -> None:
+    agent.ok("PUT release/apply", body=with_secrets(app, password=password))
 
 
 def needed(agent: GuardedThread) -> dict[str, Any]:
@@ -58,16 +63,13 @@ def test_a_restore_with_the_retired_key_is_refused(
 ) -> None:
     file = str(tmp_path / "saved.snap")
     with server(tmp_path, "a", OLD) as agent:
-        wait_until(lambda: agent.send("PUT operator/versioning?add=v/").status == 200, "versions")
-        agent.ok("PUT kv/v/k?secret", body="first")
+        release(agent, "web", "first")
         use_keys(tmp_path, agent, NEW, OLD)
-        agent.ok("PUT kv/v/k?secret", body="second")
-        secret = {"Application": "web", "Name": "pw", "Value": "x", "Secret": True}
-        agent.ok("PUT release/apply", body={"Files": {"web/default.yaml": "a: 1"}, "Set": [secret]})
-        counts = {OLD_ID: {"versions": 1}, NEW_ID: {"keys": 1, "versions": 1, "releases": 1}}
+        release(agent, "web", "second")
+        counts = {OLD_ID: {"releases": 1}, NEW_ID: {"releases": 1}}
         assert needed(agent) == counts
         assert run(agent, "snapshot save", file) == main(["snapshot", "inspect", file]) == 0
-        assert f"\n  {OLD_ID} (versions: 1)" in capsys.readouterr().out
+        assert f"\n  {OLD_ID} (releases: 1)" in capsys.readouterr().out
     assert main(["snapshot", "inspect", "-format=json", file]) == 0
     listed = json.loads(capsys.readouterr().out)["SecretsKeys"]
     assert {each["Fingerprint"]: each["Secrets"] for each in listed} == counts
@@ -76,15 +78,15 @@ def test_a_restore_with_the_retired_key_is_refused(
         assert run(agent, "snapshot restore", file) == 1
         said = capsys.readouterr().err
         assert (NEW_ID in said, "missing on b" in said, OLD_ID in said) == (True, True, False)
-        assert agent.send("GET kv/v/k").status == 404
+        assert agent.send("GET appconfig/web").status == 404
         assert run(agent, "snapshot restore", "-allow-missing-keys", file) == 0
-        assert run(agent, "kv get", "v/k") == 1
+        assert run(agent, "appconfig render", "-app=web") == 1
         assert f"lacks the key whose SHA-256 starts with {NEW_ID}" in capsys.readouterr().err
         assert findings(agent) == [("b", "critical")]
         write_keys(tmp_path / "b.keys", OLD, NEW)
         assert findings(agent) == []
         assert run(agent, "snapshot restore", file) == 0
-        assert agent.send("GET kv/v/k?raw").text == "second"
+        assert agent.ok("GET appconfig/web") == {"password": "second"}
 
 
 def test_checks_do_not_scan_a_large_state_after_each_write(
@@ -92,10 +94,10 @@ def test_checks_do_not_scan_a_large_state_after_each_write(
 ) -> None:
     monkeypatch.setattr(census, "ROWS_PER_REST_S", 0.001)
     with server(tmp_path, "a", NEW) as agent:
-        agent.ok("PUT kv/a?secret", body="text")
+        release(agent, "a")
         assert findings(agent) == []
         monkeypatch.setattr(census, "KeyCensus", scans := Mock(wraps=census.KeyCensus))
-        agent.ok("PUT kv/b?secret", body="text")
+        release(agent, "b")
         assert (findings(agent), scans.call_count) == ([], 0)
         write_keys(tmp_path / "a.keys", OLD)
         assert findings(agent) == [("a", "critical")]
@@ -103,15 +105,12 @@ def test_checks_do_not_scan_a_large_state_after_each_write(
 
 def test_the_finding_follows_the_last_secret_of_a_lost_key(tmp_path: Path) -> None:
     with server(tmp_path, "a", NEW) as agent:
-        wait_until(lambda: agent.send("PUT operator/versioning?add=v/").status == 200, "versions")
-        for key in ("v/a", "v/b"):
-            agent.ok(f"PUT kv/{key}?secret", body="text")
+        release(agent, "web")
         write_keys(tmp_path / "a.keys", OLD)  # reads work until the next reload
-        for key in ("v/a", "v/b"):
-            assert findings(agent) == [("a", "critical")]
-            agent.ok(f"DELETE kv/{key}")
-        assert findings(agent) == [("a", "warning")]
-        assert run(agent, "kv purge", "v/a") == run(agent, "kv purge", "v/b") == 0
+        assert findings(agent) == [("a", "critical")]
+        assert run(agent, "release unset", "web", "password") == 0
+        assert findings(agent) == [("a", "critical")]  # a rollback could return to it
+        agent.ok("PUT release/purge/1")
         assert findings(agent) == []
 
 
@@ -123,9 +122,9 @@ def test_a_server_gets_its_vote_only_with_the_keys_that_the_voters_have(
         return [each for each in caplog.messages if "gets no vote" in each and NEW_ID in each]
 
     with server(tmp_path, "a", new_key()) as first, ExitStack() as stack:
-        first.ok("PUT kv/lost?secret", body="no server will have its key")
+        release(first, "lost", "no server will have its key")
         use_keys(tmp_path, first, NEW)
-        first.ok("PUT kv/k?secret", body="text")
+        release(first, "k")
         join = f"-retry-join=127.0.0.1:{first.ok('GET agent/self')['Member']['Port']}"
         stack.enter_context(server(tmp_path, "b", OLD, join))
         wait_until(lambda: len(refusals()) >= 2, "the reason in the logs of both servers")

@@ -30,6 +30,7 @@ from registry.errors import DiskFull
 from registry.plugin_api import SnapshotInfo
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.access.guarded import ACL, AS_ROOT, ROOT, Guarded
+from support.access.secrets import with_secrets
 from support.leaks.cluster import new_key, write_keys
 from support.timing.waiting import until
 
@@ -297,7 +298,7 @@ async def test_verify_and_the_findings_notice_a_missing_key_and_a_damaged_file(
         agent.http.headers.update(AS_ROOT)
         await until(Guarded(agent).is_ready)
         first = await next_backup(agent)
-        await Guarded(agent).ok("PUT kv/a?secret", body="text")
+        await Guarded(agent).ok("PUT release/apply", body=with_secrets("web", password="text"))
         file = await back_up(agent, first)
         assert (await run("verify", agent, f"-token={ROOT}"), await findings(agent)) == (0, "")
         for harm, reason in (

@@ -62,7 +62,6 @@ READS = (
     *_rows("Internal.NodeDump Internal.ServiceDump Status.Leader Status.Peers Status.Ping"),
     *_rows("Internal.KeyringOperation", Operation="list"),
     *_rows("KVS.Get", Key="<key>"),
-    *_rows("KVS.Get", Key="<secret_key>"),
     *_rows("KVS.List KVS.ListKeys", Key="<prefix>", Prefix="<prefix>"),
     *_rows("Operator.AutopilotGetConfiguration Operator.AutopilotState Operator.ServerHealth"),
     *_rows("Operator.RaftGetConfiguration Operator.Usage"),

@@ -26,13 +26,13 @@ class AgentKeys:
 
     def get(self, key: str) -> Read[Entry | None]:
         return self._actor.read(
-            kv.KvGet(key=name_bytes(key), reveals=self._reveals(key)),
+            kv.KvGet(key=name_bytes(key)),
             partial(self._require, key, "read"),
             lambda found: None if found is None else self._entry(key, found),
         )
 
     def list(self, prefix: str) -> Read[Sequence[Entry]]:
-        query = KvList(prefix=name_bytes(prefix), reveals=self._reveals(prefix))
+        query = KvList(prefix=name_bytes(prefix))
         return self._actor.read(query, partial(self._require_some, prefix), self._entries)
 
     def keys(self, prefix: str, *, separator: str = "") -> Read[Sequence[str]]:
@@ -49,17 +49,9 @@ class AgentKeys:
         query = KvKeys(prefix=name_bytes(prefix), separator=name_bytes(separator))
         return self._actor.read(query, partial(self._require_some, prefix), readable)
 
-    async def put(
-        self,
-        key: str,
-        value: bytes,
-        *,
-        flags: int = 0,
-        cas: int | None = None,
-        secret: bool = False,
-    ) -> bool:
+    async def put(self, key: str, value: bytes, *, flags: int = 0, cas: int | None = None) -> bool:
         self._require(key, "write")
-        stored = self._value(key, value, secret)
+        stored = self._value(key, value)
         return bool(
             await self._actor.write(
                 kv.KvSet(key=name_bytes(key), value=stored, flags=flags)
@@ -102,7 +94,7 @@ class AgentKeys:
         if any(map(txn.is_write, given)):
             outcome = await self._actor.write(txn.Txn(operations=given))
         else:
-            query = txn.TxnRead(operations=given, reveals=self._reveals(""))
+            query = txn.TxnRead(operations=given)
             outcome = (await self._actor.fetch(query)).value
         if outcome.errors:
             raise TransactionFailed({each.op_index: each.what for each in outcome.errors})
@@ -119,7 +111,7 @@ class AgentKeys:
         return txn.KvOperation(
             verb=given.verb,
             key=name_bytes(given.key),
-            value=self._value(given.key, given.value, given.secret),
+            value=self._value(given.key, given.value),
             flags=given.flags,
             index=given.index,
             session=given.session,
@@ -139,29 +131,22 @@ class AgentKeys:
         self._actor.reaches("prefix", prefix)
         self._actor.require("key", prefix, "write-tree")
 
-    def _value(self, key: str, value: bytes, secret: bool = False) -> kv.KvValue:
+    def _value(self, key: str, value: bytes) -> bytes:
         value = value_bytes(value)
         size, limit = len(value), self._actor.agent.config.limits.kv_max_value_size
         if size > limit:
             raise TooLarge(f"the value for key {key!r} is too large ({size} > {limit} bytes)")
-        return kv.SecretValue(plain=value) if secret else value
-
-    def _reveals(self, prefix: str) -> bool:
-        """Whether the servers need to decrypt secrets for a read of this key or prefix."""
-        return not self._actor.declared().hides_all("secret", name_bytes(prefix))
+        return value
 
     def _entries(self, pairs: Iterable[kv.KvPair]) -> Sequence[Entry]:
         allows = self._actor.declared().allows
         return [self._entry(_text(key), each) for key, each in pairs if allows("key", key, "read")]
 
     def _entry(self, key: str, stored: kv.KvEntry) -> Entry:
-        is_secret = isinstance(stored.value, kv.SecretValue)
-        is_hidden = is_secret and not self._actor.declared().allows("key", key, "read-secret")
         return Entry(
             key=key,
-            value=b"" if is_hidden else kv.plain_value(stored.value),
+            value=stored.value,
             flags=stored.flags,
-            is_secret=is_secret,
             session=stored.session,
             lock_index=stored.lock_index,
             create_index=stored.create_index,

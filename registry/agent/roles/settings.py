@@ -69,7 +69,7 @@ def server_settings(
 
 def secret_settings(config: AgentConfig, plugins: Plugins) -> SecretSettings:
     given = config.secrets
-    return SecretSettings(plugins.key_services(), given.key_service, given.key_file, given.prefixes)
+    return SecretSettings(plugins.key_services(), given.key_service, given.key_file)
 
 
 def _acl_settings(config: AgentConfig, data_dir: Path | None, plugins: Plugins) -> AclSettings:

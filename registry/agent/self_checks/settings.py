@@ -53,7 +53,6 @@ def shared_settings(config: AgentConfig, security: RpcSecurity) -> dict[str, str
     return {
         **{name: str(attrgetter(name)(config)).lower() for name in _SHOWN},
         "secrets.key_file": "set" if config.secrets.key_file else "none",
-        "secrets.prefixes": _digest(each.encode() for each in config.secrets.prefixes),
         _AUTHORITIES: _digest(tls.get_ca_certs(binary_form=True) if tls else ()),
         _KEYS: _digest(keys),
         _PRIMARY: _digest(keys[:1]),

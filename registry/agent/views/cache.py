@@ -11,7 +11,7 @@ from registry.agent.views.table import ViewKey, ViewTable
 from registry.agent.views.view import View, Views
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.single_flight import SingleFlight
-from registry.server.views.rows import NotViewable, TooLargeForView, Version, content_of
+from registry.server.views.rows import TooLargeForView, Version, content_of
 from registry.state.base import Query, ReadResult
 from registry.state.machine import decode_query, encode_query
 from registry.values import limits
@@ -109,15 +109,14 @@ class ViewCache(Views, Generic[V]):
         """Return the version of a result, or None if it must not be cached."""
         try:
             return (await content_of(result, self.table.result_bytes_max)).version
-        except NotViewable as error:
-            if isinstance(error, TooLargeForView):
-                kind = type(decode_query(key[0])).__name__
-                if self._log_limiter.admits(kind):
-                    logger.warning(
-                        "too large for a view, so an outage can fail this read: query=%s error=%s",
-                        kind,
-                        error,
-                    )
+        except TooLargeForView as error:
+            kind = type(decode_query(key[0])).__name__
+            if self._log_limiter.admits(kind):
+                logger.warning(
+                    "too large for a view, so an outage can fail this read: query=%s error=%s",
+                    kind,
+                    error,
+                )
             self._refuse(key)
             return None
 

@@ -125,7 +125,7 @@ class Views:
         """Return the view, after a read if `find` has none. Raises what a read raises.
 
         Concurrent callers share the read. The result may be served once in any case. But one that
-        is too large or has a secret is not cached: `View.use` is then false from the start.
+        is too large is not cached: `View.use` is then false from the start.
         """
         return View(self, query, token, await self.read(query, token))
 

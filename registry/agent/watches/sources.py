@@ -62,8 +62,6 @@ def results(watch: WatchDefinition, facade: AgentFacade) -> Results:
 
 async def _blocking_reads(facade: AgentFacade, watch: WatchDefinition) -> Results:
     query = _QUERIES[watch.type](watch)
-    if isinstance(query, KvGet | KvList):
-        query = replace(query, reveals=facade.config.acl.enabled)
     mode = "stale" if watch.stale else "default"
     options = ReadOptions(datacenter=facade.datacenter, mode=mode, wait_ms=int(WAIT_S * 1000))
     index = 0

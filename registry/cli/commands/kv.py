@@ -16,7 +16,7 @@ from registry.cli.command import (
     fails_as,
     read_data,
 )
-from registry.cli.output import print_json, say_bytes, warn
+from registry.cli.output import print_json, say_bytes
 from registry.client import Response, key_path
 from registry.values.goflags import Flag, switch, unsigned
 
@@ -89,7 +89,7 @@ def _exists(call: Invocation, key: str) -> bool:
 )
 def get(call: Invocation) -> None:
     """Reads a key, or with -recurse or -keys everything below a prefix. In JSON, values are in
-    base64; a secret value that the token cannot read is null.
+    base64.
 
     $ registry kv get app/port
     $ registry kv get -recurse app/
@@ -111,10 +111,6 @@ def get(call: Invocation) -> None:
         print_json(entries if call["recurse"] else entries[0])
         return
     for number, entry in enumerate(entries):
-        if _is_hidden(entry):
-            if not call["recurse"] and not call["detailed"]:
-                raise _hidden_error(key)
-            warn(f"Warning! The secret value is hidden: {entry['Key']}")
         encoded = entry["Value"] or ""
         value = encoded.encode() if call["base64"] else base64.b64decode(encoded)
         if call["detailed"]:
@@ -125,19 +121,9 @@ def get(call: Invocation) -> None:
             say_bytes(entry["Key"].encode() + b":" + value if call["recurse"] else value)
 
 
-def _is_hidden(entry: dict[str, Any]) -> bool:
-    return bool(entry.get("Secret")) and entry["Value"] is None
-
-
-def _hidden_error(key: str) -> CommandError:
-    return CommandError(f"Error! The value is secret, and the token lacks read-secret: {key}")
-
-
 def _print_detailed(entry: dict[str, Any], value: bytes) -> None:
     for name in ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex"):
         print(f"{name:<16} {entry[name]}")
-    if entry.get("Secret"):
-        print(f"{'Secret':<16} true")
     print(f"{'Session':<16} {entry.get('Session') or '-'}")
     say_bytes(f"{'Value':<16} ".encode() + value)
 
@@ -149,7 +135,6 @@ def _print_detailed(entry: dict[str, Any], value: bytes) -> None:
     Flag("flags", "Number to store with the key, 0 to 2^64-1.", unsigned, 0),
     REASON,
     switch("release", "Release the lock that -session holds."),
-    switch("secret", "Store the value encrypted; reading it needs read-secret."),
     Flag("session", "Session that locks or unlocks.", default=""),
     *_CAS_FLAGS,
 )
@@ -180,8 +165,7 @@ def put(call: Invocation) -> None:
         raise CommandError("Cannot specify -modify-index without -cas!")
     if call["cas"] + call["acquire"] + call["release"] > 1:
         raise CommandError("Cannot specify more than one of -cas, -acquire and -release!")
-    parameters = {"flags": call["flags"] or None, "secret": call["secret"]}
-    parameters["reason"] = call["reason"] or None
+    parameters = {"flags": call["flags"] or None, "reason": call["reason"] or None}
     done, refused = "Data written to", f"Error! Did not write to {key}"
     failure = "Error! Failed writing data"
     if call["cas"]:
@@ -197,8 +181,6 @@ def put(call: Invocation) -> None:
         if call.client.put(key_path("/v1/kv", key), parameters, body=data).json() is not True:
             raise CommandError(refused)
     print(f"Success! {done}: {key}")
-    if call["secret"] and data.endswith(b"\n") and data.count(b"\n") == 1:
-        warn("Warning! The secret ends with a newline. If it should not, write it with printf %s.")
 
 
 def decode_base64(data: bytes) -> tuple[bytes, str]:
@@ -254,7 +236,6 @@ def delete(call: Invocation) -> None:
     "kv export [options] [KEY_OR_PREFIX]",
     EXACT,
     switch("partial", "Export what the token can read, even if that is not everything."),
-    switch("secrets", "Include secret values, in plain text."),
 )
 def export(call: Invocation) -> None:
     """Prints everything below a prefix as a JSON array that `kv import` reads. Fails if the
@@ -269,19 +250,12 @@ def export(call: Invocation) -> None:
     if found.incomplete and not call["partial"]:
         remedy = "use a token that may read the whole prefix, or -partial"
         raise CommandError(f"Error! Nothing was exported: {found.incomplete}; {remedy}")
-    exported = [_exported(entry, with_secrets=call["secrets"]) for entry in _rows(found)]
+    exported = [_exported(entry) for entry in _rows(found)]
     print(encode(exported, indent="\t"))
 
 
-def _exported(entry: dict[str, Any], *, with_secrets: bool) -> dict[str, Any]:
+def _exported(entry: dict[str, Any]) -> dict[str, Any]:
     exported = {"key": entry["Key"], "flags": entry["Flags"], "value": entry["Value"] or ""}
     if "KeyBase64" in entry:
         exported["key_base64"] = entry["KeyBase64"]
-    if not entry.get("Secret"):
-        return exported
-    if not with_secrets:
-        warn(f"Warning! The secret value is left out (see -secrets): {entry['Key']}")
-        exported["value"] = None
-    elif _is_hidden(entry):
-        raise _hidden_error(entry["Key"])
-    return {**exported, "secret": True}
+    return exported

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from registry.cli.command import CommandError, Invocation, command, fails_as, read_data
 from registry.cli.commands.kv import decode_base64
-from registry.cli.output import drop_output, warn
+from registry.cli.output import drop_output
 from registry.cli.processes import ended_by_signals
 from registry.client import ApiError, key_path
 from registry.errors import RemoteProtocolError
@@ -39,7 +39,6 @@ class _Entry(NamedTuple):
     key: str
     flags: int
     value: bytes
-    secret: bool
 
 
 class _Write(NamedTuple):
@@ -67,10 +66,6 @@ def import_(call: Invocation) -> None:
     entries = [_validated(raw) for raw in _parse(read_data(call.arguments[0]))]
     if prefix := call["prefix"].strip("/"):
         entries = [each._replace(key=f"{prefix}/{each.key.lstrip('/')}") for each in entries]
-    for entry in entries:
-        if entry.secret and not entry.value:
-            warn(f"Warning! Skipped a secret that was exported without its value: {entry.key}")
-    entries = [entry for entry in entries if entry.value or not entry.secret]
     _Import(call, entries).run()
 
 
@@ -86,7 +81,7 @@ def _validated(raw: dict[str, Any]) -> _Entry:
     key = name.decode("utf-8", "surrogateescape") or key
     if not key:
         raise CommandError(f"{_failure(key)}: Missing key name")
-    return _Entry(key, raw["flags"], data, raw["secret"])
+    return _Entry(key, raw["flags"], data)
 
 
 def _batches(entries: Sequence[_Entry]) -> Iterator[tuple[list[_Entry], list[bytes]]]:
@@ -111,8 +106,6 @@ def _batches(entries: Sequence[_Entry]) -> Iterator[tuple[list[_Entry], list[byt
 def _operation(entry: _Entry) -> bytes:
     value = base64.b64encode(entry.value).decode()
     fields = {"Verb": "set", "Key": entry.key, "Flags": entry.flags, "Value": value}
-    if entry.secret:
-        fields["Secret"] = True
     return json.dumps({"KV": fields}).encode()
 
 
@@ -125,7 +118,7 @@ def _alone(entry: _Entry) -> _Write:
     fits_json = len(operation) < _BODY_BYTES_MAX and not _HALF_LETTER.search(entry.key)
     if fits_json and not entry.key.isprintable():  # an agent refuses it in a path
         return _together([entry], [operation])
-    parameters = {"flags": entry.flags or None, "secret": entry.secret}
+    parameters = {"flags": entry.flags or None}
     return _Write([entry], key_path("/v1/kv", entry.key), parameters, entry.value)
 
 
@@ -245,7 +238,7 @@ def _import_entry(raw: Any) -> dict[str, Any]:
     """Read an entry: field names in any letter case, and defaults for missing or null fields."""
     if not isinstance(raw, dict):
         raise _type_error("", "impexp.Entry", raw)
-    entry: dict[str, Any] = {"key": "", "key_base64": "", "flags": 0, "value": "", "secret": False}
+    entry: dict[str, Any] = {"key": "", "key_base64": "", "flags": 0, "value": ""}
     for given, value in raw.items():
         name = given.lower()
         if name not in entry or value is None:

@@ -127,7 +127,7 @@ def _versions_table(versions: list[Any], *, with_keys: bool) -> str:
 
 
 def _short(version: dict[str, Any]) -> str:
-    for field in ("Deleted", "Erased", "Secret"):
+    for field in ("Deleted", "Erased"):
         if version[field]:
             return f"({field.lower()})"
     text = base64.b64decode(version["Value"]).decode("utf-8", "replace")
@@ -167,7 +167,7 @@ def _difference_lines(difference: dict[str, Any]) -> Iterator[str]:
         yield f"Cannot compare {key}: a version is trimmed"
         return
     names = [f"{key} @{side['Index']}" if side else "/dev/null" for side in sides]
-    for field in ("Erased", "Secret"):
+    for field in ("Erased",):
         if any(side and side[field] for side in sides):
             yield f"{field} values {names[0]} and {names[1]} are different versions"
             return

@@ -105,7 +105,7 @@ def _report_text(report: ConsulReport) -> str:
 @command("snapshot decode [options] FILE", http="")
 def decode(call: Invocation) -> None:
     """Prints the content of a snapshot file, one JSON object with Type and Data per line. This
-    includes the secrets of tokens, but not secret values, which are encrypted.
+    includes the secrets of tokens, but not those of releases, which are encrypted.
     """
     path = call.only_argument("FILE")
     _print_record("SnapshotHeader", _verified(path))

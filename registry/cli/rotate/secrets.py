@@ -1,4 +1,4 @@
-"""`rotate secrets`: the key of secret values. `admin/secrets.keys` never loses a key."""
+"""`rotate secrets`: the key that encrypts secrets. `admin/secrets.keys` never loses a key."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Compares the files in `hosts/` with the keys that the cluster uses.
 
 A rotation deploys all files of a host. From an old copy of the directory, it would undo the
-rotations of the other kinds, and could erase the only key of the secret values.
+rotations of the other kinds, and could erase the only key of the secrets.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from registry.values.consul_report import ConsulReport
 
 #: A kind of records in the report -> how the lines of the comparison about them begin.
-_LOST = {"secret values": "key", "prepared queries": "query", "auth methods": "auth"}
+_LOST = {"prepared queries": "query", "auth methods": "auth"}
 _CHANGED = {"tokens": "token", "roles": "role", "nodes": "node", "services": "instance"}
 
 

@@ -24,7 +24,7 @@ from registry.agent.gossip.events import AgentEvent
 from registry.agent.outbound.processes import CannotStart, run_process
 from registry.errors import PermissionDenied, RegistryError
 from registry.state.base import ReadOptions
-from registry.state.kv import KvGet, plain_value
+from registry.state.kv import KvGet
 from registry.state.locks import KvLock
 
 logger = logging.getLogger("registry.agent")
@@ -172,7 +172,7 @@ class RemoteExec:
         entry = (await self._own().read(KvGet(key=key.encode()), options)).value
         if entry is None:
             return None
-        return msgspec.json.decode(plain_value(entry.value), type=RemoteCommand)
+        return msgspec.json.decode(entry.value, type=RemoteCommand)
 
     async def _publish(self, session: str, own: str, output: Output, heartbeat_s: float) -> None:
         """Write output as it arrives. Empty pieces at intervals show that the job is still

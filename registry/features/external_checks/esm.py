@@ -15,7 +15,7 @@ from registry.state.catalog.records import (
     node_level_checks,
     service_topic,
 )
-from registry.state.kv import get_entry, plain_value
+from registry.state.kv import get_entry
 from registry.state.topics import ALL, kv_topic, kv_tree_topic
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING, Check, CheckSpec, Service, fold
@@ -49,7 +49,7 @@ class Assignments:
         self.topics |= {kv_topic(key), kv_tree_topic(key)}
         if entry := get_entry(reader, key):
             with suppress(msgspec.DecodeError, ValueError, RecursionError):
-                found = msgspec.json.decode(plain_value(entry.value), type=_NodeList)
+                found = msgspec.json.decode(entry.value, type=_NodeList)
                 self.nodes.update(map(fold, (found.nodes or []) + (found.probes or [])))
 
 

@@ -157,7 +157,7 @@ class ResponseCache:
         try:
             result = await agent.read(read.query, options)
             is_usual = result.known_leader and result.mode == options.mode
-            if not is_usual or validator.may_show_secret(read.query, result.value):
+            if not is_usual:
                 self._table.drop(entry)
             elif entry.topics and result.value and not read.query.further_topics(result.value):
                 index = None  # not for an empty result, which has the index of its whole table

@@ -16,7 +16,7 @@ from urllib.parse import urlencode
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from registry.errors import Permission, PermissionDenied
+from registry.errors import PermissionDenied
 from registry.http import subjects
 from registry.http.api import (
     JSON_TYPE,
@@ -62,9 +62,6 @@ from registry.state.kv import (
     KvGet,
     KvPair,
     KvSet,
-    KvValue,
-    SecretValue,
-    plain_value,
 )
 from registry.state.locks import KvLock, KvUnlock
 
@@ -77,7 +74,6 @@ class KvEntryObject(TypedDict):
     KeyBase64: NotRequired[str]
     Flags: int
     Value: str | None
-    Secret: NotRequired[bool]
     Session: NotRequired[str]
     CreateIndex: int
     ModifyIndex: int
@@ -94,21 +90,6 @@ _SEPARATOR = Parameter(
 _MISSPELLED = Parameter("seperator", "The old spelling of `separator`.")
 LISTING = (*READ, RECURSE, KEYS, _SEPARATOR, _MISSPELLED, ErrorResponse(404))
 RAW = QueryFlag("raw", "Return only the bytes of the value.")
-_HIDDEN = ErrorResponse(403, 'Permission denied: key "…" holds a secret, which needs read-secret')
-SECRET_ERRORS = (
-    ErrorResponse(500, "secret values need access control: set acl.enabled"),
-    ErrorResponse(400, 'the secret for key "…" is empty'),
-    ErrorResponse(403, 'Permission denied: key "…" holds a secret that this token cannot read: …'),
-    ErrorResponse(409, 'key "…" holds a secret: …'),
-    ErrorResponse(500, 'cannot encrypt "…": …'),
-)
-UNDECRYPTABLE = ErrorResponse(500, 'cannot decrypt "…": …')
-_SECRET = QueryFlag(
-    "secret",
-    "Store the value encrypted, and show it only with the permission `read-secret`.",
-    errors=SECRET_ERRORS,
-    is_strict=True,
-)
 _NO_DRY_RUN = QueryFlag(
     "dry-run",
     "Refused.",
@@ -149,7 +130,6 @@ class _EntryObject(ApiObject, frozen=True):
     key_base64: bytes | UnsetType  # only for a key that is not UTF-8
     flags: int
     value: bytes | UnsetType | None
-    secret: bool | UnsetType
     session: str | UnsetType
     create_index: int
     modify_index: int
@@ -157,16 +137,13 @@ class _EntryObject(ApiObject, frozen=True):
 
 def entry_object(pair: KvPair) -> _EntryObject:
     key, entry = pair
-    value = entry.value
-    plain = value if isinstance(value, bytes) else value.plain
     text = _key_text(key)
     return _EntryObject(
         entry.lock_index,
         text,
         key if "\ufffd" in text and text.encode() != key else UNSET,
         entry.flags,
-        plain or None,
-        UNSET if plain is value else True,
+        entry.value or None,
         entry.session or UNSET,
         entry.create_index,
         entry.modify_index,
@@ -174,10 +151,7 @@ def entry_object(pair: KvPair) -> _EntryObject:
 
 
 def entry_json(key: bytes, entry: KvEntry, *, with_value: bool = True) -> bytes:
-    """Return one entry as JSON: `Session` only if locked, and null for an empty value.
-
-    A secret has `Secret`, and null as its value if it is hidden.
-    """
+    """Return one entry as JSON: `Session` only if locked, and null for an empty value."""
     shown = entry_object((key, entry))
     return encode_json(shown if with_value else msgspec.structs.replace(shown, value=UNSET))
 
@@ -195,7 +169,7 @@ def _key_text(key: bytes) -> str:
         return "".join("\ufffd" if "\udc80" <= char <= "\udcff" else char for char in text)
 
 
-@routes.get("/v1/kv/", _KEY, *LISTING, RAW, _HIDDEN, UNDECRYPTABLE, ENTRIES, NAMES, PLAIN)
+@routes.get("/v1/kv/", _KEY, *LISTING, RAW, ENTRIES, NAMES, PLAIN)
 @routes.get(
     "/v1/kv/",
     *LISTING,
@@ -215,14 +189,13 @@ async def get(request: ApiRequest) -> ApiResponse:
     if KEYS.of(request):
         names = KvKeys(prefix=key, separator=separator_of(request))
         return await _list(request, names, _key_text, request.shows_key, found=not key)
-    reveals = request.agent.config.acl.enabled
     if RECURSE.of(request):
         request.declare(subjects.of_key(key, is_prefix=True))
-        entries = KvList(prefix=key, reveals=reveals)
+        entries = KvList(prefix=key)
         return await _list(request, entries, entry_object)
     if not key:
         raise _NO_KEY.error()
-    query, render = KvGet(key=key, reveals=reveals), partial(_entry, request, key)
+    query, render = KvGet(key=key), partial(_entry, request, key)
     return await respond(request, query, render, indexes_errors=False)
 
 
@@ -245,12 +218,8 @@ async def _entry(request: ApiRequest, key: bytes, meta: ReadResult) -> ApiRespon
     entry: KvEntry | None = meta.value
     if entry is None:
         return empty_response(404, meta)
-    if isinstance(entry.value, SecretValue) and not entry.value.plain and RAW.of(request):
-        permissions = await request.agent.permissions()
-        decision = permissions.explain(Permission("key", request.argument, "read-secret"))
-        raise _HIDDEN.error(key) from PermissionDenied(decision=decision)
     if RAW.of(request):
-        value = plain_value(entry.value)
+        value = entry.value
         content_type = TEXT_TYPE if value else ""  # an empty value has no content type
         return ApiResponse(200, value, content_type, index_headers(meta) + RAW_HEADERS)
     body = b"[%b]" % entry_json(key, entry)
@@ -284,7 +253,6 @@ async def _list(
     _FLAGS,
     _ACQUIRE,
     _RELEASE,
-    _SECRET,
     _VALUE,
     WRITTEN,
     DRY_RUN,
@@ -298,14 +266,13 @@ async def put(request: ApiRequest) -> ApiResponse:
     flags, cas = _FLAGS.of(request) or 0, CAS.of(request)
     limit = request.agent.config.limits.kv_max_value_size
     body = await body_within(request, limit, _VALUE_LIMIT_HELP)
-    value: KvValue = SecretValue(plain=body) if _SECRET.of(request) else body
     if chosen is None:
-        command: Command = KvSet(key=key, value=value, flags=flags)
+        command: Command = KvSet(key=key, value=body, flags=flags)
     elif cas is not None:
-        command = KvCas(key=key, value=value, flags=flags, index=cas)
+        command = KvCas(key=key, value=body, flags=flags, index=cas)
     else:
         kind = KvLock if chosen is _ACQUIRE else KvUnlock
-        command = kind(key=key, value=value, flags=flags, session=chosen.of(request))
+        command = kind(key=key, value=body, flags=flags, session=chosen.of(request))
     work = partial(write_or_try, request, command)
     result = await (write_long(request, body, work) if len(body) > LARGE_BYTES else work())
     return ApiResponse(204) if result is None else json_response(result)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from registry.http.api import ApiRequest, Routes
-from registry.http.endpoints.kv import UNDECRYPTABLE
 from registry.http.operations import ErrorResponse
 from registry.http.params import DATACENTER
 from registry.http.schemas.objects import ApiObject
@@ -12,6 +11,8 @@ from registry.server.secrets.calls import KeyReportCall
 from registry.state.reencryption import Reencrypt
 
 routes = Routes()
+
+_UNDECRYPTABLE = ErrorResponse(500, 'cannot decrypt "…": …')
 
 
 class NeededKeyObject(ApiObject, frozen=True):
@@ -54,7 +55,7 @@ async def secrets_keys(request: ApiRequest) -> SecretsKeysObject:
     )
 
 
-@routes.put("/v1/operator/reencrypt", DATACENTER, UNDECRYPTABLE, ErrorResponse(409, "…"))
+@routes.put("/v1/operator/reencrypt", DATACENTER, _UNDECRYPTABLE, ErrorResponse(409, "…"))
 async def reencrypt(request: ApiRequest) -> None:
     """Encrypt all stored secrets with the leader's present key. No value or index changes."""
     start = b""

@@ -15,8 +15,6 @@ from registry.http.bodies import decode_json, json_body, validate_shape, wait_if
 from registry.http.costly_writes import write_long
 from registry.http.endpoints.kv import (
     OVER_LIMIT,
-    SECRET_ERRORS,
-    UNDECRYPTABLE,
     KvEntryObject,
     body_within,
     entry_object,
@@ -39,7 +37,6 @@ from registry.http.schemas.body_readers import (
     encoded_bytes,
     fields,
     fields_of,
-    flag,
     object_schema,
     read_fields,
     record,
@@ -58,11 +55,9 @@ from registry.http.schemas.objects import ApiObject, derived_from
 from registry.http.targets import parse_options, warning_headers, write_or_try
 from registry.runtime.background import Throttle, in_background
 from registry.state.base import ReadResult
-from registry.state.kv import SecretValue, plain_value
 from registry.state.txn import (
     OPERATIONS_MAX,
     TOO_MANY,
-    VALUE_VERBS,
     CheckOperation,
     KvOperation,
     KvResult,
@@ -91,27 +86,16 @@ _ROWS_MAX = 500
 _LENGTH_LIMIT_HELP = "https://www.consul.io/docs/agent/options.html#txn_max_req_len"
 
 
-def _kv(
-    verb: str = "", key: bytes | None = None, value: bytes = b"", secret: bool = False, **given: Any
-) -> KvOperation:
+def _kv(verb: str = "", key: bytes | None = None, **given: Any) -> KvOperation:
     if key is None and verb == "delete-tree":
         raise _UNREADABLE.error('delete-tree needs a Key; "" deletes every key')
-    secret = secret and (bool(value) or verb in VALUE_VERBS)
-    return KvOperation(
-        verb=verb, key=key or b"", value=SecretValue(value) if secret else value, **given
-    )
+    return KvOperation(verb=verb, key=key or b"", **given)
 
 
 _KEY: Final = Converted(text, str.encode)
 
 _OPERATION_FIELDS: Final[Fields] = fields(
-    kv=ObjectKind(
-        {
-            **fields_of(KvOperation, "or_empty", key=_KEY, value=encoded_bytes),
-            **fields(secret=flag),
-        },
-        _kv,
-    ),
+    kv=ObjectKind(fields_of(KvOperation, "or_empty", key=_KEY, value=encoded_bytes), _kv),
     node=record(NodeOperation, node=NODE_KIND),
     service=record(ServiceOperation, service=SERVICE_KIND),
     check=record(CheckOperation, check=CHECK_KIND),
@@ -166,8 +150,6 @@ _SHORT_BYTES = 1 << 10
     _TOO_MANY,
     OVER_LIMIT,
     _LARGE_VALUE,
-    *SECRET_ERRORS,
-    UNDECRYPTABLE,
     conditional=(*BLOCKING, *CONSISTENCY),  # ignored if the transaction writes
 )
 async def run(request: ApiRequest) -> ApiResponse:
@@ -219,7 +201,7 @@ async def _run(request: ApiRequest, operations: tuple[TxnOperation, ...]) -> Api
         checks = (each for each in outcome.results if isinstance(each, Check))
         response.headers += await warning_headers(request, checks)
         return response
-    query = TxnRead(operations=operations, reveals=request.agent.config.acl.enabled)
+    query = TxnRead(operations=operations)
     meta = await ask(request, query, parse_options(request))
     return await _read_response(meta)
 
@@ -295,7 +277,7 @@ def _completed(request: ApiRequest, operation: TxnOperation) -> TxnOperation:
         return replace(operation, node=replace(node, datacenter=datacenter))
     if not isinstance(operation, KvOperation):
         return operation
-    size, limit = len(plain_value(operation.value)), request.agent.config.limits.kv_max_value_size
+    size, limit = len(operation.value), request.agent.config.limits.kv_max_value_size
     if size > limit:
         raise _LARGE_VALUE.error(operation.key, size, limit)
     if operation.verb == "get-or-empty":

@@ -7,7 +7,7 @@ If a check fails here, the request runs as an ordinary read, which waits, forwar
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from registry.errors import TokenNotFound
 from registry.server.acl.authorizer import Authorizer
@@ -74,9 +74,3 @@ class CacheValidator:
             return authorizer.resolved(token)
         except TokenNotFound:
             return None
-
-    def may_show_secret(self, query: Query, value: Any) -> bool:
-        """Whether a result may contain a decrypted secret, which must not stay in memory."""
-        if self._authorizer is None or not self._authorizer.secrets.is_needed:
-            return False
-        return query.kept is None or bool(query.kept.shows_secret(value))

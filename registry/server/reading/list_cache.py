@@ -1,8 +1,7 @@
 """Caches the decoded rows of lists between reads, and reads only the changed rows again.
 
 A cached list has all keys with one prefix, or all instances of one service. It does not depend on
-the token or on filters: the query selects from it in each read. Secret values in it are encrypted,
-as in the store.
+the token or on filters: the query selects from it in each read.
 
 Each row has a *name* that topics report: its key, or its node. A write does nothing here. The next
 read asks `registry.state.recent` for the changed names, and reads their rows from the store.

@@ -42,6 +42,7 @@ from registry.state.machine import StateMachine, encode_query
 from registry.state.memory_query import MemoryQuery
 from registry.state.pages import Pages
 from registry.state.recent import LEADERSHIP
+from registry.state.secret_rows import SecretsQuery
 from registry.state.subjects import subject_index
 from registry.state.topics import Topic, Waiter
 from registry.values import limits
@@ -272,8 +273,8 @@ class Reads:
                 found = await self._run(query, options, resolved, permissions)
                 if access is not None and type(query) is ResolveToken:
                     found = found[0], access.for_agent(found[1])
-                if resolved and access and (secrets := access.secrets).is_needed:
-                    found = found[0], await secrets.revealed(query, found[1], resolved.permissions)
+                if resolved and access and isinstance(query, SecretsQuery):
+                    found = found[0], await access.secrets.revealed(found[1], resolved.permissions)
             except StorageError as cause:
                 self.failures.publish(cause)
                 raise

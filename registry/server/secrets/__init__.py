@@ -1,5 +1,5 @@
-"""Secret values: the leader encrypts them before it proposes a write, and the server that answers a
-read decrypts them for tokens with the permission `read-secret`.
+"""The secrets of releases: the leader encrypts them before it proposes a release, and the server
+that answers a read decrypts them for tokens with the permission `read-secret`.
 
 Start at `keeper`. `encryption` has the cryptography, and `key_file` the built-in key service.
 `census` finds the keys that a state needs, and `trials` asks the servers whether they have them.

@@ -22,8 +22,6 @@ class NeededKey(msgspec.Struct):
     service: str
     #: The number of these rows, by `SecretRows.name`.
     secrets: dict[str, int] = {}
-    #: Whether it is needed for more than reads of the past.
-    is_current: bool = False
     #: Some data keys that it has wrapped. A server that can unwrap them has the key.
     samples: list[bytes] = []
 

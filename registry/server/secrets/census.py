@@ -1,7 +1,6 @@
 """Finds the secrets keys that a state or a snapshot needs.
 
-Each ciphertext has the fingerprint of its key. So the answer is read from the rows.
-Rejected: counters in the state, because a large tree is deleted unread.
+Each ciphertext has the fingerprint of its key, so the answer is read from the rows.
 """
 
 from __future__ import annotations
@@ -21,9 +20,8 @@ from registry.runtime.single_flight import SingleFlight
 from registry.server.secrets.calls import NeededKey
 from registry.server.secrets.envelope import decode_envelope, wrapping_key
 from registry.state.base import max_index
-from registry.state.kv import SECRETS_INDEX
 from registry.state.machine import StateMachine
-from registry.state.secret_rows import SECRET_TABLES, SecretRows
+from registry.state.secret_rows import SECRET_TABLES, SECRETS_INDEX, SecretRows
 from registry.storage.store import Reader, prefix_stop
 
 #: The data keys with which a plugin's key service is tried. A key of the file needs only one.
@@ -81,7 +79,6 @@ class KeyCensus:
         if table.name not in key.secrets:
             self._examples.append((table, row, sealed))
         key.secrets[table.name] = key.secrets.get(table.name, 0) + 1
-        key.is_current |= not table.is_history
         samples_max = 1 if key.service == "file" else SAMPLES_MAX
         if len(key.samples) < samples_max and envelope.wrapped_key not in key.samples:
             key.samples.append(envelope.wrapped_key)

@@ -1,14 +1,13 @@
 """Encrypts values with AES-256-GCM under a data key, which a key service wraps.
 
 Each encrypted value carries its wrapped data key. So the key service never sees a value, and it is
-called once per data key, not once per value. The name of the KV key is the associated data: an
+called once per data key, not once per value. The name of the secret is the associated data: an
 encrypted value that is copied to another name cannot be decrypted.
 """
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -49,24 +48,20 @@ class Encryptor:
         self._ciphers = BoundedDict[tuple[str, bytes], AESGCM](DATA_KEYS_MAX)
 
     async def encrypt(self, key: bytes, plain: bytes) -> bytes:
-        return await self._encrypt(key, plain, os.urandom(_NONCE_BYTES))
+        try:
+            wrapped, cipher = await self._data_key()
+        except RegistryError as error:
+            raise SecretUnavailable(f"cannot encrypt {quote(key)}: {error}") from error
+        nonce = os.urandom(_NONCE_BYTES)
+        ciphertext = cipher.encrypt(nonce, plain, key)
+        return msgspec.msgpack.encode(Envelope(self._service, wrapped, nonce, ciphertext))
 
     async def reencrypt(self, key: bytes, raw: bytes) -> bytes:
         """Return the value under the present data key; unchanged if it has that already."""
         plain = await self.decrypt(key, raw)
         if self._current is not None and decode_envelope(raw).wrapped_key == self._current[0]:
             return raw
-        # Versions are compared by their ciphertexts, so equal ones must stay equal. This nonce
-        # repeats only with the same name and value.
-        return await self._encrypt(key, plain, hashlib.sha256(raw).digest()[:_NONCE_BYTES])
-
-    async def _encrypt(self, key: bytes, plain: bytes, nonce: bytes) -> bytes:
-        try:
-            wrapped, cipher = await self._data_key()
-        except RegistryError as error:
-            raise SecretUnavailable(f"cannot encrypt {quote(key)}: {error}") from error
-        ciphertext = cipher.encrypt(nonce, plain, key)
-        return msgspec.msgpack.encode(Envelope(self._service, wrapped, nonce, ciphertext))
+        return await self.encrypt(key, plain)
 
     async def decrypt(self, key: bytes, raw: bytes) -> bytes:
         try:

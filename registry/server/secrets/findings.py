@@ -19,10 +19,10 @@ async def undecryptable(trials: KeyTrials, node: str) -> list[Finding]:
     missing = (await trials.own_keys(needed)).missing
     return [
         Finding(
-            severity="critical" if key.is_current else "warning",
+            severity="critical",
             text=f"{node} cannot decrypt the secrets of the key {key}: {missing[key.fingerprint]}.",
             remedy=f"Give {node} that key, from another server or from admin/secrets.keys. If it "
-            "is lost, write these secrets again, and purge their versions and releases.",
+            "is lost, set these secrets again, and purge the releases that had them.",
         )
         for key in needed
         if key.fingerprint in missing

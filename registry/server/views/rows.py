@@ -18,7 +18,6 @@ from registry.errors import RegistryError
 from registry.runtime.background import in_background
 from registry.server.reading.cache_validator import invalidation_topics
 from registry.state.base import Query, ReadResult
-from registry.state.kv import KvEntry, SecretValue
 from registry.state.pages import Pages
 from registry.state.results import result_type
 from registry.state.topics import Topic
@@ -34,7 +33,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class NotViewable(RegistryError):
-    """A result must not be kept, because it is too large or has a secret."""
+    """A result must not be kept, because it is too large or its query has no views."""
 
 
 class TooLargeForView(NotViewable):
@@ -98,7 +97,7 @@ def _shape(kind: type[Query]) -> tuple[object, Callable[[bytes], Any]]:
 
 
 async def content_of(result: ReadResult, bytes_max: int = RESULT_BYTES_MAX) -> Content:
-    """Encode a result, a long one in the background. Uses up `Pages`. Raises `NotViewable`."""
+    """Encode a result, a long one in the background. Uses up `Pages`. Raises `TooLargeForView`."""
     value = result.value
     has_many = isinstance(value, list | dict) and len(value) > ROWS_ON_LOOP_MAX
     if not (has_many or isinstance(value, Pages)):
@@ -118,19 +117,12 @@ def _encoded(result: ReadResult, rows: Iterable[Any], bytes_max: int) -> Content
     encoded, size = [], 0
     digest = hashlib.sha256(_encode((result.index, result.filtered)))
     for row in rows:
-        if _is_secret(row):
-            raise NotViewable("the result has a secret value")
         encoded.append(raw := _encode(row))
         size += len(raw)
         if size > bytes_max:
             return None
         digest.update(raw)
     return Content(Version(digest.digest()[:16], result.index, result.filtered, size), encoded)
-
-
-def _is_secret(row: Any) -> bool:
-    entry = row[1] if type(row) is tuple else row
-    return type(entry) is KvEntry and type(entry.value) is SecretValue
 
 
 class Run(msgspec.Struct, array_like=True, gc=False):

@@ -31,7 +31,7 @@ async def _run(
 ) -> Any:
     assert isinstance(write.command, Reencrypt)
     if keeper is None:
-        return Refused("secret values need access control: set acl.enabled", "conflict")
+        return Refused("secrets need access control: set acl.enabled", "conflict")
     await asyncio.sleep(0)  # rows without secrets would never make the caller's loop wait
     await state.admit(ReadOptions())
     secrets, next_start = _next_secrets(state.machine.reader, write.command.start)

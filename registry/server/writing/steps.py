@@ -28,7 +28,7 @@ _NO_DRY_RUN: Final = Refused("only plain writes and transactions have a dry run"
 class Write(msgspec.Struct, frozen=True):
     """A client's command on its way through the steps. A step passes on a copy to change it."""
 
-    #: Its secrets are plain text until the step "encrypt". A step must not change its type.
+    #: A step must not change its type.
     command: Command
     token: str = ""
     #: The end of the list then applies the command to a copy of the state, and proposes nothing.
@@ -63,9 +63,6 @@ class WriteStep:
     name: str
     commands: tuple[type[Command], ...]
     run: Callable[[Write, Proceed], Awaitable[Any]]
-    #: A step that checks permissions after the validators must give that check here too: it is
-    #: called before they see the write. It raises `PermissionDenied`, or returns a refusal or None.
-    denial: Callable[[Write], Awaitable[Refused | None]] | None = None
 
 
 class WriteSteps:

@@ -7,21 +7,15 @@ this is replicated: the log contains only the accepted writes.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state import base
-from registry.state.base import Command, Refused
-from registry.state.kv import (
-    KeyCommand,
-    KeyWrite,
-    plain_value,
-)
-from registry.state.machine import StateMachine
-from registry.values.quote import quote
+from registry.state.base import Refused
+from registry.state.kv import KeyCommand, KeyWrite
 
 #: The error kind that carries the status of a refusal to the HTTP layer.
 _KINDS = {400: "bad-request", 403: "forbidden"}
@@ -33,15 +27,10 @@ DELETE_TREE = "delete-tree"
 class Validation:
     """Shows the `key_writes` of each command to the validators. It holds no lock meanwhile."""
 
-    machine: StateMachine
     #: A reload of plugins may change them.
     validators: Callable[[], Sequence[KvValidator]]
-    #: As in `registry.server.extensions.ServerParts`.
-    secret_keys: Callable[[Command], Collection[bytes]]
     #: The step that admitted the write. It runs again: the token may lose permissions meanwhile.
     authorize: WriteStep
-    #: The steps after this one. Validators see no write that one of them would deny.
-    later: Sequence[WriteStep]
 
     def run(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
         if self.validators():
@@ -52,22 +41,12 @@ class Validation:
         command = write.command
         assert isinstance(command, KeyCommand)
         writes = command.key_writes()
-        shown = public_writes(writes, command.origin, self.secret_keys(command))
         if writes not in write.validated:
-            asked = [v for v in self.validators() if any(_concerns(w, v.prefix) for w in shown)]
-            if asked and (denied := await self._later_denial(write)):
-                return denied
-            if refused := await plugin_refusal(asked, shown):
+            shown = public_writes(writes, command.origin)
+            if refused := await plugin_refusal(self.validators(), shown):
                 return refused
             write.validated.append(writes)
         return await self.authorize.run(write, proceed)
-
-    async def _later_denial(self, write: Write) -> Refused | None:
-        for step in self.later:
-            is_covered = isinstance(write.command, step.commands)
-            if is_covered and step.denial and (denied := await step.denial(write)):
-                return denied
-        return None
 
 
 async def plugin_refusal(
@@ -79,23 +58,12 @@ async def plugin_refusal(
             try:
                 await validator.validate(writes)  # async, because plugin isolation wraps it
             except WriteRefused as refusal:
-                kind = _KINDS.get(refusal.status, "bad-request")
-                return Refused(_refusal_text(validator, writes, refusal), kind)
+                return Refused(refusal.text, _KINDS.get(refusal.status, "bad-request"))
     return None
 
 
-def _refusal_text(validator: KvValidator, writes: Sequence[KvWrite], refusal: WriteRefused) -> str:
-    """The validator's own text, unless it could quote a secret."""
-    secret = next((write for write in writes if write.secret), None)
-    if secret is not None and len(writes) == 1:
-        return f"the validator {validator.name} refuses the secret for key {quote(secret.key)}"
-    if secret is not None:
-        return f"the validator {validator.name} refuses this transaction, which has a secret"
-    return refusal.text
-
-
 def public_writes(
-    writes: Iterable[KeyWrite], origin: base.WriteOrigin | None, secret_keys: Collection[bytes] = ()
+    writes: Iterable[KeyWrite], origin: base.WriteOrigin | None
 ) -> tuple[KvWrite, ...]:
     """The writes in the form that plugins receive."""
     sender = public_origin(origin)
@@ -103,10 +71,9 @@ def public_writes(
         KvWrite(
             verb=each.verb,
             key=each.key.decode("utf-8", "surrogateescape"),
-            value=None if each.value is None else plain_value(each.value),
+            value=each.value,
             flags=each.flags,
             origin=sender,
-            secret=each.key in secret_keys,
         )
         for each in writes
     )

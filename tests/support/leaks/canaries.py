@@ -31,8 +31,6 @@ _SESSION, _QUERY = "session:<node>:read", "query:<query>:read"
 #: to.
 SHOWN_BY = {
     **dict.fromkeys(("key", "value"), "key:<key>:read"),
-    "secret_key": "key:<secret_key>:read",
-    "secret": "key:<secret_key>:read-secret",
     **dict.fromkeys(("app", "setting", "override", "file"), "key:config/<app>/default/a:read"),
     "password": "key:config/<app>/profile/prod/password:read-secret",
     **dict.fromkeys(("node", "node_check"), f"{_NODE} | {_SESSION}"),
@@ -54,7 +52,7 @@ SHOWN_BY = {
     **dict.fromkeys(("token", "legacy"), "acl::write"),
 }
 #: The names that no log may contain.
-SECRETS = ("secret", "password", "token", "legacy", "value")
+SECRETS = ("password", "token", "legacy", "value")
 _UUIDS = (
     *("node_id", "session", "query_id", "policy_id", "role_id", "rule"),
     *("accessor", "legacy_accessor", "token", "legacy"),
@@ -123,7 +121,6 @@ _PLANTING: tuple[tuple[str, Any, str], ...] = (
     ("PUT /v1/coordinate/update", COORDINATE, ""),
     ("PUT /v1/session/create", SESSION, "session"),
     ("PUT /v1/kv/<key>?acquire=<session>", "<value>", ""),
-    ("PUT /v1/kv/<secret_key>?secret", "<secret>", ""),
     ("PUT /v1/event/fire/<event>", "<payload>", ""),
     ("PUT /v1/acl/policy", {"Name": "<policy>"}, "policy_id"),
     ("PUT /v1/acl/role", {"Name": "<role>"}, "role_id"),

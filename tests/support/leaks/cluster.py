@@ -1,4 +1,4 @@
-"""A cluster with access control, secret values and an audit log, in threads of the test."""
+"""A cluster with access control, a key for secrets and an audit log, in threads of the test."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ def _plugins_with_routes() -> dict[str, object]:
 def guarded_cluster(
     root: Path, plugins: Mapping[str, object] | None = None
 ) -> Iterator[list[GuardedThread]]:
-    """Run a leader, a follower and a client agent. Values under `vault/` are secret."""
-    secrets = {"key_file": write_keys(root / "keys", new_key()), "prefixes": ["vault/"]}
+    """Run a leader, a follower and a client agent."""
+    secrets = {"key_file": write_keys(root / "keys", new_key())}
     with ExitStack() as stack:
 
         def start(name: str, *arguments: str, **keys: Any) -> GuardedThread:

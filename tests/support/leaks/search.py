@@ -35,7 +35,7 @@ _PREFIXES = ("g1-s1-", "g1-s2-", "g2-s1-", "g2-s2-")
 _OPTIONS = ("", "", "stale", "consistent", "cached", "pretty", "index=1&wait=1ms", "dc=dc1")
 #: Resource -> the names for its exact rules.
 _EXACT = {
-    "key": ("key", "secret_key"),
+    "key": ("key",),
     "service": ("service", "local", "proxy", "gateway"),
     "session": ("node",),
 }

@@ -65,7 +65,7 @@ def probe(release: str) -> None:
     for service in (release, f"{release}-client"):
         assert call(service, "PUT kv/probe", now := time.time_ns())
         assert call(service, "GET kv/probe?raw") == now
-        assert call(service, "GET kv/password?raw") == 1234
+        assert call(service, "GET appconfig/web") == {"password": "1234"}
         assert call(service, "POST acl/login", {"AuthMethod": "pods", "BearerToken": account})
     for service in ("dns", "dns-fallback", "client"):
         look_up(f"{release}-{service}")

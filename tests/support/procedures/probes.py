@@ -10,10 +10,10 @@ from functools import partial
 from registry.cli.init.cluster import Host
 from registry.client import ApiError, Client
 from registry.errors import RegistryError
+from support.access.secrets import with_secrets
 from support.procedures.site import Site
 
-#: The servers keep versions of these keys, and so further copies of the secrets.
-_PLAIN, _SECRET = "config/plain/", "config/secret/"
+_PLAIN = "config/plain/"
 
 _DATABASE = "192.0.2.1"
 
@@ -41,17 +41,22 @@ def add_values(site: Site) -> None:
     """Write a value and a secret that must stay."""
     number = site.next_number()
     site.run(f"kv put {_PLAIN}{number} value-{number}")
-    site.run(f"kv put -secret {_SECRET}{number} value-{number}")
+    release = with_secrets("vault", **{f"s{number}": f"value-{number}"})
+    site.client(site.any_server()).put("/v1/release/apply", json_body=release)
     site.written |= {number}
 
 
-def _expect_values(
-    client: Client, prefix: str, numbers: Iterable[int], mode: str = "consistent"
-) -> None:
-    entries = client.get(f"/v1/kv/{prefix}", {"recurse": "", mode: ""}).json()
+def _expect_values(client: Client, numbers: Iterable[int]) -> None:
+    entries = client.get(f"/v1/kv/{_PLAIN}", {"recurse": "", "consistent": ""}).json()
     values = {each["Key"]: b64decode(each["Value"] or "") for each in entries}
     for number in numbers:
-        _expect(values.get(f"{prefix}{number}"), b"value-%d" % number)
+        _expect(values.get(f"{_PLAIN}{number}"), b"value-%d" % number)
+
+
+def _expect_secrets(client: Client, numbers: Iterable[int], mode: str = "consistent") -> None:
+    secrets = client.get("/v1/appconfig/vault", {mode: ""}).json()
+    for number in numbers:
+        _expect(secrets.get(f"s{number}"), f"value-{number}")
 
 
 def write(site: Site, host: Host) -> None:
@@ -68,7 +73,7 @@ def read(site: Site, host: Host) -> None:
 def secret(site: Site, host: Host) -> None:
     """With `stale`, a server decrypts with its own keys, as it would as the next leader."""
     for mode in ("consistent", "stale"):
-        _expect_values(site.client(host), _SECRET, site.written, mode)
+        _expect_secrets(site.client(host), site.written, mode)
 
 
 def dns(site: Site, host: Host) -> None:
@@ -140,8 +145,8 @@ def _restore_elsewhere(site: Site, backup: bytes) -> None:
     try:
         site.wait("the spare server leads", lambda: client.get("/v1/acl/token/self"))
         client.put("/v1/snapshot", body=backup)
-        for prefix in (_PLAIN, _SECRET):
-            _expect_values(client, prefix, site.backed_up)
+        _expect_values(client, site.backed_up)
+        _expect_secrets(client, site.backed_up)
         site.machines.note("backups restored elsewhere")
     finally:
         site.machines.stop(host, kills=True)

@@ -116,7 +116,7 @@ def server_in(root: Path, **config: object) -> AbstractContextManager[AgentThrea
 
 
 def config_for(directory: Path) -> dict[str, object]:
-    """Turn on access control and secret values. Requests need no token."""
+    """Turn on access control and secrets. Requests need no token."""
     replace_private_file(directory / "keys", base64.b64encode(bytes(range(32))))
     tokens = {"master": _MASTER, "default": _MASTER}
     return {
@@ -153,7 +153,7 @@ def fill(client: Client, *, with_releases: bool = True) -> dict[str, Any]:
     put("acl/policy", Name="reader", Rules='key "app/txn" { policy = "read" }')
     put("acl/role", Name="readers", Policies=[{"Name": "reader"}])
     put("acl/token", SecretID=_READER, Roles=[{"Name": "readers"}])
-    put("kv/app/password?secret", word="example")
+    put("kv/app/password", word="example")
     paths += [f"acl/token/self?token={_READER}", f"kv/app/?keys&token={_READER}"]
     put("operator/versioning?age-max=876000h")  # or the recording would expire after 90 days
     for value in (b"1", b"2"):

@@ -39,20 +39,6 @@ def test_put_data(
     assert agent.client.kv_get("k/a") == value
 
 
-@pytest.mark.parametrize(
-    ("value", "warns"),
-    [(b"hunter2\n", True), (b"hunter2", False), (b"BEGIN\nkey\nEND\n", False)],
-    ids=["echo", "printf", "several-lines"],
-)
-def test_put_warns_of_a_newline_after_a_secret(
-    cli: RunCommand, stub: Stub, value: bytes, warns: bool
-) -> None:
-    stub.answer("PUT /v1/kv/a", True)
-    done = cli("kv", "put", "-secret", "a", "-", stdin=value)
-    assert (done.status, "ends with a newline" in done.err) == (0, warns)
-    assert [request.body for request in stub.requests] == [value]
-
-
 @pytest.mark.parametrize("flags", ["0", "42", "0x10", "18446744073709551615"])
 def test_put_flags(registry: RunCommand, flags: str) -> None:
     assert registry("kv", "put", f"-flags={flags}", "k/a", "v").status == 0

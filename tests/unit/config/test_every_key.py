@@ -127,11 +127,7 @@ SHOWN_BY = {
     "unit/features/external_checks/test_probers.py::test_no_probe_leaves_the_listed_networks": (
         "external_check_cidrs"
     ),
-    "security/test_secret_values.py::test_no_file_and_no_snapshot_has_the_plain_text": (
-        "secrets.prefixes"
-    ),
-    "security/test_secret_values.py::test_registry_key_services_and_a_plain_write_at_the_same_"
-    "time": "secrets.key_service",
+    "security/test_secret_values.py::test_registry_key_services": "secrets.key_service",
     "security/test_secret_values.py::test_rotation_and_a_missing_key": "secrets.key_file",
     "unit/agent/acl/test_resolver.py::test_permissions_are_kept_for_the_shortest_ttl": (
         "acl.token_ttl acl.policy_ttl acl.role_ttl acl_ttl"

@@ -33,7 +33,6 @@ from support.agents.servers import cluster_of
 from support.agents.state import START_MS
 from support.http_api.wire import Wire, WireResponse, connect
 from support.inputs.random_commands import RandomCommands
-from support.leaks.cluster import new_key, write_keys
 from support.runs.seeds import seed_from
 from support.timing.waiting import until
 
@@ -358,21 +357,6 @@ async def test_a_restore_drops_all_responses() -> None:
         assert [(await agent.http.get("/v1/kv/a?raw")).text for _ in range(2)] == ["2", "2"]
         await agent.http.put("/v1/snapshot", content=archive)
         assert (await agent.http.get("/v1/kv/a?raw")).text == "1"
-
-
-async def test_a_secret_is_never_cached(tmp_path: Path) -> None:
-    secrets = {"key_file": write_keys(tmp_path / "keys", new_key()), "prefixes": ["vault/"]}
-    async with guarded_agent(secrets=secrets) as api:
-        reader = await api.issue('key_prefix "" {\npolicy = "read"\nsecrets = "read"\n}')
-        for key in ("plain", "vault/a"):
-            await api.ok(f"PUT kv/{key}", body=7)
-        with patch.object(
-            ResponseTable, "add", autospec=True, side_effect=ResponseTable.add
-        ) as add:
-            for target in ("plain", "vault/a", "vault/?recurse") * 2:
-                assert (await api.ok(f"GET kv/{target}", reader.secret))[0]["Value"] == "Nw=="
-        paths = [path for path, *_ in add.call_args.args[0].by_key if b"/kv/" in path]
-        assert paths == [b"/v1/kv/plain"]
 
 
 async def test_the_audit_log_sees_each_request(tmp_path: Path) -> None:

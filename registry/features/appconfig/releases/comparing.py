@@ -22,7 +22,6 @@ from registry.features.appconfig.files.content import DEFAULT, SHARED
 from registry.features.appconfig.releases.proposals import Assignment, Change
 from registry.features.appconfig.rollouts.records import Variant
 from registry.features.appconfig.store.revisions import EMPTY, Revision, Scope, sources_of
-from registry.features.appconfig.store.rights import secret_key
 
 if TYPE_CHECKING:
     from registry.features.appconfig.documents.merging import Configuration, Setting
@@ -54,7 +53,6 @@ class Case(msgspec.Struct, frozen=True):
     new: Revisions
     objects: dict[str, bytes]  # their documents and schemas, compressed
     secrets: dict[str, str] = {}  # the values of new secrets, so that they are validated once
-    secret_prefixes: tuple[bytes, ...] = ()  # the setting `secrets.prefixes`
     variants: list[Variant] = []  # that its instances report
     withdrawn: dict[int, tuple[int, ...]] = {}  # fingerprints, by the number of their release
     #: In a rollback: what was served at the time to which it returns.
@@ -315,11 +313,6 @@ def _judge_files(found: Comparison, merger: _Merger, case: Case, scope: Scope) -
     if (count and not after) or (count >= _MANY_DELETED and 2 * count > len(before)):
         text = f"it would delete {count} of {len(before)} values of {where}"
         found.deletions.append(f"{text}: if that is intended, use -allow-deletes")
-    for name in sorted(after) if case.secret_prefixes else ():
-        if secret_key(scope, name).startswith(case.secret_prefixes):
-            found.errors.append(
-                f"{where}: {name} is under secrets.prefixes: use `release set -secret`"
-            )
 
 
 def without_contained(case: Case) -> Revision:

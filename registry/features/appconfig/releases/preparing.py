@@ -125,7 +125,7 @@ async def _commit(judged: Write, proceed: Proceed, write: Write) -> Any:
 
 def _keeper(server: ServerParts) -> SecretKeeper:
     if server.secrets is None:
-        raise InvalidInput("secret values need access control: set acl.enabled")
+        raise InvalidInput("secrets need access control: set acl.enabled")
     return server.secrets
 
 
@@ -444,9 +444,7 @@ class _Planner:
             return
         if len(value.encode()) > VALUE_BYTES_MAX:
             raise InvalidInput(f"the value of {where} has over {VALUE_BYTES_MAX >> 10} KiB")
-        secrets = self._server.secrets
-        needs_secret = (old and old.secret) or (secrets and secrets.has_secret_prefix(key))
-        if needs_secret and not wanted.is_secret:
+        if old and old.secret and not wanted.is_secret:
             raise InvalidInput(f"{where} is a secret: use -secret")
         if wanted.is_secret or old is None or old.value != value:
             overrides.pop(target, None)
@@ -523,8 +521,7 @@ class _Planner:
                 await asyncio.sleep(0)
 
     async def _compare(self, app: str, room_bytes: int) -> comparing.Comparison:
-        case, secrets = await self._read(self._rolling.case, app), self._server.secrets
-        case = replace(case, secret_prefixes=secrets.prefixes if secrets else ())
+        case = await self._read(self._rolling.case, app)
         try:
             found = await in_sandbox(self._team, comparing.compare, case, room_bytes, True)
         except OverLimit as error:

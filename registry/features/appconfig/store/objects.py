@@ -18,8 +18,7 @@ import msgspec
 from registry.features.appconfig.files.content import digest_of
 from registry.features.appconfig.store.revisions import EMPTY, Revision
 from registry.state.base import Transaction
-from registry.state.kv import SECRETS_INDEX, SECRETS_TOPIC
-from registry.state.secret_rows import SecretRows
+from registry.state.secret_rows import SECRETS_INDEX, SecretRows
 from registry.state.tables import Table
 from registry.storage.keys import decode_part
 from registry.storage.store import Reader
@@ -86,7 +85,7 @@ def retain(tx: Transaction, object_id: str, new: Mapping[str, Stored]) -> bool:
         return count > 0
     OBJECTS.put(tx, new[object_id], object_id)
     if object_id.startswith(SECRET):
-        tx.mark_changed(SECRETS_INDEX, SECRETS_TOPIC)
+        tx.mark_changed(SECRETS_INDEX)
     return all(retain(tx, part, new) for part in _parts(tx, object_id))
 
 

@@ -7,7 +7,7 @@ from typing import Final
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.store.objects import OBJECTS, SECRET
 from registry.state.acl.declarations import any_token
-from registry.state.kv import SecretsQuery, SecretValue
+from registry.state.secret_rows import SecretsQuery, SecretValue
 from registry.storage.store import Reader
 
 #: The secrets of one revision. A configuration has those of two.

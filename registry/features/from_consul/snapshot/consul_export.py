@@ -42,14 +42,6 @@ USUAL_VALUE_BYTES: Final = 512 << 10
 #: Consul's HTTP server redirects or rejects such paths.
 _ODD_KEY: Final = re.compile(r"^[/ ]| $|//|(^|/)\.\.?(/|$)|\ufffd")
 
-#: Without the filter, the import would overwrite newer values of the other keys.
-_SECRETS_REASON: Final = (
-    "Consul would show them to every reader, so their keys are missing there. To take them along, "
-    "stop the programs that use them, run "
-    "`(umask 077; registry kv export -secrets | jq 'map(select(.secret))' > secrets.json)` "
-    "before the switch, and `consul kv import @secrets.json` after it"
-)
-
 _CATALOG_INDEXES: Final = (
     *("nodes", "services", "checks", "service_last_extinction", "node_last_extinction"),
 )
@@ -85,11 +77,6 @@ def _keys(exporter: Exporter) -> None:
 
 def _key(exporter: Exporter, key: bytes, entry: kv.KvEntry) -> None:
     name = key.decode(errors="replace")
-    if isinstance(entry.value, kv.SecretValue):
-        exporter.skip("secret values", name, _SECRETS_REASON)
-        if entry.session:
-            exporter.skip("locks", name, "the key has a secret value")
-        return
     record = {
         "Key": key,
         "Value": entry.value or None,

@@ -16,7 +16,6 @@ from registry.features.kv.versions.queries import (
     FindVersion,
     GetVersioning,
     ListVersions,
-    OldEntry,
     Revision,
     VersionPage,
 )
@@ -24,7 +23,7 @@ from registry.features.kv.versions.recording import Purged, PurgeVersions, SetVe
 from registry.features.kv.versions.storage import PRESENT, Point, Versioning
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
-from registry.http.endpoints.kv import RAW_HEADERS, SECRET_ERRORS, UNDECRYPTABLE
+from registry.http.endpoints.kv import RAW_HEADERS
 from registry.http.errors import accepted
 from registry.http.operations import (
     BYTES,
@@ -49,7 +48,6 @@ from registry.http.reads import ask, read_response
 from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.objects import ApiObject
 from registry.http.targets import origin_of, with_origin, write
-from registry.state.kv import KvEntry, plain_value
 from registry.values.durations import DURATION, MILLISECOND, format_duration, parse_duration
 from registry.values.times import time_text
 
@@ -61,7 +59,7 @@ LIMIT: Final = 50
 class KeyVersionObject(ApiObject, frozen=True):
     """A write or a deletion. `Time` is null for a write from before the key had versions.
 
-    `Value` is null for a deletion, a secret and an erased value. `Author` needs acl read, except
+    `Value` is null for a deletion and an erased value. `Author` needs acl read, except
     for the token's own writes.
     """
 
@@ -69,7 +67,6 @@ class KeyVersionObject(ApiObject, frozen=True):
     index: int
     time: str | None
     deleted: bool
-    secret: bool
     erased: bool
     value: bytes | None
     flags: int
@@ -200,7 +197,7 @@ _START: Final = Parameter("start", "The key at which the page begins.")
 _LIMIT: Final = _number(
     "limit", f"Maximum number of items per page, {LIMIT} by default.", LIMIT_MAX
 )
-_RAW: Final = QueryFlag("raw", "Only the bytes of one value. A secret needs `read-secret`.")
+_RAW: Final = QueryFlag("raw", "Only the bytes of one value.")
 _DRY_RUN: Final = QueryFlag("dry-run", "Only show what would change.", is_strict=True)
 _CHUNKED: Final = QueryFlag(
     "chunked", "Allow several transactions, which are not atomic as a whole.", is_strict=True
@@ -211,7 +208,6 @@ _PARTIAL: Final = QueryFlag(
 _ONE_KEY: Final = ErrorResponse(400, "at and raw need one key: leave out recurse")
 _ABSENT: Final = ErrorResponse(404, 'key "…" did not exist then')
 _ERASED: Final = ErrorResponse(404, 'that value of "…" is erased')
-_HIDDEN: Final = ErrorResponse(403, 'Permission denied: that value of "…" needs read-secret')
 #: The refusals of the servers, such as of a point that the versions do not reach.
 _REFUSALS: Final = (ErrorResponse(400, "…"), ErrorResponse(404, "…"), ErrorResponse(409, "…"))
 _READ: Final = (_KEY, _RECURSE, DATACENTER, *CONSISTENCY, _NO_KEY, *_REFUSALS)
@@ -236,13 +232,12 @@ def _keys(request: ApiRequest) -> dict[str, Any]:
 
 def _version_object(found: Revision) -> KeyVersionObject:
     version = found.version
-    has_value = not (version.is_deletion or version.is_secret or found.is_erased)
+    has_value = not (version.is_deletion or found.is_erased)
     return KeyVersionObject.of(
         version,
         key=_text(found.key),
         time=_time(version.time_ms),
         deleted=version.is_deletion,
-        secret=version.is_secret,
         erased=found.is_erased,
         value=found.value if has_value else None,
         author=AuthorObject.of(version.author) if version.author else None,
@@ -253,7 +248,7 @@ def _version_object(found: Revision) -> KeyVersionObject:
     "/v1/history/",
     *_READ,
     *(_SINCE, _UNTIL, _START, _LIMIT, _AT, _RAW),
-    *(_ONE_KEY, _HIDDEN, UNDECRYPTABLE),
+    _ONE_KEY,
     indexed(KeyHistoryObject, "The versions"),
     SuccessResponse(KeyVersionObject, "With `at`"),
     SuccessResponse(BYTES, "With `raw`", media=(BYTES_MEDIA,)),
@@ -289,13 +284,9 @@ async def _one_version(request: ApiRequest, key: bytes, at: Point) -> ApiRespons
         raise _ABSENT.error(key)
     if not _RAW.of(request):
         return json_response(_version_object(found))
-    query = OldEntry(key=key, index=found.version.index, reveals=request.agent.config.acl.enabled)
-    entry: KvEntry | None = (await ask(request, query)).value
-    if entry is None:
+    if found.is_erased:
         raise _ERASED.error(key)
-    if not (value := plain_value(entry.value)) and found.version.is_secret:
-        raise _HIDDEN.error(key)
-    return ApiResponse(200, value, BYTES_MEDIA, list(RAW_HEADERS))
+    return ApiResponse(200, found.value, BYTES_MEDIA, list(RAW_HEADERS))
 
 
 @routes.delete("/v1/history/", _KEY, _RECURSE, DATACENTER, REASON, _NO_KEY, *_REFUSALS)
@@ -344,13 +335,12 @@ async def compare(request: ApiRequest) -> ReadResponse[KeyDifferencesObject]:
     "/v1/history-rollback/",
     *(_KEY, _RECURSE, DATACENTER, _TARGET, REASON, _DRY_RUN, _CHUNKED, _PARTIAL),
     *(_NO_KEY, rollback.LOST, rollback.TOO_MANY, rollback.OVERTAKEN, *_REFUSALS),
-    *(*SECRET_ERRORS, UNDECRYPTABLE),
 )
 async def roll_back(request: ApiRequest) -> KeyRollbackObject:
     """Restore the values and flags that a key, or the keys with a prefix, had at a point.
 
     Keys that did not exist then are deleted. It is one transaction of at most 1000 keys. It
-    needs write on the key or the tree, also for a dry run. A changed secret needs `read-secret`.
+    needs write on the key or the tree, also for a dry run.
     """
     keys, to = _keys(request), _TARGET.of(request) or PRESENT
     permissions = await request.agent.permissions()
@@ -361,7 +351,6 @@ async def roll_back(request: ApiRequest) -> KeyRollbackObject:
     outcome = await rollback.Rollback(
         **keys,
         request=request,
-        permissions=permissions,
         origin=replace(origin, is_dry_run=_DRY_RUN.of(request)),
         to=to,
         is_chunked=_CHUNKED.of(request),

@@ -1,7 +1,4 @@
-"""Reads of versions, filtered by the reader's permissions. None of them blocks.
-
-Only `OldEntry` returns a secret value. The server decrypts it like that of the key itself.
-"""
+"""Reads of versions, filtered by the reader's permissions. None of them blocks."""
 
 from __future__ import annotations
 
@@ -30,8 +27,6 @@ from registry.state.authors import shown_author
 from registry.state.backup.restore import APPLIED
 from registry.state.base import Query, Refused
 from registry.state.indexes import last_indexes
-from registry.state.kv import KvEntry, KvGet, SecretValue
-from registry.state.topics import Topic
 from registry.storage.keys import decode_u64
 from registry.storage.store import Reader
 from registry.values.quote import quote
@@ -46,7 +41,7 @@ PAGE_BYTES_MAX: Final = 896 << 10
 
 
 class Revision(msgspec.Struct, frozen=True):
-    """A version with its key and value. `value` is empty for a secret, and if it is erased."""
+    """A version with its key and value. `value` is empty if it is erased."""
 
     key: bytes
     version: Version
@@ -195,7 +190,7 @@ class FindVersion(_KeysQuery, tag="versions-find", frozen=True, kw_only=True):
 class CompareVersions(_KeysQuery, tag="versions-compare", frozen=True, kw_only=True):
     """The keys from `start` on whose value or flags differ at two points, in key order.
 
-    Secret and erased values differ unless they are the same version.
+    Erased values differ unless they are the same version.
     """
 
     before: Point
@@ -220,24 +215,6 @@ class CompareVersions(_KeysQuery, tag="versions-compare", frozen=True, kw_only=T
                 next_key = found.key
                 break
         return 0, DifferencePage(page.items, next_key, _last_index(reader))
-
-
-class OldEntry(KvGet, tag="versions-entry", frozen=True, kw_only=True):
-    """The value and flags of the version of `index`, as an entry; None if the value is gone."""
-
-    index: int
-
-    rpc_name = ""
-
-    def run(self, reader: Reader) -> tuple[int, KvEntry | None]:
-        history = Histories(reader).of(self.key)
-        version = history and history.version(self.index)
-        if not history or not version or (value := history.value(version)) is None:
-            return 0, None
-        return 0, KvEntry(version.index, 0, version.flags, 0, "", value)
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return ()
 
 
 class _Page(Generic[T]):
@@ -285,7 +262,7 @@ def _difference(
 def _is_same(old: Revision | Unknown | None, new: Revision | Unknown | None) -> bool:
     if not (isinstance(old, Revision) and isinstance(new, Revision)):
         return old is new
-    if any(each.is_erased or each.version.is_secret for each in (old, new)):
+    if old.is_erased or new.is_erased:
         return False
     return (old.value, old.version.flags) == (new.value, new.version.flags)
 
@@ -305,7 +282,5 @@ def _revision(permissions: Permissions, history: KeyHistory, index: int) -> Revi
         return UNKNOWN
     version = replace(version, author=shown_author(permissions, version.author))
     value = history.value(version)
-    if isinstance(value, SecretValue):
-        return Revision(history.key, version, b"", False, len(value.sealed))
     is_erased = value is None and not version.is_deletion
     return Revision(history.key, version, value or b"", is_erased, len(value or b""))

@@ -49,7 +49,7 @@ from registry.features.kv.versions.storage import (
 from registry.state.acl.declarations import needs, servers_only
 from registry.state.authors import author_of
 from registry.state.base import Command, Event, Listener, Refused, Transaction
-from registry.state.kv import ENTRIES, KvEntry, KvValue, SecretValue, decode_entry, get_entry
+from registry.state.kv import ENTRIES, KvEntry, decode_entry, get_entry
 from registry.state.tables import rows_under
 from registry.state.topics import feed_topic
 from registry.storage.keys import decode_u64, encode_u64
@@ -246,9 +246,8 @@ def _stamp(tx: Transaction) -> Version:
 
 
 def _written(entry: KvEntry, stamp: Version) -> Version:
-    is_secret = type(entry.value) is SecretValue
     return msgspec.structs.replace(
-        stamp, is_deletion=False, is_secret=is_secret, flags=entry.flags, session=entry.session
+        stamp, is_deletion=False, flags=entry.flags, session=entry.session
     )
 
 
@@ -348,7 +347,7 @@ class _Writer:
         )
 
     def _append(
-        self, tx: Transaction, key: bytes, head: Head | None, new: Version, value: KvValue | None
+        self, tx: Transaction, key: bytes, head: Head | None, new: Version, value: bytes | None
     ) -> Head:
         moment, status = Moment(new.index, new.time_ms or tx.now_ms), self.status
         if head is None:
@@ -360,16 +359,12 @@ class _Writer:
             queued = encode_u64(new.index) + key
             tx.put(QUEUE + queued, encode_u64(head.last_bytes))
             self._add_size(tx, queued, head.last_bytes)
-        if new.is_secret and head.has_plain:  # the earlier values were probably secret too
-            _erase(tx, key, head, until=new.index)
-            head.has_plain = False
         row, raw = version_row(key, new.index), encode(new)
         tx.put(VERSIONS + row, raw)
         head.last_bytes = 3 * len(row) + len(raw)
         if value is not None:
             tx.put(VALUES + row, raw := encode(value))
             head.last_bytes += len(raw)
-            head.has_plain |= not new.is_secret
         if head.is_deleted != new.is_deletion:
             tx.put(LIVE + key, None if new.is_deletion else b"")
         head.is_deleted = new.is_deletion

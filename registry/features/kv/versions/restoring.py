@@ -18,7 +18,7 @@ KEYS_MAX: Final = 1000
 class RestoreKeys(Txn, tag="versions-restore", frozen=True, kw_only=True):
     """A transaction of `cas` and `delete-cas`. Its outcome has only the errors.
 
-    As a `Txn`, it passes the guards, the validators and the encryption of secrets.
+    As a `Txn`, it passes the guards and the validators.
     """
 
     operations: Annotated[tuple[KvOperation, ...], Bound(max_length=KEYS_MAX)]

@@ -2,7 +2,7 @@
 
 So permissions and validators judge a rollback like any other write. Each operation names the write
 that it replaces (`cas`, `delete-cas`): a transaction changes the state that it was planned for, or
-nothing. An old secret is decrypted and written anew, which needs the permission `read-secret`.
+nothing.
 """
 
 from __future__ import annotations
@@ -13,13 +13,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from registry.acl.permissions import Permissions
 from registry.errors import RegistryError
 from registry.features.kv.versions.queries import (
     CompareVersions,
     Difference,
     DifferencePage,
-    OldEntry,
 )
 from registry.features.kv.versions.restoring import KEYS_MAX, RestoreKeys
 from registry.features.kv.versions.storage import Point
@@ -29,7 +27,6 @@ from registry.http.operations import ErrorResponse
 from registry.http.reads import ask
 from registry.runtime.shares import error_for_caller
 from registry.state.base import WOULD_SUCCEED, WriteOrigin
-from registry.state.kv import KvEntry, KvValue
 from registry.state.txn import KvOperation, TxnOutcome
 
 #: An outcome names at most so many changed keys, and as many that were left.
@@ -63,7 +60,6 @@ class Rollback:
     """One request to roll back a key or a prefix."""
 
     request: ApiRequest
-    permissions: Permissions
     origin: WriteOrigin
     key: bytes
     is_prefix: bool
@@ -130,14 +126,10 @@ class Rollback:
             return None
         if old.is_erased:
             return "its value at that point was erased"
-        name = difference.key.decode("utf-8", "surrogateescape")
-        may_read = self.permissions.would_allow("key", name, "read-secret")
-        if old.version.is_secret and not (may_read and self.request.agent.config.acl.enabled):
-            return "its value at that point is a secret, which needs read-secret"
         return None
 
     async def _write(self, differences: list[Difference]) -> None:
-        operations = tuple([await self._operation(each) for each in differences])
+        operations = tuple(map(self._operation, differences))
         result = await self.request.agent.write(
             RestoreKeys(operations=operations, origin=self.origin)
         )
@@ -146,18 +138,11 @@ class Rollback:
             if outcome.errors:
                 raise OVERTAKEN.error(outcome.errors[0].what)
 
-    async def _operation(self, difference: Difference) -> KvOperation:
+    def _operation(self, difference: Difference) -> KvOperation:
         key, old = difference.key, difference.before
         replaced = difference.after.version.index if difference.after else 0
         if old is None:
             return KvOperation(verb="delete-cas", key=key, index=replaced)
-        value: KvValue = old.value
-        if old.version.is_secret:
-            query = OldEntry(key=key, index=old.version.index, reveals=True)
-            entry: KvEntry | None = (await ask(self.request, query)).value
-            if entry is None:
-                raise OVERTAKEN.error("an old secret was erased")
-            value = entry.value
         return KvOperation(
-            verb="cas", key=key, value=value, flags=old.version.flags, index=replaced
+            verb="cas", key=key, value=old.value, flags=old.version.flags, index=replaced
         )

@@ -3,7 +3,7 @@
     versions-status  "all"       -> Status        the settings, and the progress of the work
     versions-heads   key         -> Head          the moments of the key's versions
     versions         key, index  -> Version
-    versions-values  key, index  -> KvValue       apart, so that erasing reads no value
+    versions-values  key, index  -> bytes         apart, so that erasing reads no value
     versions-live    key         -> nothing       the keys whose last version is no deletion
     versions-queue   index, key  -> size          replaced versions, by the index that replaced them
     versions-trees   index, n    -> TreeDeletion  deleted trees whose keys lack that version yet
@@ -20,19 +20,17 @@ A read never guesses. If the versions do not tell what a key held, the answer is
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import pairwise
 from os.path import commonprefix
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import msgspec
 
 from registry.state.authors import Author
 from registry.state.base import Transaction
-from registry.state.kv import KvValue, SecretValue, sealed_value
-from registry.state.secret_rows import SecretRows
 from registry.state.tables import PlainRows, Table, any_row, rows_under, u64_row
-from registry.storage.keys import STATE, decode_part, encode_part, encode_parts, encode_u64
+from registry.storage.keys import STATE, encode_part, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
 
 DAY_MS: Final = 24 * 3_600_000
@@ -81,7 +79,6 @@ class Version(msgspec.Struct, frozen=True, gc=False, array_like=True):
     author: Author | None = None
     reason: str = ""
     is_deletion: bool = False
-    is_secret: bool = False
     flags: int = 0
     session: str = ""
 
@@ -93,7 +90,6 @@ class Head(msgspec.Struct, array_like=True):
     first: Moment  # of the first version, which may be trimmed
     last_bytes: int = 0
     is_deleted: bool = False
-    has_plain: bool = False  # whether a version has a value that is not secret
     erased_until: int = 0  # the values of versions with a lower index are erased
 
 
@@ -187,7 +183,7 @@ TREES: Final = STATE + encode_parts("versions-trees")
 encode = msgspec.msgpack.Encoder().encode
 decode_head = msgspec.msgpack.Decoder(Head).decode
 _decode_version = msgspec.msgpack.Decoder(Version).decode
-_decode_value: Callable[[bytes], Any] = msgspec.msgpack.Decoder(KvValue).decode
+_decode_value = msgspec.msgpack.Decoder(bytes).decode
 _decode_tree = msgspec.msgpack.Decoder(TreeDeletion).decode
 
 
@@ -209,14 +205,6 @@ PLAIN_ROWS: Final = PlainRows(
         QUEUE: u64_row,
         TREES: lambda key, value: _decode_tree(value).version.index,
     }
-)
-SECRET_ROWS: Final = SecretRows(
-    "versions",
-    VALUES,
-    sealed=lambda raw: sealed_value(_decode_value(raw)),
-    key=lambda row, raw: decode_part(row[len(VALUES) : -8]),
-    reseal=lambda tx, row, raw, sealed: tx.put(row, encode(SecretValue(sealed=sealed))),
-    is_history=True,
 )
 
 
@@ -292,7 +280,7 @@ class KeyHistory:
         raw = self._reader.get(VERSIONS + version_row(self.key, index))
         return None if raw is None else _decode_version(raw)
 
-    def value(self, version: Version) -> KvValue | None:
+    def value(self, version: Version) -> bytes | None:
         """The value of a version; None for a deletion, and if it was erased."""
         raw = self._reader.get(VALUES + version_row(self.key, version.index))
         return None if raw is None else _decode_value(raw)

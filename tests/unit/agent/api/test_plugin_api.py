@@ -298,19 +298,6 @@ async def test_lists_have_only_what_is_declared() -> None:
         assert [each.name for each in await api.catalog.node_services("db1")] == ["db"]
 
 
-async def test_a_secret_needs_its_own_rule(tmp_path: Path) -> None:
-    plugin = ActingPlugin(Rule("key", "write"), Rule("secret", "read", "open"))
-    key_file = tmp_path / "key"
-    key_file.write_text("A" * 43 + "=")
-    key_file.chmod(0o600)
-    async with guarded_agent({"mine": plugin}, tokens={}, secrets={"key_file": str(key_file)}):
-        api = await plugin.api()
-        for key in ("closed", "open"):
-            await api.kv.put(key, b"plain", secret=True)
-        found = [(each.is_secret, each.value) for each in await api.kv.list("")]
-        assert found == [(True, b""), (True, b"plain")]
-
-
 class Settings(msgspec.Struct, frozen=True):
     prefix: str = "a/"
 

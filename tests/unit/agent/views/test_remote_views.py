@@ -7,7 +7,6 @@ import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from itertools import cycle
-from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -74,7 +73,7 @@ from registry.state.machine import SCHEMA, encode_query
 from registry.state.sessions import SessionList
 from registry.values.catalog import Service
 from registry.values.recorder import NullRecorder
-from support.access.guarded import ROOT, Guarded, guarded_agent, rules
+from support.access.guarded import Guarded, guarded_agent, rules
 from support.agents.servers import LocalServer, cluster_of
 from support.timing.waiting import until
 
@@ -424,11 +423,8 @@ async def test_a_first_read_is_not_older_than_the_position_of_the_agent() -> Non
 
 
 @pytest.fixture
-async def agent(tmp_path: Path) -> AsyncIterator[Guarded]:
-    key_file = tmp_path / "keys"
-    key_file.write_text("AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=\n")
-    key_file.chmod(0o600)
-    async with guarded_agent(secrets={"key_file": str(key_file), "prefixes": ["s"]}) as agent:
+async def agent() -> AsyncIterator[Guarded]:
+    async with guarded_agent() as agent:
         for key in "ab":
             await agent.ok(f"PUT kv/{key}", body=1)
         yield agent
@@ -602,18 +598,6 @@ async def test_the_steps_to_a_shared_result_have_no_hidden_rows(agent: Guarded) 
         await until(lambda: b"aa" in keys_of(view) and view.digest == of_narrow.digest)
         await slow.call(FOLLOW, encode(FollowCall(True, [], [follow])))
         assert b"hidden" not in encode(await next_updates(slow))
-
-
-async def test_a_secret_is_never_cached(agent: Guarded) -> None:
-    query = KvList(prefix=b"", reveals=True)
-    async with views_of(agent) as views:
-        view = await followed(views, query, ROOT)
-        await agent.ok("PUT kv/s", body=42)
-        await until(lambda: view.is_dropped)
-        assert keys_of(view) == [b"a", b"b"]
-        once = await views.open(KvGet(key=b"s", reveals=True), ROOT)
-        assert once.result.value.value.plain == b"42"
-        assert not views.table
 
 
 async def test_a_view_ends_when_its_token_expires(agent: Guarded) -> None:

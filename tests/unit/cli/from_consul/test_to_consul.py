@@ -71,17 +71,17 @@ def test_our_clients_must_go_back_first() -> None:
     ("lines", "is_explained"),
     [
         (
-            ["key a is missing", "token t differs in Policies", "check n/serfHealth is missing"],
+            ["query a is missing", "token t differs in Policies", "check n/serfHealth is missing"],
             True,
         ),
-        (["key a is missing", "key b is missing"], False),
-        (["key a differs in Value"], False),
+        (["query a is missing", "query b is missing"], False),
+        (["query a differs in Name"], False),
         (["token t is missing"], False),
     ],
 )
 def test_only_announced_differences_pass(lines: list[str], is_explained: bool) -> None:
     report = ConsulReport(
-        skipped=[Finding("secret values", "", 1)], warnings=[Finding("tokens", "", 1)]
+        skipped=[Finding("prepared queries", "", 1)], warnings=[Finding("tokens", "", 1)]
     )
     assert unexplained(lines, lambda: report) == ([] if is_explained else lines)
 

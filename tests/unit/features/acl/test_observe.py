@@ -14,6 +14,7 @@ import pytest
 from registry.agent.process.banner import start_banner
 from registry.testing.process import AgentProcess, wait_until
 from support.access.guarded import ACL, AS_ROOT, ROOT, Guarded, Issued, guarded_agent
+from support.access.secrets import with_secrets
 
 OBSERVE = {"mode": "observe"}
 
@@ -60,7 +61,6 @@ CLOSED: list[tuple[str, Any]] = [
     ("GET /v1/acl/tokens", None),
     ("PUT /v1/acl/token", {}),
     ("GET /v1/acl/suggest/00000000-0000-0000-0000-000000000002", None),
-    ("GET /v1/kv/password?raw", None),
     ("GET /v1/snapshot", None),
     ("GET /v1/operator/keyring", None),
     ("PUT /v1/agent/token/replication", {"Token": ""}),
@@ -79,8 +79,8 @@ async def test_observe_mode_opens_no_secret_and_runs_no_program(tmp_path: Path) 
     async with guarded_agent(
         acl=ACL | OBSERVE, enable_script_checks=True, secrets=secrets
     ) as agent:
-        await agent.http.put("/v1/kv/password?secret", content="hunter2", headers=AS_ROOT)
-        assert (await agent.http.get("/v1/kv/?recurse")).json()[0]["Value"] is None
+        await agent.ok("PUT release/apply", body=with_secrets("web", password="hunter2"))
+        assert "lacks read-secret" in (await agent.http.get("/v1/appconfig/web")).text
         for request, body in CLOSED:
             for headers in ({}, AS_ROOT):
                 answer = await agent.http.request(*request.split(), json=body, headers=headers)

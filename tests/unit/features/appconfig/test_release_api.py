@@ -19,8 +19,7 @@ from support.leaks.cluster import new_key, write_keys
 @pytest.fixture
 async def agent(tmp_path: Path) -> AsyncIterator[Guarded]:
     key_file = write_keys(tmp_path / "keys", new_key())
-    secrets = {"prefixes": ["config/web/default/keys/"], "key_file": key_file}
-    async with guarded_agent(secrets=secrets) as started:
+    async with guarded_agent(secrets={"key_file": key_file}) as started:
         yield started
 
 
@@ -105,8 +104,6 @@ async def test_a_refused_release_writes_nothing(agent: Guarded) -> None:
         (own, {"Rollback": 9}, 404, "release 9 is not stored"),
         (ROOT, with_files(body(web={"a": "${b}"}), REFERENCES), 400, "which does not exist"),
         (ROOT, with_files(body(web={"a": "x"}), schema), 400, "does not match"),
-        (ROOT, body(web={"a": 1, "keys": {"tls": "k"}}), 400, "secrets.prefixes"),
-        (ROOT, setting("keys.tls", "k"), 400, "use -secret"),
         (ROOT, setting("a", "{", Type="json"), 400, "not JSON"),
         (ROOT, setting("a", "2", app="wbe"), 404, "no configuration for wbe"),
         (ROOT, {"Unset": [{"Application": "web", "Name": "a"}]}, 404, "no override"),

@@ -114,17 +114,13 @@ async def test_the_report_depends_on_the_version() -> None:
 
 
 def test_what_is_left_out_is_named(tx: Transaction) -> None:
-    kv.add_entry(tx, b"secret", kv.KvEntry(1, 1, 0, 1, "s", kv.SecretValue(sealed=b"x")))
     kv.add_entry(tx, b"\xff", kv.KvEntry(1, 1, 0, 0, "", b"v"))
     kv.delay_lock(tx, b"delayed", 1 << 60)
     kv.delay_lock(tx, b"no longer", 1)
     tx.put(STATE + encode_parts("of-a-newer-leader", "row"), b"")
     keys, report = written(tx, 2)
     assert [each[b"Key"] for each in keys] == [b"\xff"]
-    assert "kv export -secrets" in str(report.skipped)
     assert {each.kind: each.names for each in report.skipped + report.warnings} == {
-        "secret values": ["secret"],
-        "locks": ["secret"],
         "lock delays": ["delayed"],
         "unknown rows": [],
         "keys": ["\ufffd"],

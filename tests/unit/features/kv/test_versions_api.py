@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import AsyncIterator, Sequence
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,7 +18,6 @@ from registry.hooks import KvValidator, KvWrite, WriteRefused, hookimpl
 from registry.state.txn import KvOperation
 from support.access.guarded import Guarded, guarded_agent
 from support.agents.state import newest_replica
-from support.leaks.cluster import new_key, write_keys
 
 FILTERED = "X-Consul-Results-Filtered-By-ACLs"
 
@@ -38,9 +36,8 @@ class Frozen:
 
 
 @pytest.fixture
-async def agent(tmp_path: Path) -> AsyncIterator[Guarded]:
-    secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
-    async with guarded_agent({"frozen": Frozen()}, tokens={}, secrets=secrets) as running:
+async def agent() -> AsyncIterator[Guarded]:
+    async with guarded_agent({"frozen": Frozen()}, tokens={}) as running:
         await running.until("/v1/operator/versioning")
         yield running
 
@@ -82,38 +79,17 @@ async def test_versions_are_filtered_by_rights(agent: Guarded) -> None:
     assert (other["Reason"], other["Value"]) == ("first", b64encode(b"1").decode())
 
 
-async def test_old_secrets_stay_secret_and_can_be_purged(agent: Guarded) -> None:
-    plain = await put(agent, "s/password", 1111)
-    await put(agent, "s/password?secret", 2222)
-    before = await put(agent, "s/port", 80)
-    await put(agent, "s/port", 81)
-    writer = await agent.token(key="config/:write")
+async def test_a_purge_erases_old_values(agent: Guarded) -> None:
+    before = await put(agent, "s/password", 1111)
+    await put(agent, "s/password", 2222)
+    old = f"GET /v1/history/config/s/password?raw&at={before}"
+    assert await agent.ok(old) == 1111
+
+    assert await agent.ok("DELETE /v1/history/config/s/password") == {"Versions": 1}
+    assert await agent.status(old) == 404
     back = f"PUT /v1/history-rollback/config/s/?recurse&to={before}"
-    assert (await agent.send(back, writer)).json()["Count"] == 1  # the secret has not changed
-
-    await put(agent, "s/password?secret", 3333)
-    await put(agent, "s/port", 82)
-    listed = (await agent.ok("GET /v1/history/config/s/password"))["Versions"]
-    shown = [(each["Value"], each["Secret"], each["Erased"]) for each in listed]
-    assert shown == [(None, True, False), (None, True, False), (None, False, True)]
-    old = "GET /v1/history/config/s/password?raw&at={}"
-    assert await agent.ok(old.format(before)) == 2222
-    assert await agent.status(old.format(before), writer) == 403
-    assert await agent.status(old.format(plain)) == 404
-
-    refused = await agent.send(back, writer)
-    assert (refused.status_code, "read-secret" in refused.text) == (409, True)
-    assert await raw(agent, "s/port") == "82"
-    left = (await agent.send(f"{back}&partial", writer)).json()["Left"]
-    assert [each["Key"] for each in left] == ["config/s/password"]
-    assert [await raw(agent, key) for key in ("s/port", "s/password")] == ["80", "3333"]
-    await agent.ok(back)
-    assert await raw(agent, "s/password") == "2222"
-    assert (await agent.ok("GET /v1/kv/config/s/password"))[0]["Secret"]
-
-    assert await agent.ok("DELETE /v1/history/config/s/password") == {"Versions": 2}
-    assert await agent.status(old.format(before)) == 404
     assert "was erased" in (await agent.send(back)).text
+    assert await raw(agent, "s/password") == "2222"
 
 
 async def test_the_leader_finishes_large_work_and_a_large_rollback_needs_chunks(
@@ -139,7 +115,7 @@ async def test_the_leader_finishes_large_work_and_a_large_rollback_needs_chunks(
 
 
 async def test_a_rollback_of_more_keys_than_a_transaction_has_is_atomic(agent: Guarded) -> None:
-    await put(agent, "web/default/z?secret", 1)
+    await put(agent, "web/default/z", 1)
     for part in range(3):
         keys = (f"config/web/default/k{part}/{at}" for at in range(PIECE))
         await agent.ok("PUT /v1/txn", body=[{"KV": {"Verb": "set", "Key": key}} for key in keys])
@@ -150,7 +126,7 @@ async def test_a_rollback_of_more_keys_than_a_transaction_has_is_atomic(agent: G
     await agent.ok(back)
     entries = await agent.ok("GET /v1/kv/config/?recurse")
     assert {it["Key"]: it["Value"] for it in entries} == before
-    assert (len({each["ModifyIndex"] for each in entries}), entries[-1]["Secret"]) == (1, True)
+    assert len({each["ModifyIndex"] for each in entries}) == 1
 
 
 @pytest.mark.parametrize("steps", [{}, {b"own": "cas", b"other": "cas"}, {b"own": "delete-tree"}])

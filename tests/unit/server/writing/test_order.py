@@ -22,7 +22,7 @@ import pytest
 
 import registry
 from registry.errors import PermissionDenied
-from registry.hooks import KeyService, KvValidator, KvWrite, WriteRefused, hookimpl
+from registry.hooks import KvValidator, KvWrite, WriteRefused, hookimpl
 from registry.http.endpoints.kv import put
 from registry.plugin_api import Rule
 from registry.raft.shell.driver import RaftDriver
@@ -32,7 +32,7 @@ from support.plugins.acting_plugin import ActingPlugin
 from support.timing.waiting import until
 
 TEXT = os.urandom(12).hex()
-VAULT = "config/web/default/vault/"
+FOLDER = "config/web/default/"
 
 
 class Witness:
@@ -40,7 +40,6 @@ class Witness:
 
     def __init__(self) -> None:
         self.seen: list[Sequence[KvWrite]] = []
-        self.wrapped = 0
         self.may_answer = Event()
 
     def validate(self, writes: Sequence[KvWrite]) -> None:
@@ -54,14 +53,6 @@ class Witness:
     @hookimpl
     def registry_kv_validators(self) -> list[KvValidator]:
         return [KvValidator(name="witness", validate=self.validate, on_failure="refuse")]
-
-    @hookimpl
-    def registry_key_services(self) -> list[KeyService]:
-        def wrap(key: bytes, key_file: str) -> bytes:
-            self.wrapped += 1
-            return key[::-1]
-
-        return [KeyService(name="witness", wrap=wrap, unwrap=lambda key, _: key[::-1])]
 
 
 @pytest.fixture
@@ -86,8 +77,7 @@ def log(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
 
 @pytest.fixture
 async def agent(witness: Witness, log: list[bytes]) -> AsyncIterator[Guarded]:
-    secrets = {"key_service": "witness", "prefixes": [VAULT]}
-    async with guarded_agent({"witness": witness}, secrets=secrets) as started:
+    async with guarded_agent({"witness": witness}) as started:
         yield started
 
 
@@ -96,14 +86,14 @@ def operation(key: str, value: str) -> dict[str, Any]:
 
 
 async def test_no_plugin_sees_a_denied_write(agent: Guarded, witness: Witness) -> None:
-    key, session = VAULT + "a", (await agent.ok("PUT session/create"))["ID"]
+    key, session = FOLDER + "a", (await agent.ok("PUT session/create"))["ID"]
     await agent.ok("PUT kv/config/web/default/b", body="first")
     first = (await agent.ok("GET kv/config/web/default/b"))[0]["ModifyIndex"]
     await agent.ok("PUT kv/config/web/default/b", body="second")
     token = await agent.token(key=":read open/:write")
     witness.seen.clear()
     for line, body in (
-        *((f"PUT kv/{key}{form}", TEXT) for form in ("", "?secret", "?cas=0", "?dry-run")),
+        *((f"PUT kv/{key}{form}", TEXT) for form in ("", "?cas=0", "?dry-run")),
         *((f"PUT kv/{key}?{verb}={session}", TEXT) for verb in ("acquire", "release")),
         *((f"DELETE kv/{key}{form}", None) for form in ("", "?cas=1", "?recurse")),
         ("PUT txn", [operation("open/a", TEXT), operation(key, TEXT)]),
@@ -113,88 +103,21 @@ async def test_no_plugin_sees_a_denied_write(agent: Guarded, witness: Witness) -
     ):
         answer = await agent.send(line, token, body)
         assert "Permission denied" in answer.text, line
-    assert (witness.seen, witness.wrapped) == ([], 0)
+    assert not witness.seen
 
 
-async def test_no_validator_sees_a_write_that_a_later_step_denies(
-    agent: Guarded, witness: Witness
-) -> None:
-    await agent.ok("PUT kv/open/secret?secret", body=TEXT)
-    session = (await agent.ok("PUT session/create"))["ID"]
-    token = await agent.token(key="open/:write")
-    witness.seen.clear()
-    for line, body in (
-        *((f"PUT kv/open/secret{form}", "a") for form in ("", "?dry-run", f"?acquire={session}")),
-        ("PUT txn", [operation("open/secret", "a")]),
-    ):
-        answer = await agent.send(line, token, body)
-        assert (answer.status_code, witness.seen) == (403, []), (line, body)
-
-
-async def test_without_access_control_a_value_for_a_secret_goes_nowhere(
-    agent: Guarded, witness: Witness, log: list[bytes]
-) -> None:
-    await agent.ok("PUT kv/a?secret", body="first")
-    index = (await agent.ok("GET kv/a"))[0]["ModifyIndex"]
-    snapshot = (await agent.send("GET snapshot")).content
-    async with guarded_agent({"witness": witness}, acl={"enabled": False}) as unchecked:
-        assert (
-            await unchecked.http.put("/v1/snapshot?allow-missing-keys", content=snapshot)
-        ).is_success
-        session = (await unchecked.ok("PUT session/create", body={"Checks": []}))["ID"]
-        witness.seen.clear()
-        for form in ("", "?dry-run", f"?cas={index}", f"?acquire={session}", f"?release={session}"):
-            answer = await unchecked.send(f"PUT kv/a{form}", body=TEXT + "refused")
-            assert (answer.status_code, "holds a secret" in answer.text) == (409, True), form
-        answer = await unchecked.send("PUT txn", body=[operation("b", "b"), operation("a", TEXT)])
-        assert (answer.status_code, answer.json()["Errors"][0]["OpIndex"]) == (409, 1)
-        assert not witness.seen
-        assert not [entry for entry in log if TEXT.encode() in entry]
-        assert await unchecked.ok(f"PUT kv/a?acquire={session}")  # it keeps the secret
-        delete = {"KV": {"Verb": "delete", "Key": "a"}}
-        await unchecked.ok("PUT txn", body=[delete, operation("a", "plain")])
-
-
-async def test_no_secret_reaches_the_log(
-    agent: Guarded, witness: Witness, log: list[bytes]
-) -> None:
-    key, session = VAULT + "a", (await agent.ok("PUT session/create"))["ID"]
-    await agent.ok(f"PUT kv/{key}?cas=0", body=TEXT)
-    first = (await agent.ok(f"GET kv/{key}"))[0]["ModifyIndex"]
-    for line, body in (
-        *((f"PUT kv/{key}{form}", TEXT + form) for form in ("", "?dry-run")),
-        *((f"PUT kv/{key}?{verb}={session}", TEXT + verb) for verb in ("acquire", "release")),
-        ("PUT kv/elsewhere?secret", TEXT),
-        ("PUT kv/elsewhere", TEXT),
-        ("PUT txn", [operation(key, TEXT), operation("elsewhere", TEXT)]),
-        ("PUT txn?dry-run", [operation(key, TEXT)]),
-        (f"PUT history-rollback/{key}?to={first}&dry-run", None),
-        (f"PUT history-rollback/{key}?to={first}", None),
-    ):
-        witness.seen.clear()
-        assert (await agent.send(line, body=body)).is_success, line
-        (writes,) = witness.seen
-        assert all(each.secret and TEXT.encode() in (each.value or b"") for each in writes), line
-    assert (await agent.send(f"GET kv/{key}?raw")).json() == TEXT
-    assert not [entry for entry in log if TEXT.encode() in entry]
-
-
-async def test_the_writes_of_a_plugin_take_the_same_steps(
-    witness: Witness, log: list[bytes]
-) -> None:
-    acting = ActingPlugin(Rule("key", "write", prefix=VAULT))
-    secrets = {"key_service": "witness", "prefixes": [VAULT]}
-    async with guarded_agent({"witness": witness, "acting": acting}, secrets=secrets):
+async def test_the_writes_of_a_plugin_take_the_same_steps(witness: Witness) -> None:
+    acting = ActingPlugin(Rule("key", "write", prefix=FOLDER))
+    async with guarded_agent({"witness": witness, "acting": acting}):
         api = await acting.api()
         with pytest.raises(PermissionDenied):
             await api.kv.put("elsewhere", TEXT.encode())
-        assert await api.kv.put(VAULT + "a", TEXT.encode())
-    assert [(each.key, each.secret) for (each,) in witness.seen] == [(VAULT + "a", True)]
-    assert not [entry for entry in log if TEXT.encode() in entry]
+        assert await api.kv.put(FOLDER + "a", TEXT.encode())
+    assert [each.key for (each,) in witness.seen] == [FOLDER + "a"]
 
 
 @pytest.mark.parametrize(("overtaken", "status"), [(2, 200), (3, 409)])
-async def test_an_overtaken_write_is_encrypted_in_each_attempt_and_validated_once(
+async def test_an_overtaken_write_is_validated_once(
     agent: Guarded,
     witness: Witness,
     log: list[bytes],
@@ -210,13 +133,12 @@ async def test_an_overtaken_write_is_encrypted_in_each_attempt_and_validated_onc
 
     monkeypatch.setattr(Rechecked, "apply", overtake)
     service = {"Service": {"Verb": "set", "Node": "node", "Service": {"Service": "raced"}}}
-    answer = await agent.send("PUT txn", body=[operation(VAULT + "a", TEXT), service])
+    answer = await agent.send("PUT txn", body=[operation(FOLDER + "a", TEXT), service])
     assert answer.status_code == status
     attempts = [entry for entry in log if b"service:raced" in entry]
     assert (len(attempts), len(witness.seen)) == (3, 1)
-    assert not [entry for entry in attempts if TEXT.encode() in entry]
     if answer.is_success:
-        assert (await agent.send(f"GET kv/{VAULT}a?raw")).text == TEXT
+        assert (await agent.send(f"GET kv/{FOLDER}a?raw")).text == TEXT
 
 
 async def test_the_first_check_that_fails_answers(agent: Guarded) -> None:

@@ -26,9 +26,9 @@ OPERATIONS = (
 )
 
 
-def kv_writes(command: Command, secret_keys: Sequence[bytes] = ()) -> Sequence[KvWrite]:
+def kv_writes(command: Command) -> Sequence[KvWrite]:
     writes = command.key_writes() if isinstance(command, KeyCommand) else ()
-    return public_writes(writes, command.origin, secret_keys)
+    return public_writes(writes, command.origin)
 
 
 @pytest.mark.parametrize(
@@ -129,16 +129,6 @@ async def test_a_validator_sees_a_whole_transaction_at_once(plugins: Plugins) ->
     mine = KvOperation(verb="set", key=b"app/a", value=b"1")
     assert await refusal_of(plugins, Txn(operations=(*OPERATIONS, mine))) is None
     assert guardian.seen == ["a b app/a"]
-
-
-@pytest.mark.parametrize("broken", [False, True])
-async def test_any_secret_of_a_transaction_hides_the_text(plugins: Plugins, broken: bool) -> None:
-    plugins.add("mine", Guardian(on_failure="refuse", broken=broken))
-    command = Txn(operations=(KvOperation(verb="set", key=b"app/a"), *OPERATIONS))
-    refused = await plugin_refusal(plugins.kv_validators(), kv_writes(command, [b"a"]))
-    assert refused is not None
-    assert refused.reason == "the validator mine refuses this transaction, which has a secret"
-    assert "no schema" not in str(plugins.report())
 
 
 async def test_one_refused_write_refuses_the_transaction(plugins: Plugins) -> None:

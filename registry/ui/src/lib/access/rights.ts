@@ -39,6 +39,3 @@ export function readable(resource: string): "all" | "some" | "none" {
   return allowed.includes(true) ? "some" : "none";
 }
 
-/** Whether responses may contain secret values. True also if the rules are unknown. */
-export const mayReadSecrets = (): boolean =>
-  agent.accessControl !== "off" && (ownRights()?.Rules.some((rule) => rule.Resource === "secret" && rule.Access === "read") ?? true);

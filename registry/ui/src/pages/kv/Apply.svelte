@@ -13,7 +13,7 @@
     reason?: string;
     /** The button's text. */
     action: string;
-    /** If false, starts at once unless a key would be overwritten or skipped. */
+    /** If false, starts at once unless a key would be overwritten. */
     needsConfirmation?: boolean;
     /** Called at the end if everything was done. */
     finished?: () => void;
@@ -35,9 +35,6 @@
       failed: "Could not continue",
       refused: "These keys were skipped because someone else changed them",
       kept: "These originals are still there, because someone changed them or holds their lock",
-      skipped: "Skipped",
-      secrets: "{n} {n|secret is|secrets are} skipped",
-      secretsAbout: "A secret is not copied or moved without its value, and an existing secret is not overwritten.",
     },
     {
       new: "新增",
@@ -54,13 +51,10 @@
       failed: "无法继续",
       refused: "其他人在此期间写入了这些键，因此保持原样",
       kept: "这些原键仍然存在，因为它们在此期间被更改或被锁定",
-      skipped: "跳过",
-      secrets: "将跳过 {n} 个机密",
-      secretsAbout: "无法获得值的机密不会被复制或移动，已有的机密也不会被覆盖。",
     },
   );
 
-  const KINDS: readonly Kind[] = ["changed", "skipped", "new", "same"];
+  const KINDS: readonly Kind[] = ["changed", "new", "same"];
   const SHOWN_MAX = 100;
 
   let overwrites = $state(false);
@@ -68,7 +62,6 @@
 
   const groups = $derived(KINDS.map((kind) => ({ kind, list: changes.filter((each) => kindOf(each) === kind) })));
   const overwritten = $derived(groups[0]!.list.length);
-  const skipped = $derived(groups[1]!.list.length);
   const shown = $derived(groups.flatMap(({ kind, list }) => list.map(({ key }) => ({ kind, key }))));
 
   const chosen = $derived(changes.filter((each) => overwrites || kindOf(each) !== "changed"));
@@ -89,12 +82,11 @@
     if (current.isFinished && !current.refused.length && !current.kept.length) finished?.();
   }
 
-  if (untrack(() => !needsConfirmation && !overwritten && !skipped && !denial)) void run();
+  if (untrack(() => !needsConfirmation && !overwritten && !denial)) void run();
   onDestroy(() => job?.stop());
 </script>
 
 <div class="stack">
-  {#if skipped}<Notice kind="warn" icon="sessions" title={t("secrets", { n: skipped })}>{t("secretsAbout")}</Notice>{/if}
   {#if !job}
     <p class="row">
       {#each groups as { kind, list } (kind)}{#if list.length}<span class={["badge", kind]}>{t(kind)} {list.length}</span>{/if}{/each}
@@ -107,7 +99,7 @@
       <label class="row"><input type="checkbox" bind:checked={overwrites} />{t("overwrite", { n: overwritten })}</label>
     {/if}
     {#if denial}<Notice kind="warn" icon="shield" title={denial} />{/if}
-    <button class="button main" disabled={changes.length === skipped} {@attach guard(denial)} onclick={run}>{action}</button>
+    <button class="button main" disabled={!changes.length} {@attach guard(denial)} onclick={run}>{action}</button>
   {:else}
     {#if job.total}
       <div class="row">
@@ -118,7 +110,7 @@
       </div>
     {/if}
     {#if job.failure}<Notice kind="bad" title={t("failed")}>{job.failure}</Notice>
-    {:else if !job.isRunning}<p role="status">{t(!job.isFinished ? "stopped" : job.total || skipped ? "finished" : "nothing")}</p>{/if}
+    {:else if !job.isRunning}<p role="status">{t(!job.isFinished ? "stopped" : job.total ? "finished" : "nothing")}</p>{/if}
     {#each [{ title: t("refused"), keys: job.refused }, { title: t("kept"), keys: job.kept }] as { title, keys } (title)}
       {#if keys.length}<Notice kind="warn" {title}>{#each keys as key (key)}<code>{key}</code>{/each}</Notice>{/if}
     {/each}

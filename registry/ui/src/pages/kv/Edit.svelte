@@ -2,7 +2,6 @@
   import { onDestroy, untrack } from "svelte";
   import { explainDenial, guard, writeDenial } from "../../lib/access/guard";
   import { offer } from "../../lib/actions.svelte";
-  import { agent } from "../../lib/agent.svelte";
   import { router } from "../../lib/router.svelte";
   import { words } from "../../lib/words";
   import Icon from "../../parts/Icon.svelte";
@@ -17,9 +16,8 @@
   import Review from "./Review.svelte";
   import type { Entry } from "./store";
   import { bytesOf, FORMATS, formatOf, textOf, type Format } from "../../lib/value";
-  import { t } from "./words";
 
-  /** Edits a text value. Unsaved changes are kept as a draft, except for secrets. */
+  /** Edits a text value. Unsaved changes are kept as a draft. */
   const { name, entry, reload }: { name: string; entry: Entry | null; reload: () => Promise<void> } = $props();
 
   const own = words(
@@ -39,8 +37,6 @@
       full: "The browser has no room for the draft: save before you leave this page.",
       line: "Line {line}: {message}",
       keys: "Ctrl S reviews the change. Escape, then Tab leaves the editor.",
-      reveal: "Start from the saved value",
-      replaces: "The saved secret is not shown. Your text replaces it, and no draft is kept.",
     },
     {
       new: "新建键",
@@ -58,8 +54,6 @@
       full: "浏览器没有空间保存草稿，请在离开此页面前保存。",
       line: "第 {line} 行：{message}",
       keys: "Ctrl S 检查更改。按 Escape 再按 Tab 离开编辑器。",
-      reveal: "载入已保存的值",
-      replaces: "已保存的机密不会显示。您输入的文本将替换它，且不保留草稿。",
     },
   );
 
@@ -67,42 +61,33 @@
 
   const present = untrack(() => entry);
   const savedText = textOf(bytesOf(present?.Value ?? null)) ?? "";
-  const firstText = present?.Secret ? "" : savedText;
   const presentFlags = String(present?.Flags ?? 0);
   const place = untrack(() => new KeyDraft(name));
   const draft = place.read();
   const base = draft?.base ?? present?.ModifyIndex ?? 0;
 
-  let text = $state(draft?.text ?? firstText);
+  let text = $state(draft?.text ?? savedText);
   let flags = $state(draft?.flags ?? presentFlags);
   let format = $state<Format>(untrack(() => formatOf(name, text)));
   let problem = $state.raw<LineProblem>(null);
   let isReviewed = $state(false);
   let isFull = $state(false);
-  let isRevealed = $state(false);
-  let wantsSecret = $state(present?.Secret ?? false);
   let isDone = false;
   let code = $state<Code>();
 
-  // Another user may make the key a secret while it is being edited.
-  $effect(() => {
-    if (entry?.Secret) wantsSecret = true;
-  });
-
-  const differs = (): boolean =>
-    text !== (isRevealed ? savedText : firstText) || flags !== presentFlags || wantsSecret !== !!present?.Secret;
+  const differs = (): boolean => text !== savedText || flags !== presentFlags;
   const isChanged = $derived(differs());
   const isBehind = $derived((entry?.ModifyIndex ?? 0) !== base);
 
   function keep(): void {
     if (isDone) return;
     // This also runs during unmounting, when derived values are no longer updated.
-    if (differs() && !wantsSecret) isFull = !place.keep({ text, flags, base, time: Date.now() });
+    if (differs()) isFull = !place.keep({ text, flags, base, time: Date.now() });
     else place.drop();
   }
 
   $effect(() => {
-    void [text, flags, wantsSecret];
+    void [text, flags];
     const timer = setTimeout(keep, DRAFT_PAUSE_MS);
     return () => clearTimeout(timer);
   });
@@ -116,11 +101,6 @@
     isDone = true;
     place.drop();
     leave();
-  }
-
-  function reveal(): void {
-    isRevealed = true;
-    text = savedText;
   }
 
   function tidy(): void {
@@ -159,11 +139,6 @@
 {#if isBehind}
   <Notice kind="warn" title={own(entry ? "changed" : "gone")}>{own("changedAbout")}</Notice>
 {/if}
-{#if present?.Secret && !isRevealed}
-  <Notice kind="warn" icon="sessions" title={own("replaces")}>
-    {#if savedText && !text}<button class="button" onclick={reveal}>{own("reveal")}</button>{/if}
-  </Notice>
-{/if}
 {#if denial}<Notice kind="warn" icon="shield" title={denial} />{/if}
 {#if isFull}<Notice kind="warn" title={own("full")} />{/if}
 <section class="card">
@@ -173,9 +148,6 @@
     </select>
     {#if format === "json"}<button class="button" disabled={!!problem || !text.trim()} onclick={tidy}>{own("tidy")}</button>{/if}
     <label class="faint">{own("flags")} <input inputmode="numeric" pattern="\d+" bind:value={flags} /></label>
-    {#if agent.accessControl !== "off"}
-      <label class="choice"><input type="checkbox" disabled={entry?.Secret} bind:checked={wantsSecret} />{t("secret")}</label>
-    {/if}
     <span class="row push">
       {#if isChanged}<button class="button bare" onclick={finish}>{own("discard")}</button>
       {:else}<button class="button bare" onclick={leave}>{own("back")}</button>{/if}
@@ -191,7 +163,7 @@
 </section>
 
 {#if isReviewed}
-  <Review {name} {entry} {base} {flags} {format} {problem} {reload} secret={wantsSecret} {isRevealed} bind:text close={() => (isReviewed = false)} {finish} />
+  <Review {name} {entry} {base} {flags} {format} {problem} {reload} bind:text close={() => (isReviewed = false)} {finish} />
 {/if}
 
 <style>

@@ -70,7 +70,7 @@
   {#if entry.CreateIndex !== entry.ModifyIndex && changedAt(entry.CreateIndex)}
     <div><dt>{t("created")}</dt><dd title={t("index", { index: entry.CreateIndex })}><Ago index={entry.CreateIndex} /></dd></div>
   {/if}
-  {#if !entry.Secret}<div><dt>{t("size")}</dt><dd>{bytes(size)}</dd></div>{/if}
+  <div><dt>{t("size")}</dt><dd>{bytes(size)}</dd></div>
   {#if entry.Flags}<div><dt>{t("flags")}</dt><dd>{entry.Flags}</dd></div>{/if}
   {#if entry.Session}
     <div>

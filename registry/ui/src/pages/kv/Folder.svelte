@@ -4,7 +4,7 @@
   import { offer, type Action } from "../../lib/actions.svelte";
   import { router } from "../../lib/router.svelte";
   import { bytes } from "../../lib/shown";
-  import { attempt, say } from "../../lib/toasts.svelte";
+  import { attempt } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
   import Ago from "../../parts/Ago.svelte";
   import Favourite from "../../parts/Favourite.svelte";
@@ -43,7 +43,6 @@
       goneAbout: "It has no keys. They may have been deleted or moved.",
       inIt: "Contents of {name}",
       drafts: "You have not saved these keys yet",
-      withoutSecrets: "The export lacks the {n|value|values} of {n} {n|secret|secrets}.",
     },
     {
       newKey: "新建键",
@@ -57,7 +56,6 @@
       goneAbout: "其中没有键，可能已被删除或移动。",
       inIt: "{name} 中的内容",
       drafts: "以下键尚未保存",
-      withoutSecrets: "导出的文件不包含 {n} 个机密的值。",
     },
   );
 
@@ -80,20 +78,15 @@
   });
 
   function shown(entry: Entry): string {
-    if (entry.Secret) return `•••••••• ${t("secret")}`;
     if (!entry.Value) return t("empty");
     const value = bytesOf(entry.Value);
     return textOf(value)?.slice(0, SHOWN_CHARACTERS) ?? t("binary", { size: bytes(value.length) });
   }
 
-  /** Downloads the folder in the format of `registry kv export`, without secret values. */
+  /** Downloads the folder in the format of `registry kv export`. */
   async function save(): Promise<void> {
     const entries = await readBelow(name);
-    const list = entries.map(({ Key: key, Flags: flags, Value, Secret }) =>
-      Secret ? { key, flags, value: null, secret: true } : { key, flags, value: Value ?? "" },
-    );
-    const n = list.filter((each) => each.secret).length;
-    if (n) say(own("withoutSecrets", { n }), { isProblem: true });
+    const list = entries.map(({ Key: key, Flags: flags, Value }) => ({ key, flags, value: Value ?? "" }));
     const text = JSON.stringify(list, null, 2).replace(/"flags": "(\d+)"/g, '"flags": $1');
     download(`${name.replace(/\/$/, "").replaceAll("/", "-") || "keys"}.json`, text);
   }
@@ -136,10 +129,10 @@
       {#snippet row(each)}
         {@const entry = isFolder(each) ? null : previews.of(each)}
         <a class={["line", changed.has(each) && "changed"]} href={placeOf(each)}>
-          <Icon name={isFolder(each) ? "folder" : entry?.Secret ? "sessions" : "file"} />
+          <Icon name={isFolder(each) ? "folder" : "file"} />
           <strong class="cut">{lastPart(each)}</strong>
           {#if entry}
-            <code class="cut" class:faint={!entry.Value || entry.Secret}>{shown(entry)}</code>
+            <code class="cut" class:faint={!entry.Value}>{shown(entry)}</code>
             <small class="faint"><Ago index={entry.ModifyIndex} /></small>
           {/if}
         </a>

@@ -32,7 +32,6 @@
       differs: "Differences",
       binary: "This version is not text",
       failed: "The history could not be loaded",
-      secret: "Secret values are not compared",
       erased: "A value was erased",
       unkept: "No versions are kept of this key",
     },
@@ -50,7 +49,6 @@
       differs: "差异",
       binary: "此版本不是文本",
       failed: "无法加载历史",
-      secret: "不比较机密的值",
       erased: "有一个值已被清除",
       unkept: "未保存此键的版本",
     },
@@ -122,8 +120,7 @@
           <button class="button push" {@attach guard(writeDenial("key", name))} onclick={() => (isAsking = true)}>{own("restore")}</button>
         {/if}
       </header>
-      {#if version.Secret || compared?.Secret}<p class="faint">{own("secret")}</p>
-      {:else if version.Erased || compared?.Erased}<p class="faint">{own("erased")}</p>
+      {#if version.Erased || compared?.Erased}<p class="faint">{own("erased")}</p>
       {:else if before === null || after === null}<p class="faint">{own("binary")}</p>
       {:else if before === after}<p class="faint">{own("same")}</p>
       {:else}<Difference {before} {after} format={formatOf(name, after)} label={own("differs")} />{/if}

@@ -45,7 +45,6 @@
   // An editor that this view replaces stores its last keystrokes only while it unmounts.
   onMount(() => void (draft = place.read()));
   let isShown = $state(false);
-  const isSecret = $derived(seen.Secret || entry.Secret);
   const textIn = (each: Entry) => textOf(bytesOf(each.Value)) ?? "";
 
   function drop(): void {
@@ -65,11 +64,11 @@
 {#if seen.ModifyIndex !== entry.ModifyIndex}
   <Notice kind="warn" icon="history" title={t("changed")}>
     <div class="row">
-      {#if !isSecret}<button class="button" aria-expanded={isShown} onclick={() => (isShown = !isShown)}>{t(isShown ? "hide" : "show")}</button>{/if}
+      <button class="button" aria-expanded={isShown} onclick={() => (isShown = !isShown)}>{t(isShown ? "hide" : "show")}</button>
       <button class="button bare" onclick={take}>{t("take")}</button>
     </div>
   </Notice>
-  {#if isShown && !isSecret}
+  {#if isShown}
     <div class="card">
       <Difference before={textIn(seen)} after={textIn(entry)} format={formatOf(entry.Key, textIn(entry))} label={t("label")} />
     </div>

@@ -17,7 +17,6 @@
   import Path from "./Path.svelte";
   import { has } from "./plugins";
   import Replace from "./Replace.svelte";
-  import Secret from "./Secret.svelte";
   import type { Entry } from "./store";
   import Transfer from "./Transfer.svelte";
   import { bytesOf, download, textOf } from "../../lib/value";
@@ -62,7 +61,6 @@
   let dialog = $state<"" | "copy" | "move" | "delete" | "replace">("");
   const value = $derived(bytesOf(entry.Value));
   const text = $derived(textOf(value));
-  const isHidden = $derived(entry.Secret && !entry.Value);
   const isPast = $derived(has("kv") && router.place.query.has("history"));
 
   const ofKey = $derived(writeDenial("key", entry.Key));
@@ -72,8 +70,8 @@
   const showHistory = () => router.filter("history", isPast ? "" : "1");
 
   const actions = $derived<Action[]>([
-    ...(text === null || isHidden ? [] : [{ title: own("copyValue"), icon: "copy", run: copyValue } satisfies Action]),
-    ...(entry.Secret ? [] : [{ title: own("download"), icon: "download", run: save } satisfies Action]),
+    ...(text === null ? [] : [{ title: own("copyValue"), icon: "copy", run: copyValue } satisfies Action]),
+    { title: own("download"), icon: "download", run: save },
     { title: own("upload"), icon: "upload", run: () => (dialog = "replace"), denial: ofKey },
     { title: t("delete"), icon: "trash", run: () => (dialog = "delete"), denial: ofKey },
   ]);
@@ -105,7 +103,6 @@
 <Facts {entry} {change} size={value.length} />
 <News {seen} {entry} {edit} {take} />
 {#if isPast}<History name={entry.Key} index={entry.ModifyIndex} />
-{:else if entry.Secret}{#key entry}<Secret {entry} {value} {text} />{/key}
 {:else}<Value {entry} {value} {text} />{/if}
 <Panels page="key" subject={entry.Key} />
 

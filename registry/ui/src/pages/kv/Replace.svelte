@@ -38,7 +38,7 @@
   async function run(): Promise<void> {
     if (!file) throw new Error(t("none"));
     const value = new Uint8Array(await file.arrayBuffer());
-    const isSaved = await write(entry.Key, value, { cas: entry.ModifyIndex, flags: entry.Flags, secret: entry.Secret });
+    const isSaved = await write(entry.Key, value, { cas: entry.ModifyIndex, flags: entry.Flags });
     if (!isSaved) throw new Error(t("changed"));
     written(entry.Key);
   }
@@ -47,6 +47,6 @@
 <Confirm title={t("title", { name: lastPart(entry.Key) })} action={t("action")} done={t("done")} {run} bind:open={() => true, (isOpen) => isOpen || close()}>
   <div class="stack">
     <label>{t("file")} <input type="file" bind:files /></label>
-    {#if file && !entry.Secret}<p>{t("sizes", { before: bytes(size), after: bytes(file.size) })}</p>{/if}
+    {#if file}<p>{t("sizes", { before: bytes(size), after: bytes(file.size) })}</p>{/if}
   </div>
 </Confirm>

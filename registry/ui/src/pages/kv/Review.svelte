@@ -15,7 +15,7 @@
    * Shows the difference and saves with check-and-set. After a conflict it shows the newer version,
    * and the user decides again.
    */
-  let { text = $bindable(), name, entry, base, flags, format, problem, secret, isRevealed, reload, close, finish }: {
+  let { text = $bindable(), name, entry, base, flags, format, problem, reload, close, finish }: {
     text: string;
     name: string;
     entry: Entry | null;
@@ -23,9 +23,6 @@
     flags: string;
     format: Format;
     problem: LineProblem;
-    secret: boolean;
-    /** The user has asked to see the saved secret. */
-    isRevealed: boolean;
     reload: () => Promise<void>;
     close: () => void;
     finish: () => void;
@@ -46,8 +43,6 @@
       goneAbout: "If you save, it is created again.",
       invalid: "Line {line} is invalid: {message}",
       same: "The text is the same; only the flags differ.",
-      masked: "Your text replaces the saved secret. The old value cannot be restored.",
-      secret: "The value is stored encrypted. Reading it needs the permission key:read-secret.",
     },
     {
       title: "保存 {name}",
@@ -63,8 +58,6 @@
       goneAbout: "保存后将重新创建。",
       invalid: "第 {line} 行有误：{message}",
       same: "文本相同，仅标志不同。",
-      masked: "您的文本将替换已保存的机密，旧值无法恢复。",
-      secret: "该值将加密存储，读取需要 key:read-secret 权限。",
     },
   );
 
@@ -83,7 +76,7 @@
     isSaving = true;
     failure = "";
     try {
-      if (await write(name, encoded(text), { cas: shown?.ModifyIndex ?? 0, flags, reason, secret })) {
+      if (await write(name, encoded(text), { cas: shown?.ModifyIndex ?? 0, flags, reason })) {
         say(own("saved"));
         written(name);
         return finish();
@@ -105,11 +98,8 @@
       <Notice kind="warn" title={own(shown ? "conflict" : "gone")}>{own(shown ? "conflictAbout" : "goneAbout")}</Notice>
     {/if}
     {#if problem}<Notice kind="warn" title={own("invalid", { line: problem.line, message: problem.message })} />{/if}
-    {#if secret}<p>{own("secret")}</p>{/if}
-    {#if shown?.Secret && !isRevealed}
-      <p>{own("masked")}</p>
-    {:else if isSame}
-      {#if !secret}<p>{own("same")}</p>{/if}
+    {#if isSame}
+      <p>{own("same")}</p>
     {:else}
       <div class="difference">
         <div class="names small faint" aria-hidden="true"><span>{own("now")}</span><span>{own("yours")}</span></div>

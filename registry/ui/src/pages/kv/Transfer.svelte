@@ -66,7 +66,6 @@
         key: target + source.Key.slice(name.length),
         value: source.Value ?? "",
         flags: source.Flags,
-        secret: source.Secret,
         source: isMove ? source : undefined,
       })),
     );

@@ -7,8 +7,6 @@ export interface Wanted {
   /** In base64. */
   value: string;
   flags: number | string;
-  /** With an empty `value`: a secret whose value is unknown. */
-  secret?: boolean;
   /** For a move: the entry to delete after copying. */
   source?: Entry;
 }
@@ -17,19 +15,13 @@ export interface Change extends Wanted {
   present?: Entry;
 }
 
-export type Kind = "new" | "changed" | "same" | "skipped";
+export type Kind = "new" | "changed" | "same";
 
 export const isWritten = (wanted: Wanted, entry: Entry | undefined): boolean =>
-  !!entry &&
-  (entry.Value ?? "") === wanted.value &&
-  String(entry.Flags) === String(wanted.flags) &&
-  (!wanted.secret || !!entry.Secret);
+  !!entry && (entry.Value ?? "") === wanted.value && String(entry.Flags) === String(wanted.flags);
 
-/** An unknown secret is never written, and a stored one never overwritten: no history could restore it. */
 export function kindOf(change: Change): Kind {
-  if (change.secret && !change.value) return "skipped";
   if (!change.present) return "new";
-  if (change.present.Secret) return change.value && isWritten(change, change.present) ? "same" : "skipped";
   return isWritten(change, change.present) ? "same" : "changed";
 }
 

@@ -7,7 +7,6 @@ interface Exported {
   key: string;
   value?: string | null;
   flags?: number;
-  secret?: boolean;
 }
 
 /** Recognizes the format of `registry kv export`. */
@@ -20,7 +19,7 @@ export const isExport = (content: unknown): content is Exported[] =>
  */
 export function keysOf(content: unknown, below: string): Wanted[] | null {
   if (isExport(content)) {
-    return content.map(({ key, value, flags, secret }) => ({ key: below + key, value: value ?? "", flags: flags ?? 0, secret }));
+    return content.map(({ key, value, flags }) => ({ key: below + key, value: value ?? "", flags: flags ?? 0 }));
   }
   if (typeof content !== "object" || content === null || Array.isArray(content)) return null;
   return Object.entries(content).flatMap(([name, value]) => {

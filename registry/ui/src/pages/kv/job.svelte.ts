@@ -28,9 +28,8 @@ export class Job {
     changes: readonly Change[],
     readonly reason: string,
   ) {
-    const allowed = changes.filter((each) => kindOf(each) !== "skipped");
-    this.#toWrite = allowed.filter((each) => kindOf(each) !== "same");
-    this.#toDelete = allowed.filter((each) => each.source);
+    this.#toWrite = changes.filter((each) => kindOf(each) !== "same");
+    this.#toDelete = changes.filter((each) => each.source);
     this.total = this.#toWrite.length + this.#toDelete.length;
   }
 
@@ -55,21 +54,18 @@ export class Job {
 
   async #write(changes: Change[]): Promise<void> {
     const [first] = changes;
-    let accepted: Change[] = [];
     if (first && first.value.length > CHARACTERS_MAX) {
       const cas = first.present?.ModifyIndex ?? 0;
-      const options = { cas, flags: first.flags, secret: first.secret, reason: this.reason };
-      if (await write(first.key, bytesOf(first.value), options)) accepted = [first];
+      const options = { cas, flags: first.flags, reason: this.reason };
+      await write(first.key, bytesOf(first.value), options);
     } else {
-      accepted = await this.#transact(changes, ({ key, value, flags, secret, present }) => ({
-        Verb: "cas", Key: key, Value: value, Flags: flags, Secret: secret, Index: present?.ModifyIndex ?? 0,
+      await this.#transact(changes, ({ key, value, flags, present }) => ({
+        Verb: "cas", Key: key, Value: value, Flags: flags, Index: present?.ModifyIndex ?? 0,
       }));
     }
     // Reading back also gives the right result for a retry after a lost response.
     const found = await readAll(changes.map(({ key }) => key));
-    const isStored = (change: Change, entry = found.get(change.key)) =>
-      entry?.Secret && !entry.Value ? accepted.includes(change) : isWritten(change, entry);
-    const missed = new Set(changes.filter((each) => !isStored(each)));
+    const missed = new Set(changes.filter((each) => !isWritten(each, found.get(each.key))));
     this.refused.push(...[...missed].map(({ key }) => key));
     const left = this.#toDelete.filter((each) => !missed.has(each));
     this.done += changes.length + this.#toDelete.length - left.length;
@@ -88,14 +84,13 @@ export class Job {
     this.#toDelete.splice(0, changes.length);
   }
 
-  /** Repeats the transaction without the rejected operations. Returns the applied changes. */
-  async #transact(changes: Change[], operation: (change: Change) => Operation): Promise<Change[]> {
+  /** Repeats the transaction without the rejected operations. */
+  async #transact(changes: Change[], operation: (change: Change) => Operation): Promise<void> {
     for (let rest = changes; rest.length; ) {
       const { refused } = await transact(rest.map(operation), this.reason);
-      if (!refused.length) return rest;
+      if (!refused.length) return;
       rest = rest.filter((_, at) => !refused.includes(at));
     }
-    return [];
   }
 }
 

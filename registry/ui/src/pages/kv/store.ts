@@ -15,7 +15,6 @@ export interface Operation {
   Value?: string;
   Flags?: number | string;
   Index?: number;
-  Secret?: boolean;
 }
 
 /** The maximum number of operations in a transaction. */
@@ -57,9 +56,9 @@ export async function namesIn(folder: string): Promise<string[]> {
 export async function write(
   key: string,
   value: Uint8Array<ArrayBuffer>,
-  { cas, flags = 0, reason = "", secret = false }: { cas: number; flags?: number | string; reason?: string; secret?: boolean },
+  { cas, flags = 0, reason = "" }: { cas: number; flags?: number | string; reason?: string },
 ): Promise<boolean> {
-  const query = { cas, flags, secret, reason: reason || undefined };
+  const query = { cas, flags, reason: reason || undefined };
   const response = await request("PUT", place(key), query, { body: value });
   return (await response.text()).trim() === "true";
 }

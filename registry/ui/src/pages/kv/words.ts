@@ -14,7 +14,6 @@ export const t = words(
     binary: "binary, {size}",
     gone: "deleted",
     keys: "{n} {n|key|keys}",
-    secret: "Secret",
   },
   {
     title: "键值",
@@ -28,6 +27,5 @@ export const t = words(
     binary: "二进制，{size}",
     gone: "已删除",
     keys: "{n} 个键",
-    secret: "机密",
   },
 );
