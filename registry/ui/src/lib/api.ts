@@ -194,10 +194,10 @@ export async function send<T = unknown>(
   return (text ? JSON.parse(text) : null) as T;
 }
 
-/** The value is null if the feature is turned off, or a server is too old for it. */
+/** The value is null if the feature is turned off. */
 export function getIfSupported<T>(...request: Parameters<typeof get>): Promise<{ value: T | null }> {
   return get<T>(...request).catch((problem) => {
-    if (problem instanceof ApiError && [404, 409].includes(problem.status)) return { value: null };
+    if (problem instanceof ApiError && problem.status === 404) return { value: null };
     throw problem;
   });
 }
