@@ -90,8 +90,7 @@ class CheckRunner(Protocol):
     """Runs one check. A new runner is created when the check's definition changes.
 
     `registry.agent.checks.base` describes optional methods: `bind` receives objects of the agent,
-    `follow` reports results by itself instead of at an interval, and `timed_out` returns the output
-    for a run that exceeded its timeout.
+    and `follow` reports results by itself instead of at an interval.
     """
 
     async def run(self) -> CheckResult:

@@ -170,10 +170,11 @@ class AgentNode:
                 tasks = [group.create_task(work) for work in parts.core_tasks()]
                 warning = group.create_task(parts.expiries.run())
                 await is_set_within(resources.has_caught_up, OWN_CHECKS_WAIT_S)
+                watches = await parts.watches.prepare(loaded.watches)
                 for front_end in parts.front_ends:
                     await front_end.start()
                 tasks += [group.create_task(work) for work in parts.serving_tasks()]
-                parts.watches.replace(loaded.watches)
+                parts.watches.replace(watches)
                 lan, wan = await self._join_at_start(pools)
                 joins = (
                     group.create_task(stay_joined(pools, lan, pools.missing_servers)),

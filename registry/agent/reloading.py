@@ -220,8 +220,7 @@ class Reloader:
         # The handler of a watch may belong to a plugin.
         watches_differ = (new.watches, new.plugin_settings) != (old.watches, old.plugin_settings)
         # The steps that can fail come first.
-        if all_parts or watches_differ:
-            self._watches.prepare(new.watches)
+        watches = await self._watches.prepare(new.watches) if all_parts or watches_differ else None
         await facade.local.apply_definitions(new.services, new.checks)
         self._sync.files_edited()
         if all_parts or new.config != old.config:
@@ -234,5 +233,5 @@ class Reloader:
             telemetry = config.telemetry
             facade.metrics.set_filters(telemetry.prefix_filter, telemetry.filter_default)
             self._on_config()
-        if all_parts or watches_differ:
-            self._watches.replace(new.watches)
+        if watches is not None:
+            self._watches.replace(watches)

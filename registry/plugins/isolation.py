@@ -11,12 +11,11 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from concurrent.futures import Future, wait
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, cast
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from registry.errors import ConfigError, PluginError, RegistryError
 from registry.hooks import (
@@ -62,14 +61,12 @@ from registry.plugins.secret_isolation import isolate_key_service
 from registry.plugins.self_checks import isolate_self_check
 from registry.plugins.server_protocols import isolate_server_protocol
 from registry.plugins.service_sources import isolate_service_source
-from registry.runtime.tasks import shielded
 
 #: Time limit for reading one configuration file.
 READ_LIMIT_S = 10.0
 
-#: How long a definition waits for its check or handler to be created. Creation then continues
-#: inside the plugin, and an error in the settings appears at the first run.
-MAKE_LIMIT_S = 0.02
+#: Time limit for creating one check or watch handler. The first call may import libraries.
+CREATE_LIMIT_S = 10.0
 
 #: Time limit for one run of a watch handler.
 HANDLER_LIMIT_S = 60.0
@@ -131,53 +128,82 @@ def isolate_source(source: DefinitionSource, record: PluginRecord, hook: str) ->
     return replace(source, load=load)
 
 
-def _begin_creation(
-    record: PluginRecord, hook: str, create: Callable[[], Any], *, method: str
-) -> Future[Any]:
-    """Let a plugin create an object with the method `method` from a definition, in its own time.
+@dataclasses.dataclass(frozen=True, slots=True)
+class _Factory:
+    """A plugin's function `create`, which makes an object with `method` from a definition.
 
-    If the definition is wrong, the plugin raises `ValueError`. An error within `MAKE_LIMIT_S` is
-    raised here, as a `ValueError` with one sentence. `_created` raises a later one.
+    Each call waits for the object. It raises `ValueError` with one sentence if the plugin refuses
+    the definition, fails, or takes longer than `CREATE_LIMIT_S`.
     """
 
-    def create_valid() -> Any:
-        made = create()
-        if not callable(getattr(made, method, None)):
-            raise TypeError(f"returned {type(made).__name__}, which has no method {method}")
+    create: Callable[[Any], Any]
+    method: str
+    record: PluginRecord
+    hook: str
+
+    def now(self, definition: Any) -> Any:
+        """Block until the object exists: for threads without an event loop."""
+        try:
+            made = self.record.call_now(self.hook, self._try, definition, limit_s=CREATE_LIMIT_S)
+        except PluginError as error:
+            raise ValueError(str(error)) from error
+        return self._checked(made)
+
+    async def soon(self, definition: Any) -> Any:
+        """Wait for the object on the agent's event loop."""
+        try:
+            made = await self.record.call_isolated(
+                self.hook, self._try, definition, limit_s=CREATE_LIMIT_S
+            )
+        except PluginError as error:
+            raise ValueError(str(error)) from error
+        return self._checked(made)
+
+    def _try(self, definition: Any) -> Any:
+        """Errors are returned, so that one client's wrong definitions cannot pause the hook."""
+        try:
+            made = self.create(definition)
+        except Exception as error:
+            return error
+        if not callable(getattr(made, self.method, None)):
+            return TypeError(f"returned {type(made).__name__}, which has no method {self.method}")
         return made
 
-    record.calls += 1
-    creation = record.threads.submit(create_valid)
-    if wait((creation,), MAKE_LIMIT_S).done and (error := creation.exception()) is not None:
-        if isinstance(error, ValueError):
-            raise error
-        raise ValueError(str(record.failed(hook, error))) from error
-    return creation
+    def _checked(self, made: Any) -> Any:
+        if isinstance(made, ValueError):
+            raise made
+        if isinstance(made, Exception):
+            raise ValueError(str(self.record.failed(self.hook, made))) from made
+        return made
 
 
-async def _created(creation: Future[Any]) -> Any:
-    """Return the object as soon as it exists. Raises the error of its creation."""
-    if creation.done():
-        return creation.result()
-    return await shielded(asyncio.wrap_future(creation))
+class IsolatedCheckType(CheckType, frozen=True, kw_only=True):
+    """A plugin's check type. `create` blocks, so the agent's event loop awaits `create_soon`."""
+
+    create_soon: Callable[[Any], Awaitable[CheckRunner]]
 
 
-def isolate_check_type(kind: CheckType, record: PluginRecord, hook: str) -> CheckType:
+def isolate_check_type(kind: CheckType, record: PluginRecord, hook: str) -> IsolatedCheckType:
+    factory = _Factory(kind.create, "run", record, hook)
+
+    def isolated(runner: Any) -> CheckRunner:
+        wrapper = FollowingRunner if hasattr(runner, "follow") else IsolatedRunner
+        return wrapper(runner, record, hook)
+
     def create(definition: Any) -> CheckRunner:
-        creation = _begin_creation(record, hook, partial(kind.create, definition), method="run")
-        # Optional methods are known only if the runner was created in time.
-        is_made = creation.done() and creation.exception() is None
-        follows = is_made and hasattr(creation.result(), "follow")
-        return (FollowingRunner if follows else IsolatedRunner)(creation, record, hook)
+        return isolated(factory.now(definition))
 
-    return replace(kind, create=create)
+    async def create_soon(definition: Any) -> CheckRunner:
+        return isolated(await factory.soon(definition))
+
+    return IsolatedCheckType(**asdict(replace(kind, create=create)), create_soon=create_soon)
 
 
 class IsolatedRunner:
     """Runs a plugin's check in the plugin's threads, and records its failures."""
 
-    def __init__(self, creation: Future[Any], record: PluginRecord, hook: str) -> None:
-        self._creation, self._record, self._hook = creation, record, hook
+    def __init__(self, runner: Any, record: PluginRecord, hook: str) -> None:
+        self._runner, self._record, self._hook = runner, record, hook
         self._context: Any = None
 
     def bind(self, context: Any) -> None:
@@ -195,10 +221,11 @@ class IsolatedRunner:
         return CheckResult("critical", str(wrong))
 
     async def _bound(self) -> Any:
-        runner = await _created(self._creation)
-        context, self._context = self._context, None
-        if context is not None and hasattr(runner, "bind"):
-            await self._record.call(self._hook, runner.bind, context, limit_s=HANDLER_LIMIT_S)
+        """Return the runner once it has the context. If `bind` fails, the next run repeats it."""
+        runner = self._runner
+        if self._context is not None and hasattr(runner, "bind"):
+            await self._record.call(self._hook, runner.bind, self._context, limit_s=HANDLER_LIMIT_S)
+        self._context = None
         return runner
 
     def _checked(self, result: object) -> CheckResult:
@@ -222,13 +249,13 @@ class FollowingRunner(IsolatedRunner):
 
 
 def isolate_handler(handler: WatchHandler, record: PluginRecord, hook: str) -> WatchHandler:
+    """The new `create` blocks."""
+    factory = _Factory(handler.create, "__call__", record, hook)
+
     def create(definition: Any) -> Callable[[int, bytes], Awaitable[None]]:
-        creation = _begin_creation(
-            record, hook, partial(handler.create, definition), method="__call__"
-        )
+        function = factory.now(definition)
 
         async def handle(index: int, data: bytes) -> None:
-            function = await _created(creation)
             await record.call(hook, function, index, data, limit_s=HANDLER_LIMIT_S)
 
         return handle

@@ -5,7 +5,7 @@ those of plugins may also implement these protocols, which the agent detects:
 
 * `NeedsContext`: `bind` receives the context before the first run.
 * `Follower`: the check reports changes itself (TTL, alias) and has no interval.
-* `TellsTimeout`: the check provides the result for a run that timed out.
+* `TellsTimeout`: the check provides the result for a run that timed out. Built-in types only.
 """
 
 from __future__ import annotations

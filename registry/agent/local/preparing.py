@@ -20,7 +20,8 @@ from registry.config.definition_rules import (
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import Rejected
-from registry.hooks import CheckType
+from registry.hooks import CheckRunner, CheckType
+from registry.plugins.isolation import IsolatedCheckType
 from registry.values.catalog import ServiceAddress, usual_port
 
 logger = logging.getLogger("registry.agent")
@@ -116,24 +117,59 @@ def stand_in(check: CheckDefinition, error: Exception) -> CheckDefinition:
     )
 
 
+async def plugin_runner(
+    definition: CheckDefinition,
+    source: str,
+    config: AgentConfig,
+    find_type: FindCheckType,
+    authorize: Callable[[], None] = lambda: None,
+) -> CheckRunner | None:
+    """Wait until a plugin has created the runner of a complete check. None for built-in types.
+
+    `authorize` is called before the plugin sees the definition. Raises like `prepare_check`.
+    """
+    kind = find_type(check_key(definition))
+    if not isinstance(kind, IsolatedCheckType):
+        return None
+    authorize()
+    _validate_check(definition, source, config)
+    try:
+        return await kind.create_soon(definition)
+    except ValueError as error:
+        raise _invalid(error) from error
+
+
 def prepare_check(
-    definition: CheckDefinition, source: str, config: AgentConfig, find_type: FindCheckType
+    definition: CheckDefinition,
+    source: str,
+    config: AgentConfig,
+    find_type: FindCheckType,
+    runner: CheckRunner | None = None,
 ) -> LocalCheck:
     """Return the record of a complete check, with its runner. Installing it cannot fail.
 
-    Raises `Rejected` or `DefinitionRefused` if the check is invalid.
+    A plugin may block while it creates a runner, so callers on the event loop pass the result of
+    `plugin_runner`. Raises `Rejected` or `DefinitionRefused` if the check is invalid.
     """
-    if not definition.id:
-        raise Rejected("CheckID missing")
-    validate_script_permission(definition, "file" if source == FROM_FILE else "http", config)
-    if reason := check_error(definition):
-        raise DefinitionRefused(f"Check is not valid: {reason}")
+    _validate_check(definition, source, config)
     key = check_key(definition)
     kind = find_type(key)
     if kind is None:
         raise DefinitionRefused(f'check {definition.id}: there is no check type "{key}"')
     try:
-        runner = kind.create(definition)
+        runner = runner or kind.create(definition)
     except ValueError as error:
-        raise DefinitionRefused(f"Check is not valid: {error}") from error
+        raise _invalid(error) from error
     return LocalCheck(definition, kind.type_name, source, runner)
+
+
+def _validate_check(definition: CheckDefinition, source: str, config: AgentConfig) -> None:
+    if not definition.id:
+        raise Rejected("CheckID missing")
+    validate_script_permission(definition, "file" if source == FROM_FILE else "http", config)
+    if reason := check_error(definition):
+        raise _invalid(reason)
+
+
+def _invalid(reason: object) -> DefinitionRefused:
+    return DefinitionRefused(f"Check is not valid: {reason}")

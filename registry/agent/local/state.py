@@ -37,6 +37,7 @@ from registry.agent.local.preparing import (
     FindCheckType,
     complete_check,
     complete_service,
+    plugin_runner,
     prepare_check,
     service_checks,
     stand_in,
@@ -60,7 +61,7 @@ from registry.config.definition_rules import DefinitionRefused
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, NotFound, Rejected
-from registry.hooks import CheckResult
+from registry.hooks import CheckResult, CheckRunner
 from registry.redaction import redact_urls
 from registry.state.base import WriteOrigin
 from registry.state.topics import TopicHub, Waiter
@@ -249,7 +250,7 @@ class LocalState:
         overridden = [each.check.id for each in stored_checks if each.check.id in self.checks]
         for stored in stored_checks:
             if stored.check.id not in self.checks:
-                self._restore_check(stored)
+                await self._restore_check(stored)
         if overridden:
             logger.info("files define checks that were registered over HTTP: checks=%s", overridden)
             await self._persistence.save(encode_change({}, dict.fromkeys(overridden)))
@@ -262,7 +263,7 @@ class LocalState:
         self._stored_states = {}
         self.needs_catalog_states = any(each.awaits_state for each in self.checks.values())
 
-    def _restore_check(self, stored: StoredCheck) -> None:
+    async def _restore_check(self, stored: StoredCheck) -> None:
         """Install a stored check. Without a stored state, it is critical until its first run."""
         definition = stored.check
         unknown = CheckState(check_id=definition.id, status="unknown")
@@ -275,7 +276,7 @@ class LocalState:
         check = LocalCheck(definition, stored.type, FROM_API)
         if not stored.type:
             try:
-                check = prepare_check(definition, FROM_API, self.config, self._check_types)
+                check = self._prepare(definition, await self._plugin_runner(definition))
             except (Rejected, DefinitionRefused) as error:  # it stays on disk, for a later start
                 check = LocalCheck(stand_in(definition, error), UNUSABLE, FROM_API)
         if check.type_name == UNUSABLE:
@@ -347,7 +348,8 @@ class LocalState:
         `DefinitionRefused` if a definition is invalid, and `StorageError` if it cannot be stored;
         then nothing has changed.
         """
-        sent = service_checks(definition)
+        sent = [complete_check(check, self.config) for check in service_checks(definition)]
+        runners = [await self._plugin_runner(check, authorize) for check in sent]
 
         def plan() -> LocalChange:
             authorize()
@@ -356,7 +358,7 @@ class LocalState:
             old = self._checks_by_service.get(service.id, {}) if replace_checks else {}
             stale = [each for each in old if each not in ids and not is_maintenance_id(each)]
             stored = StoredService(service=service)
-            checks = list(map(self._prepare, given))
+            checks = list(map(self._prepare, given, runners))
             return LocalChange(
                 service=stored,
                 checks=checks,
@@ -416,15 +418,17 @@ class LocalState:
         origin: WriteOrigin | None = None,
     ) -> None:
         """Register a check of the node or of an existing service. Raises like `add_service`."""
+        definition = complete_check(definition, self.config)
+        runner = await self._plugin_runner(definition, authorize)
 
         def plan() -> LocalChange:
             authorize()
             _, (given,) = self._respelled([], [definition])
-            check = self._prepare(given)
+            check = self._prepare(given, runner)
             self.validate_owner(check.service_id)
             return LocalChange(checks=[check], origin=origin)
 
-        await self._changes.submit(plan, definition.service_id, definition.id or definition.name)
+        await self._changes.submit(plan, definition.service_id, definition.id)
 
     def _respelled(
         self, services: Iterable[ServiceDefinition], checks: Iterable[CheckDefinition]
@@ -438,15 +442,20 @@ class LocalState:
         return [replace(each, id=canonical(self.service_ids, each.id)) for each in services], [
             replace(
                 each,
-                id=canonical(self.check_ids, each.id or each.name),
+                id=canonical(self.check_ids, each.id),
                 service_id=canonical(self.service_ids, each.service_id),
             )
             for each in checks
         ]
 
-    def _prepare(self, definition: CheckDefinition) -> LocalCheck:
-        complete = complete_check(definition, self.config)
-        return prepare_check(complete, FROM_API, self.config, self._check_types)
+    async def _plugin_runner(
+        self, definition: CheckDefinition, authorize: _Authorize = _allow
+    ) -> CheckRunner | None:
+        """Await this before a change enters the queue, so that other changes do not wait."""
+        return await plugin_runner(definition, FROM_API, self.config, self._check_types, authorize)
+
+    def _prepare(self, definition: CheckDefinition, runner: CheckRunner | None) -> LocalCheck:
+        return prepare_check(definition, FROM_API, self.config, self._check_types, runner)
 
     def validate_owner(self, service_id: str) -> None:
         """Raise `Rejected` if a check cannot belong to this service; "" means the node."""
@@ -548,7 +557,9 @@ class LocalState:
             all_services = {service.id: service for service in filed_services}
             new_services, gone_services = _differences(self.services, all_services)
             new_checks, gone_checks = _differences(self.checks, all_checks)
-            prepared = [self._prepare_filed(all_checks[each], all_services) for each in new_checks]
+            prepared = [
+                await self._prepare_filed(all_checks[each], all_services) for each in new_checks
+            ]
             orphans = [check.check_id for each in gone_services for check in self.checks_of(each)]
             obsolete_services = _stored_files(self.services, new_services)
             obsolete_checks = _stored_files(self.checks, new_checks + orphans)
@@ -564,11 +575,14 @@ class LocalState:
             for service_id in gone_services:
                 self._drop_service(service_id)
 
-    def _prepare_filed(self, check: CheckDefinition, filed_services: Container[str]) -> LocalCheck:
+    async def _prepare_filed(
+        self, check: CheckDefinition, filed_services: Container[str]
+    ) -> LocalCheck:
         try:
             if check.service_id not in filed_services:
                 self.validate_owner(check.service_id)
-            return prepare_check(check, FROM_FILE, self.config, self._check_types)
+            runner = await plugin_runner(check, FROM_FILE, self.config, self._check_types)
+            return prepare_check(check, FROM_FILE, self.config, self._check_types, runner)
         except (Rejected, DefinitionRefused) as error:
             raise ConfigError(str(error), field=f"check {check.id}") from error
 

@@ -6,6 +6,7 @@ and changes during a call are merged into the next result.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
@@ -59,15 +60,12 @@ class Watches:
         self._default_token = facade.tokens.default
         facade.tokens.listeners.append(self._use_default_token)
 
-    def replace(self, definitions: Iterable[WatchDefinition]) -> None:
-        """Run these watches. Unchanged ones go on; new ones call their handler at once.
-
-        Raises `ConfigError` if a definition is invalid; then the old watches keep running.
-        """
+    def replace(self, prepared: Iterable[Watch]) -> None:
+        """Run the watches from `prepare`. Unchanged ones go on; new ones call their handler."""
         watches: dict[str, Watch] = {}
         equals: Counter[bytes] = Counter()
         old_events = self._old_events()
-        for new in self.prepare(definitions):
+        for new in prepared:
             encoded = msgspec.json.encode(new.definition, order="deterministic")
             equals[encoded] += 1
             name = f"{equals[encoded]} {encoded.decode()}"
@@ -101,11 +99,12 @@ class Watches:
         self._watches = watches
         self._tasks.replace(watches)
 
-    def prepare(self, definitions: Iterable[WatchDefinition]) -> list[Watch]:
+    async def prepare(self, definitions: Iterable[WatchDefinition]) -> list[Watch]:
         """Create watches without running them. Raises `ConfigError`."""
         made: list[Watch] = []
         for each in definitions:
-            handle = make_handler(each, self._facade.plugins)
+            # In a thread, because it waits until a plugin has created its handler.
+            handle = await asyncio.to_thread(make_handler, each, self._facade.plugins)
             if handle is None:
                 text = "watch ignored, the service mesh is not supported: type=%s"
                 logger.warning(text, each.type)

@@ -15,30 +15,14 @@ from registry.hooks import (
     Change,
     ChangeSink,
     CheckResult,
-    CheckType,
     CursorLost,
-    WatchHandler,
     hookimpl,
 )
 from registry.plugins import Plugins
+from support.plugins.kinds import Kinds
 from support.plugins.plugin_context import mark_started
 
 Definition = Any
-
-
-class Kinds:
-    """A plugin with one check type and one watch handler."""
-
-    def __init__(self, create: Callable[[Definition], Any]) -> None:
-        self._create = create
-
-    @hookimpl
-    def registry_check_types(self) -> list[CheckType]:
-        return [CheckType(key="mine", type_name="mine", create=self._create)]
-
-    @hookimpl
-    def registry_watch_handlers(self) -> list[WatchHandler]:
-        return [WatchHandler(key="mine", create=self._create)]
 
 
 @pytest.fixture
@@ -98,31 +82,6 @@ def test_a_definition_is_refused_if_its_object_is_invalid(plugins: Plugins) -> N
     assert handler is not None
     with pytest.raises(ValueError, match=r"plugin mine failed .*returned NoneType, which has no"):
         handler.create(None)
-
-
-async def test_slow_creation_continues_in_the_plugin(plugins: Plugins) -> None:
-    go_on = threading.Event()
-
-    def create(definition: Definition) -> Where:
-        go_on.wait()
-        return Where()
-
-    runner = make(plugins, create)  # returns although `create` still waits
-    go_on.set()
-    assert (await runner.run()).status == "passing"
-
-
-async def test_a_late_refusal_fails_the_first_run(plugins: Plugins) -> None:
-    go_on = threading.Event()
-
-    def create(definition: Definition) -> Where:
-        go_on.wait()
-        raise ValueError("a port is needed")
-
-    runner = make(plugins, create)
-    go_on.set()
-    with pytest.raises(ValueError, match="a port is needed"):
-        await runner.run()
 
 
 async def test_a_check_can_report_its_status_by_itself(plugins: Plugins) -> None:

@@ -131,7 +131,7 @@ async def put(backend: Backend, key: str, value: bytes) -> None:
 async def test_a_key_fires_at_the_start_and_on_each_change(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
 ) -> None:
-    watches.replace([watch("key", key="a")])
+    watches.replace(await watches.prepare([watch("key", key="a")]))
     async with running(watches):
         await clock.settle()
         assert recorder.data == [None]
@@ -157,7 +157,7 @@ async def test_an_unchanged_result_does_not_fire(
 ) -> None:
     """Adding and removing a key changes the index of its prefix, but the data stays the same."""
     await put(backend, "p/a", b"1")
-    watches.replace([watch("keyprefix", prefix="p/")])
+    watches.replace(await watches.prepare([watch("keyprefix", prefix="p/")]))
     async with running(watches):
         await clock.settle()
         await put(backend, "p/b", b"2")
@@ -169,7 +169,7 @@ async def test_an_unchanged_result_does_not_fire(
 async def test_changes_during_a_run_are_merged(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
 ) -> None:
-    watches.replace([watch("key", key="a")])
+    watches.replace(await watches.prepare([watch("key", key="a")]))
     async with running(watches):
         await clock.settle()
         recorder.gate.clear()
@@ -187,7 +187,7 @@ async def test_the_handler_runs_soon_after_an_outage(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock, outage_s: int
 ) -> None:
     backend.down = True
-    watches.replace([watch("nodes")])
+    watches.replace(await watches.prepare([watch("nodes")]))
     async with running(watches):
         await clock.advance(outage_s)
         assert backend.reads <= 3 + 2 * outage_s
@@ -200,7 +200,7 @@ async def test_a_handler_that_fails_does_not_end_the_watch(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
 ) -> None:
     recorder.failure = RuntimeError("no")
-    watches.replace([watch("key", key="a")])
+    watches.replace(await watches.prepare([watch("key", key="a")]))
     async with running(watches):
         await clock.settle()
         await put(backend, "a", b"1")
@@ -211,17 +211,19 @@ async def test_a_handler_that_fails_does_not_end_the_watch(
 async def test_a_reload_runs_only_new_watches(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
 ) -> None:
-    watches.replace([watch("key", key="a"), watch("key", key="b")])
+    watches.replace(await watches.prepare([watch("key", key="a"), watch("key", key="b")]))
     async with running(watches):
         await clock.settle()
         recorder.gate.clear()
         await put(backend, "a", b"0")
         await clock.settle()
         assert (len(recorder.calls), recorder.at_once) == (3, 1)
-        watches.replace([watch("nodes"), watch("key", key="b"), watch("key", key="a")])
+        watches.replace(
+            await watches.prepare([watch("nodes"), watch("key", key="b"), watch("key", key="a")])
+        )
         await clock.settle()
         assert (recorder.data[3:], recorder.at_once) == ([[]], 2)  # the handler of "a" still runs
-        watches.replace([])
+        watches.replace(await watches.prepare([]))
         await put(backend, "a", b"1")
         await clock.settle()
         assert len(recorder.calls) == 4
@@ -230,11 +232,11 @@ async def test_a_reload_runs_only_new_watches(
 async def test_a_bad_reload_leaves_the_watches_running(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
 ) -> None:
-    watches.replace([watch("key", key="a")])
+    watches.replace(await watches.prepare([watch("key", key="a")]))
     async with running(watches):
         await clock.settle()
         with pytest.raises(ConfigError):
-            watches.replace([watch("nodes"), watch("nope")])
+            watches.replace(await watches.prepare([watch("nodes"), watch("nope")]))
         await put(backend, "a", b"1")
         await clock.settle()
         assert len(recorder.calls) == 2
@@ -260,16 +262,16 @@ async def test_a_bad_reload_leaves_the_watches_running(
         ),
     ],
 )
-def test_invalid_watches(watches: Watches, definition: WatchDefinition, text: str) -> None:
+async def test_invalid_watches(watches: Watches, definition: WatchDefinition, text: str) -> None:
     with pytest.raises(ConfigError) as caught:
-        watches.replace([definition])
+        watches.replace(await watches.prepare([definition]))
     assert caught.value.reason == text
 
 
-def test_mesh_watches_are_ignored_with_a_warning(
+async def test_mesh_watches_are_ignored_with_a_warning(
     watches: Watches, caplog: pytest.LogCaptureFixture
 ) -> None:
-    assert watches.prepare([watch("connect_roots")]) == []
+    assert await watches.prepare([watch("connect_roots")]) == []
     assert "connect_roots" in caplog.text
 
 
@@ -296,7 +298,7 @@ async def test_data_of_the_catalogs_types(
     }
     for kind, is_right in expected.items():
         recorder.calls.clear()
-        watches.replace([watch(kind)])
+        watches.replace(await watches.prepare([watch(kind)]))
         async with running(watches):
             await clock.settle()
         assert len(recorder.data) == 1
@@ -318,7 +320,7 @@ async def test_a_filter_hides_other_items_and_their_changes(
 ) -> None:
     other = Register(node="n3", address="10.0.0.3", service=Service(name="web", tags=("old",)))
     await backend.write(replace(other, checks=(Check(name="c", status="passing"),)))
-    watches.replace([definition])
+    watches.replace(await watches.prepare([definition]))
     async with running(watches):
         await until(lambda: recorder.data)
         await backend.write(replace(other, node="n4"))
@@ -331,7 +333,7 @@ async def test_a_filter_hides_other_items_and_their_changes(
 async def test_an_invalid_filter_is_logged(
     watches: Watches, recorder: Recorder, caplog: pytest.LogCaptureFixture
 ) -> None:
-    watches.replace([watch("nodes", filter="Colour == red")])
+    watches.replace(await watches.prepare([watch("nodes", filter="Colour == red")]))
     async with running(watches):
         await until(lambda: 'Selector "Colour" is not valid' in caplog.text)
     assert not recorder.data
@@ -344,7 +346,7 @@ async def test_a_watch_waits_for_its_datacenter(
     others = SimpleNamespace(path=known.get)
     facade = make_facade(backend=backend, local=local, plugins=recorder, datacenters=others)
     watches = Watches(facade, render_watch)
-    watches.replace([watch("key", key="a", datacenter="DC2")])
+    watches.replace(await watches.prepare([watch("key", key="a", datacenter="DC2")]))
     async with running(watches):
         await clock.settle()
         assert not recorder.data
@@ -368,7 +370,7 @@ async def test_removals_call_the_handler(
     definition: WatchDefinition, gone: dict[str, str],
 ) -> None:  # fmt: skip
     await register(backend, "passing")
-    watches.replace([definition])
+    watches.replace(await watches.prepare([definition]))
     async with running(watches):
         await clock.settle()
         assert [len(data) for data in recorder.data] == [1]
@@ -391,7 +393,7 @@ async def test_a_service_with_its_checks(
     fields: dict[str, Any], shown: list[str],
 ) -> None:  # fmt: skip
     await register(backend, "passing")
-    watches.replace([watch("service", service="web", **fields)])
+    watches.replace(await watches.prepare([watch("service", service="web", **fields)]))
     async with running(watches):
         await clock.settle()
         await register(backend, "critical")
@@ -408,7 +410,7 @@ async def test_checks_by_state_or_service(
     fields: dict[str, str], count: int,
 ) -> None:  # fmt: skip
     await register(backend, "passing")
-    watches.replace([watch("checks", **fields)])
+    watches.replace(await watches.prepare([watch("checks", **fields)]))
     async with running(watches):
         await clock.settle()
     assert [len(data) for data in recorder.data] == [count]
@@ -418,7 +420,7 @@ async def test_each_event_is_passed_once(
     watches: Watches, facade: AgentFacade, recorder: Recorder, clock: ManualClock
 ) -> None:
     await facade.events.fire(AgentEvent(id="", name="deploy", payload=b"1"))
-    watches.replace([watch("event", name="deploy")])
+    watches.replace(await watches.prepare([watch("event", name="deploy")]))
     async with running(watches):
         await clock.settle()
         await facade.events.fire(AgentEvent(id="", name="other"))
@@ -444,7 +446,7 @@ async def test_a_reload_passes_no_old_event_and_loses_none(
     watches: Watches, facade: AgentFacade, recorder: Recorder, clock: ManualClock,
     fields: dict[str, str],
 ) -> None:  # fmt: skip
-    watches.replace([watch("event", name="deploy")])
+    watches.replace(await watches.prepare([watch("event", name="deploy")]))
     async with running(watches):
         await facade.events.fire(AgentEvent(id="", name="other", payload=b"unwatched"))
         await clock.settle()
@@ -452,7 +454,7 @@ async def test_a_reload_passes_no_old_event_and_loses_none(
         await facade.events.fire(AgentEvent(id="", name="deploy", payload=b"handled"))
         await clock.settle()
         await facade.events.fire(AgentEvent(id="", name="deploy", payload=b"waiting"))
-        watches.replace([watch("event", **fields)])
+        watches.replace(await watches.prepare([watch("event", **fields)]))
         await clock.settle()
         recorder.gate.set()
         await clock.settle()
@@ -466,7 +468,7 @@ async def test_a_restart_passes_no_event_again(
         # The list still has the first event, as after a join.
         await facade.events.fire(AgentEvent(id="", name="deploy", payload=payload))
         watches = Watches(facade, render_watch, tmp_path)
-        watches.replace([watch("event", name="deploy")])
+        watches.replace(await watches.prepare([watch("event", name="deploy")]))
         recorder.called.clear()
         async with running(watches), asyncio.timeout(30):
             await recorder.called.wait()
@@ -477,7 +479,7 @@ async def test_other_events_do_not_call_the_handler(
     watches: Watches, facade: AgentFacade, recorder: Recorder, clock: ManualClock
 ) -> None:
     await facade.events.fire(AgentEvent(id="", name="deploy"))
-    watches.replace([watch("event", name="deploy")])
+    watches.replace(await watches.prepare([watch("event", name="deploy")]))
     async with running(watches):
         await clock.settle()
         for _ in range(EVENTS_KEPT):
@@ -489,7 +491,7 @@ async def test_other_events_do_not_call_the_handler(
 async def test_a_service_of_this_agent(
     watches: Watches, local: LocalState, recorder: Recorder, clock: ManualClock
 ) -> None:
-    watches.replace([watch("agent_service", service_id="web")])
+    watches.replace(await watches.prepare([watch("agent_service", service_id="web")]))
     async with running(watches):
         await clock.settle()
         assert recorder.calls == []
@@ -505,7 +507,7 @@ async def test_an_invalid_filter_is_logged_once_and_costs_no_reads(
     watches: Watches, backend: Backend, clock: ManualClock, caplog: pytest.LogCaptureFixture,
     text: str,
 ) -> None:  # fmt: skip
-    watches.replace([watch("checks", filter=text)])
+    watches.replace(await watches.prepare([watch("checks", filter=text)]))
     async with running(watches):
         await until(lambda: "invalid filter" in caplog.text)
         await clock.advance(60)
@@ -519,7 +521,7 @@ async def test_a_watch_whose_results_are_rejected_backs_off(
         raise Rejected("invalid")
 
     watches = Watches(facade, reject)
-    watches.replace([watch("checks")])
+    watches.replace(await watches.prepare([watch("checks")]))
     async with running(watches):
         await clock.advance(60)
     assert 5 < backend.reads < 20

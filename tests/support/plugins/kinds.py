@@ -1,0 +1,23 @@
+"""A plugin whose check type and watch handler come from one function of a test."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from registry.hooks import CheckType, WatchHandler, hookimpl
+
+
+class Kinds:
+    """Has a check type and a watch handler, both with the key "mine"."""
+
+    def __init__(self, create: Callable[[Any], Any]) -> None:
+        self._create = create
+
+    @hookimpl
+    def registry_check_types(self) -> list[CheckType]:
+        return [CheckType(key="mine", type_name="mine", create=self._create)]
+
+    @hookimpl
+    def registry_watch_handlers(self) -> list[WatchHandler]:
+        return [WatchHandler(key="mine", create=self._create)]
