@@ -7,7 +7,7 @@ import inspect
 import logging
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import wait
+from concurrent.futures import Future, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -254,22 +254,20 @@ class PluginRecord:
     ) -> Any:
         """Run a function of the plugin and await its result on the agent's event loop.
 
-        An async function runs on the plugin's event loop, any other one in a worker thread. With
-        `limit_s` None, the caller sets the time limit by cancelling. An async function that `waits`
-        does not count as work.
+        An async function runs on the plugin's event loop, any other one in a worker thread. If that
+        returns a coroutine, as a lambda around an async function does, the coroutine then runs on
+        the plugin's event loop, with a time limit of its own.
+
+        With `limit_s` None, the caller sets the time limit by cancelling. An async function that
+        `waits` does not count as work.
         """
         with self._recorded(hook, allowed_errors):
             on_loop = partial(self.threads.submit_async, waits=waits)
-            submit = on_loop if is_async(function) else self.threads.submit
-            waiting = asyncio.wrap_future(submit(function, *arguments))
-            try:
-                # Not asyncio.timeout: it would hide a TimeoutError that the function itself raised.
-                done, _ = await asyncio.wait((waiting,), timeout=limit_s)
-                if done:
-                    return waiting.result()
-                raise TimeoutError(timeout_text(limit_s or 0.0))
-            finally:
-                waiting.cancel()  # no longer needed
+            submit = on_loop if _is_async(function) else self.threads.submit
+            result = await _result_within(submit(function, *arguments), limit_s)
+            if inspect.iscoroutine(result):
+                return await _result_within(on_loop(lambda: result), limit_s)
+            return result
 
     async def call_for_client(
         self,
@@ -371,7 +369,19 @@ class PluginRecord:
         }
 
 
-def is_async(function: Any) -> bool:
+async def _result_within(future: Future[Any], limit_s: float | None) -> Any:
+    waiting = asyncio.wrap_future(future)
+    try:
+        # Not asyncio.timeout: it would hide a TimeoutError that the function itself raised.
+        done, _ = await asyncio.wait((waiting,), timeout=limit_s)
+        if done:
+            return waiting.result()
+        raise TimeoutError(timeout_text(limit_s or 0.0))
+    finally:
+        waiting.cancel()  # no longer needed
+
+
+def _is_async(function: Any) -> bool:
     method = getattr(function, "__call__", None)  # noqa: B004 - gets the method itself
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(method)
 

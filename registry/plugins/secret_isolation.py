@@ -3,7 +3,8 @@ reported."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import inspect
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
@@ -11,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from registry.hooks import KeyService
-from registry.plugins.record import PluginRecord, is_async
+from registry.plugins.record import PluginRecord
 
 #: Time limit for wrapping or unwrapping one data key, because a client is waiting.
 KEY_LIMIT_S = 5.0
@@ -28,15 +29,16 @@ def _without_error_text(function: Callable[..., Any]) -> Callable[..., Any]:
             name = type(error).__name__
             raise RuntimeError(f"{name} (its text is hidden: it may quote a secret)") from None
 
+    async def finish(coroutine: Awaitable[Any]) -> Any:
+        with hiding():
+            return await coroutine
+
     def call(*arguments: Any) -> Any:
         with hiding():
-            return function(*arguments)
+            result = function(*arguments)
+        return finish(result) if inspect.iscoroutine(result) else result
 
-    async def call_async(*arguments: Any) -> Any:
-        with hiding():
-            return await function(*arguments)
-
-    return call_async if is_async(function) else call
+    return call
 
 
 def isolate_key_service(service: KeyService, record: PluginRecord, hook: str) -> KeyService:

@@ -16,6 +16,9 @@ from registry.hooks import (
     ChangeSink,
     CheckResult,
     CursorLost,
+    KvValidator,
+    KvWrite,
+    WriteRefused,
     hookimpl,
 )
 from registry.plugins import Plugins
@@ -161,3 +164,23 @@ async def test_a_handler_runs_on_its_plugins_loop(plugins: Plugins) -> None:
     assert kind is not None
     await kind.create(None)(7, b"[]")
     assert calls == [(7, b"[]", "plugin-mine")]
+
+
+async def test_a_plain_function_that_returns_a_coroutine_is_awaited(plugins: Plugins) -> None:
+    """A lambda or a decorator hides that a function is async."""
+
+    async def validate(writes: Sequence[KvWrite], allowed: int) -> None:
+        if len(writes) > allowed:
+            raise WriteRefused(f"refused in {threading.current_thread().name}")
+
+    class Validators:
+        @hookimpl
+        def registry_kv_validators(self) -> list[KvValidator]:
+            return [KvValidator(name="mine", validate=lambda writes: validate(writes, allowed=1))]
+
+    plugins.add("mine", Validators())
+    (validator,) = plugins.kv_validators()
+    write = KvWrite(verb="set", key="a", value=b"")
+    await validator.validate([write])
+    with pytest.raises(WriteRefused, match=r"refused in plugin-mine$"):
+        await validator.validate([write, write])
