@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from registry.config.findings import Finding, Verdict
 from registry.config.values import AgentConfig
+from registry.values.kv_versions import KvVersions
 
 
 def without_disabled_features(
@@ -31,6 +32,7 @@ def without_disabled_features(
         },
         "exec": {"disable_remote_exec": not config.disable_remote_exec},
         "external_checks": {"external_check_cidrs": config.external_check_cidrs},
+        "kv": {"kv_versions": config.kv_versions != KvVersions()},
     }
     for feature, keys in asking.items():
         if feature in config.plugins.disable:

@@ -30,6 +30,7 @@ from registry.config.encryption import (
 from registry.config.error_collector import ErrorCollector, InvalidKey, MissingOnHost
 from registry.config.findings import Finding, Verdict
 from registry.config.key_table import KEYS
+from registry.config.kv_versions import kv_versions_errors
 from registry.config.log_levels import level_of
 from registry.config.telemetry import telemetry_warnings
 from registry.config.tls import LISTENERS, tls_warnings, validate_files, version_errors
@@ -386,6 +387,7 @@ _RULES: tuple[_Rule, ...] = (
     tls_errors,
     auto_encrypt_errors,
     _audit,
+    kv_versions_errors,
     _log_level,
     _domains,
     _response_headers,

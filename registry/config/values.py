@@ -23,6 +23,7 @@ from registry.plugins.settings import PluginSelection
 from registry.values.bounds import Unsigned
 from registry.values.catalog import Locality
 from registry.values.durations import HOUR, MILLISECOND, MINUTE, SECOND
+from registry.values.kv_versions import KvVersions
 from registry.values.traffic import stated_locality
 from registry.values.value_room import ValueRoom
 
@@ -765,6 +766,9 @@ class AgentConfig(Struct, frozen=True):
     plugin_dirs: Annotated[tuple[str, ...], NO_KEY] = ()  # -plugin-dir
     #: Which plugins are used, and their settings.
     plugins: PluginSelection = PluginSelection()
+    #: On servers: which keys have versions, and their limits. The leader's values apply, so give
+    #: all servers the same.
+    kv_versions: KvVersions = KvVersions()
     #: Values of the KV store that the servers encrypt.
     secrets: Annotated[SecretsConfig, RELOADS] = SecretsConfig()
 

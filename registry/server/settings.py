@@ -12,6 +12,7 @@ from registry.server.cluster.autopilot import DEFAULT_SETTINGS
 from registry.server.cluster.reconcile import LocalServerFacts
 from registry.server.peers.network import NetworkSettings
 from registry.state.operator import AutopilotSettings
+from registry.values.kv_versions import KvVersions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,6 +35,8 @@ class ServerSettings:
     hold_timeout_s: float = 7.0
     #: Used until an operator sets other values for the whole cluster.
     autopilot: AutopilotSettings = DEFAULT_SETTINGS
+    #: Written into the log while this server leads.
+    kv_versions: KvVersions = field(default_factory=KvVersions)
     #: How many servers create a new cluster together; 0: wait until a cluster adds this server.
     bootstrap_expect: int = 0
     #: Whether this server creates a new cluster alone.

@@ -13,9 +13,10 @@ from support.inputs import shop
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
-    with AgentProcess(tmp_path_factory.mktemp("agent"), arguments=("-dev", "-ui")) as agent:
+    root = tmp_path_factory.mktemp("agent")
+    config: dict[str, object] = {"kv_versions": {"prefixes": ["own/"]}}
+    with AgentProcess(root, arguments=("-dev", "-ui"), config=config) as agent:
         shop.fill(agent.client)
-        agent.client.put("/v1/operator/versioning", {"add": "own/"})
         yield agent
 
 
@@ -64,20 +65,18 @@ def test_the_page_follows_new_versions(page: Page, agent: AgentProcess) -> None:
 def test_a_key_without_versions_says_how_to_get_them(page: Page, agent: AgentProcess) -> None:
     write(agent, "other/port", "80")
     page.goto("kv/other/port?history=1")
-    expect(page.get_by_role("main")).to_contain_text("registry kv versioning -add")
+    expect(page.get_by_role("main")).to_contain_text("kv_versions.prefixes")
 
 
-def test_versions_are_compared(page: Page, agent: AgentProcess) -> None:
+def test_a_version_shows_what_it_has_changed(page: Page, agent: AgentProcess) -> None:
     write(agent, "own/words", "one\n", "two\n", "three\n")
     page.goto("kv/own/words?history=1")
     main = page.get_by_role("main")
     expect(main).to_contain_text("three")
     expect(main).to_contain_text("two")
-    page.get_by_label("Compare with").select_option(index=2)
+    versions(page).nth(1).click()
     expect(main).to_contain_text("one")
-    expect(main).not_to_contain_text("two")
-    versions(page).last.click()  # a version is not compared with itself
-    expect(page.get_by_label("Compare with")).to_have_value("0")
+    expect(main).not_to_contain_text("three")
 
 
 def test_a_deleted_key_is_restored(page: Page, agent: AgentProcess) -> None:

@@ -183,12 +183,6 @@ def release_costly_and_generated(loud: Caller) -> None:
     assert min(statuses[200], statuses[400]) >= 5, statuses
 
 
-def flood_versions(loud: Caller) -> None:
-    random = Random(2)
-    for number in range(136):
-        loud.ok(f"PUT /v1/kv/loud/big/{number % 2}", random.randbytes(520_000))
-
-
 def take_traffic(loud: Caller) -> None:
     for vip, status in (("loud", 204), ("quiet", 403), ("loud,QUIET", 403)):
         loud.expect({status}, "POST /eureka/apps/LOUD", eureka_instance("loud", "192.0.2.66", vip))
@@ -216,6 +210,7 @@ def cluster(tmp_path: Path) -> Iterator[AgentCluster]:
     config = {
         "acl": ACL,
         "ui": True,
+        "kv_versions": {"prefixes": ["quiet/"]},
         "secrets": {"key_file": write_keys(tmp_path / "keys", new_key())},
         "plugins": {"settings": {"eureka": {"services": ["*"]}}},
     }
@@ -229,9 +224,7 @@ def cluster(tmp_path: Path) -> Iterator[AgentCluster]:
 @pytest.fixture
 def root(cluster: AgentCluster) -> Iterator[Caller]:
     with httpx.Client(timeout=120, trust_env=False) as http:
-        caller = Caller(http, cluster.leader(seconds=120), ROOT)
-        wait_until(lambda: caller.send("PUT /v1/operator/versioning?add=").is_success, "versions")
-        yield caller
+        yield Caller(http, cluster.leader(seconds=120), ROOT)
 
 
 def terms(root: Caller, cluster: AgentCluster) -> set[str]:
@@ -247,11 +240,10 @@ def test_a_quiet_team_is_not_harmed(cluster: AgentCluster, root: Caller) -> None
     before, term = belongings(quiet), terms(root, cluster)
     assert len(before["history/quiet/kept"]["Versions"]) == 3
 
-    with ThreadPoolExecutor(5) as pool:
+    with ThreadPoolExecutor(4) as pool:
         attacks = [
             pool.submit(plan_costly, reader.at(first)),
             pool.submit(release_costly_and_generated, loud.at(second)),
-            pool.submit(flood_versions, loud),
             pool.submit(take_traffic, loud.at(first)),
             pool.submit(search_and_plan, root._replace(token="")),
         ]
@@ -267,6 +259,5 @@ def test_a_quiet_team_is_not_harmed(cluster: AgentCluster, root: Caller) -> None
     for server in cluster.servers:
         assert belongings(quiet.at(server)) == before
         assert addresses(root.at(server)) == ["192.0.2.1"] * 2
-    assert len(loud.ok("GET /v1/history/loud/big/?recurse&limit=200")["Versions"]) < 136
     assert_shared_gets_no_secret(root, quiet)
     assert (cluster.leader(), terms(root, cluster)) == (leader, term)

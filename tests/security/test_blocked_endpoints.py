@@ -53,7 +53,6 @@ TO_BLOCKED_PARTS = [
     "GET /v1/stream?topic=prefix:",
     "GET /v1/stream?topic=names:config/pay/",
     "GET /v1/history/config/pay/x",
-    "GET /v1/history-diff/config?recurse&from=1",
     "PUT /v1/history-rollback/config/pay/x?to=1",
     "GET /v1/history/config/?recurse",
     "DELETE /v1/history/config/pay/x",

@@ -60,6 +60,7 @@ def server_settings(
         born_at=born_at(data_dir / "store") if data_dir else 0,
         hold_timeout_s=config.performance.rpc_hold_timeout_ns / SECOND,
         autopilot=configured_autopilot(config),
+        kv_versions=config.kv_versions,
         bootstrap_expect=0 if config.bootstrap else config.bootstrap_expect,
         bootstrap=config.bootstrap or config.dev_mode,
         first_engine=config.first_engine,

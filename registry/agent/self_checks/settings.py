@@ -1,4 +1,4 @@
-"""The security settings, keys and validators on which all servers must agree: each may lead."""
+"""The settings, keys and validators on which all servers must agree: each may lead."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ from msgspec.structs import asdict
 from registry.config.values import AgentConfig
 from registry.hooks import KvValidator
 from registry.rpc.security import RpcSecurity
+from registry.values.durations import format_duration
 from registry.values.findings import Finding
+from registry.values.kv_versions import KvVersions
 from registry.values.quote import quote
 
 #: Findings show the values of these, so none may be secret.
@@ -53,6 +55,7 @@ def shared_settings(config: AgentConfig, security: RpcSecurity) -> dict[str, str
     return {
         **{name: str(attrgetter(name)(config)).lower() for name in _SHOWN},
         "secrets.key_file": "set" if config.secrets.key_file else "none",
+        "kv_versions": _versions_text(config.kv_versions),
         _AUTHORITIES: _digest(tls.get_ca_certs(binary_form=True) if tls else ()),
         _KEYS: _digest(keys),
         _PRIMARY: _digest(keys[:1]),
@@ -76,6 +79,12 @@ def secret_settings(config: AgentConfig) -> dict[str, str]:
         for key, value in values.items()
         if value
     }
+
+
+def _versions_text(given: KvVersions) -> str:
+    prefixes = " ".join(map(quote, sorted(set(given.prefixes)))) or "no prefix"
+    age = format_duration(given.age_max_ns)
+    return f"{prefixes} ({given.versions_max} versions, {age}, {given.bytes_max} bytes)"
 
 
 def _digest(items: Iterable[bytes]) -> str:

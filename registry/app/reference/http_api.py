@@ -23,7 +23,6 @@ _AREAS = {
     "kv": "Keys",
     "txn": "Keys",
     "history": "Versions of keys",
-    "history-diff": "Versions of keys",
     "history-rollback": "Versions of keys",
     "appconfig": "Configuration of applications",
     "release": "Configuration of applications",

@@ -1,18 +1,15 @@
-"""`kv history`, `diff`, `rollback`, `purge` and `versioning`: the earlier values of keys."""
+"""`kv history`, `rollback` and `purge`: the earlier values of keys."""
 
 from __future__ import annotations
 
 import base64
-import difflib
-from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.commands.kv import EXACT, REASON
-from registry.cli.on_call.screen import GREEN, RED
 from registry.cli.on_call.timeline import author_text, for_api
-from registry.cli.output import print_json, say_bytes, say_styled, table, warn
+from registry.cli.output import print_json, say_bytes, table, warn
 from registry.client import ApiError, Response, key_path
 from registry.values.goflags import Flag, switch, unsigned
 from registry.values.limits import printable
@@ -35,20 +32,17 @@ def _request(
         except ApiError as error:
             text = error.text.strip()
             if error.status == 404 and not text:
-                text = (
-                    "this agent does not support key versioning: upgrade it, or see plugins.disable"
-                )
+                text = "this agent has the feature kv in plugins.disable"
             elif error.status not in (400, 404, 409):
                 raise
-            for flag in ("partial", "chunked"):
-                text = text.replace(f"`{flag}`", f"-{flag}")
+            text = text.replace("`partial`", "-partial")
             raise CommandError(f"{failure}: {text}") from error
 
 
-def _keys(call: Invocation, path: str, *others: str, optional: int = 0) -> tuple[str, bool]:
+def _keys(call: Invocation, path: str, *others: str) -> tuple[str, bool]:
     """The path for the first argument, and whether that is a prefix. `others` name the rest."""
     names = ("KEY_OR_PREFIX", *others)
-    call.validate_argument_count(len(names) + optional)
+    call.validate_argument_count(len(names))
     if len(call.arguments) < len(names):
         raise CommandError(f"Error! Missing {names[len(call.arguments)]} argument")
     given = call.arguments[0]
@@ -98,7 +92,7 @@ def history(call: Invocation) -> None:
             break
         asked |= {"to": page["Next"], "start": page["NextKey"]}
     if not page["Kept"]:
-        remedy = "keep them from now on with: registry kv versioning -add=PREFIX"
+        remedy = "to keep them, add the prefix to the servers' setting kv_versions.prefixes"
         if not versions:
             raise CommandError(f"Error! No versions are kept of {call.arguments[0]}; {remedy}")
         warn(f"Warning! No versions are kept of some keys with this prefix; {remedy}")
@@ -134,62 +128,12 @@ def _short(version: dict[str, Any]) -> str:
     return f'"{text}"' if len(text) <= SHOWN_CHARACTERS else f'"{text[: SHOWN_CHARACTERS - 1]}…"'
 
 
-@command("kv diff [options] KEY_OR_PREFIX FROM [TO]", _RECURSE, EXACT, FORMAT, flags_anywhere=True)
-def diff(call: Invocation) -> None:
-    """Shows how a key or a prefix has changed from one point to another, by default to now. A
-    point is an index, a duration such as 10m, or a time such as 17:20.
-
-    $ registry kv diff config/web/ 10m
-    $ registry kv diff config/web/port 2h 1h
-    """
-    path, recurse = _keys(call, "/v1/history-diff", "FROM", optional=1)
-    before, after = (*call.arguments[1:], "")[:2]
-    asked = {"recurse": recurse, "from": _point(before), "to": _point(after), "limit": PAGE_MAX}
-    differences: list[Any] = []
-    while True:
-        page = _request(call, "GET", path, asked, "Error comparing").json()
-        differences += page["Differences"]
-        if page["Next"] is None:
-            break
-        asked |= {"to": asked["to"] or page["Index"], "start": page["Next"]}
-    if call.wants_json:
-        print_json(differences)
-        return
-    for difference in differences:
-        for line in _difference_lines(difference):
-            say_styled(line, {"-": RED, "+": GREEN}.get(line[:1], "0"))
-
-
-def _difference_lines(difference: dict[str, Any]) -> Iterator[str]:
-    """The unified diff of a key, or one line if its values cannot be shown."""
-    key, sides = printable(difference["Key"]), (difference["Before"], difference["After"])
-    if difference["Unknown"]:
-        yield f"Cannot compare {key}: a version is trimmed"
-        return
-    names = [f"{key} @{side['Index']}" if side else "/dev/null" for side in sides]
-    for field in ("Erased",):
-        if any(side and side[field] for side in sides):
-            yield f"{field} values {names[0]} and {names[1]} are different versions"
-            return
-    try:
-        old, new = (base64.b64decode(side["Value"]).decode() if side else "" for side in sides)
-    except UnicodeDecodeError:
-        yield f"Binary values {names[0]} and {names[1]} differ"
-        return
-    yield from (f"--- {names[0]}", f"+++ {names[1]}")
-    lines = list(difflib.unified_diff(old.splitlines(), new.splitlines(), lineterm=""))[2:]
-    yield from lines or (["Only line endings differ"] if old != new else [])
-    if (flags := [side["Flags"] if side else 0 for side in sides])[0] != flags[1]:
-        yield f"Flags {flags[0]} -> {flags[1]}"
-
-
 @command(
     "kv rollback [options] KEY_OR_PREFIX POINT",
     _RECURSE,
     EXACT,
     REASON,
     switch("dry-run", "Only show what would change."),
-    switch("chunked", "Allow several transactions of 1000 keys, which are not atomic as a whole."),
     switch("partial", "Leave the keys that cannot be restored as they are."),
     FORMAT,
     flags_anywhere=True,
@@ -201,7 +145,7 @@ def rollback(call: Invocation) -> None:
     $ registry kv rollback -reason="the pool is too small" config/web/ 10m
     """
     path, recurse = _keys(call, "/v1/history-rollback", "POINT")
-    asked = {name: call[name] or None for name in ("reason", "dry-run", "chunked", "partial")}
+    asked = {name: call[name] or None for name in ("reason", "dry-run", "partial")}
     asked |= {"recurse": recurse, "to": _point(call.arguments[1])}
     outcome = _request(call, "PUT", path, asked, "Error rolling back").json()
     if call.wants_json:
@@ -212,10 +156,10 @@ def rollback(call: Invocation) -> None:
         print(f"{step['Verb']} {printable(step['Key'])}{source}")
     for each in outcome["Left"]:
         warn(f"Warning! Left {each['Key']} as it is: {each['Reason']}")
-    left = f", and left {_count(outcome['LeftCount'], 'key')}" if outcome["LeftCount"] else ""
+    changed, left = len(outcome["Operations"]), len(outcome["Left"])
     start = "Success! Rolled back" if outcome["Done"] else "Would roll back"
-    is_same = not outcome["Count"] and not left
-    print("Nothing differs" if is_same else f"{start} {_count(outcome['Count'], 'key')}{left}")
+    end = f", and left {_count(left, 'key')}" if left else ""
+    print(f"{start} {_count(changed, 'key')}{end}" if changed or left else "Nothing differs")
 
 
 def _count(number: int, noun: str) -> str:
@@ -231,43 +175,3 @@ def purge(call: Invocation) -> None:
     asked = {"recurse": recurse, "reason": call["reason"] or None}
     erased = _request(call, "DELETE", path, asked, "Error purging").json()["Versions"]
     print(f"Success! Erased the values of {_count(erased, 'version')}")
-
-
-@command(
-    "kv versioning [options]",
-    Flag(
-        "add", 'Keep versions of keys with this prefix; "" is all.', repeat=True, metavar="prefix"
-    ),
-    Flag(
-        "remove",
-        "Stop keeping versions for this prefix, and delete them.",
-        repeat=True,
-        metavar="prefix",
-    ),
-    Flag("versions-max", "Maximum number of versions per key.", unsigned),
-    Flag("age-max", "How long a replaced version is kept, such as 90d.", metavar="duration"),
-    Flag("bytes-max", "Maximum total size of replaced versions.", unsigned),
-    REASON,
-    FORMAT,
-)
-def versioning(call: Invocation) -> None:
-    """Shows or changes which keys have versions, and the limits. The settings are replicated.
-
-    $ registry kv versioning -add=features/ -age-max=30d
-    """
-    call.validate_argument_count(0)
-    names = "add", "remove", "versions-max", "age-max", "bytes-max", "reason"
-    asked = {name: call[name] for name in names if name in call.flags.given}
-    if asked.get("age-max"):
-        asked["age-max"] = for_api(asked["age-max"], datetime.now(UTC))
-    method = "PUT" if asked.keys() - {"reason"} else "GET"
-    found = _request(call, method, "/v1/operator/versioning", asked, "Error! Versioning").json()
-    if call.wants_json:
-        print_json(found)
-        return
-    for each in found["Prefixes"]:
-        since = f"since index {each['SinceIndex']} ({each['SinceTime']})"
-        print(f'Prefix "{each["Prefix"]}": {since if each["SinceTime"] else "copying its keys"}')
-    print(f"Versions of one key: at most {found['VersionsMax']}")
-    print(f"Replaced versions: kept for {found['AgeMax']}")
-    print(f"Their size: {found['Bytes']} of at most {found['BytesMax']} bytes")

@@ -16,16 +16,16 @@ if TYPE_CHECKING:
 
 @state_hook
 def registry_state() -> list[ModuleType]:
-    from registry.features.kv.versions import queries, recording, restoring, shares, storage
+    from registry.features.kv.versions import queries, recording, restoring, storage
 
-    return [storage, shares, recording, restoring, queries]
+    return [storage, recording, restoring, queries]
 
 
 @server_hook
 def registry_server(server: ServerParts) -> ServerExtension:
     from registry.features.kv.versions.leader import tidy
 
-    return ServerExtension(leader_tasks=[partial(tidy, server.state)])
+    return ServerExtension(leader_tasks=[partial(tidy, server.state, server.settings.kv_versions)])
 
 
 @http_hook

@@ -28,6 +28,7 @@ from registry.features.kv.versions.recording import (
     TidyVersions,
 )
 from registry.features.kv.versions.restoring import RestoreKeys
+from registry.features.kv.versions.storage import Limits
 from registry.features.leases.state import DeregisterLease, ExpireLeases, RegisterLease, RenewLease
 from registry.features.mesh.entries import DeleteConfigEntry, SetConfigEntry
 from registry.features.overrides.state import ExpireOverride, SetOverride
@@ -262,8 +263,8 @@ class RandomCommands:
         return command
 
     def set_versioning(self) -> Command:
-        change: Any = {self._one("add", "add", "remove"): (self._one(*PREFIXES),)}
-        return SetVersioning(**change, versions_max=self._one(None, 2), age_ms_max=60_000)
+        prefixes = tuple(self._rng.sample(PREFIXES, self._one(1, 2)))
+        return SetVersioning(prefixes=prefixes, limits=Limits(self._one(100, 2), 60_000))
 
     def tidy_versions(self) -> Command:
         purge = PurgeVersions(key=self._one(*PREFIXES), is_prefix=self._one(False, True))

@@ -51,15 +51,15 @@ def guarded_cluster(
         def start(name: str, *arguments: str, **keys: Any) -> GuardedThread:
             keys |= {"encrypt": GOSSIP_KEY, "ui": True, "log_level": "debug"}
             keys["acl"] = {**ACL, "record_usage": True}
+            keys["kv_versions"] = {"prefixes": [""]}
             keys["autopilot"] = {"last_contact_threshold": "1h"}  # healthy also after a stall
             keys["plugins"] = {**_plugins_with_routes(), **(plugins or {})}
             return stack.enter_context(guarded_thread(root, name, *arguments, **keys))
 
         leader = start("agent-leader", "-server", "-bootstrap", secrets=secrets)
         join = f"-retry-join=127.0.0.1:{leader.ok('GET /v1/agent/self')['Member']['Port']}"
-        path = "/v1/operator/versioning"
-        wait_until(lambda: leader.send(f"GET {path}").status == 200, "versions of keys")
-        leader.ok(f"PUT {path}?add=")
+        history = "GET /v1/history/?recurse"
+        wait_until(lambda: leader.ok(history)["Kept"], "versions of all keys")
         audit = {"enabled": True, "sink": {"file": {"path": str(root / "audit.json")}}}
         follower = start("agent-follower", "-server", join, secrets=secrets, audit=audit)
         yield [leader, follower, start("agent-client", join)]

@@ -230,14 +230,12 @@ _ACL = [
 ]
 
 _PLUGINS = [
-    *_gets(KEY, "history/<key> history-diff/<key>?from=<index>"),
+    *_gets(KEY, "history/<key>"),
     *_gets(KEY, "history/<key>?raw"),
     *_gets(KEY, "history/<prefix>?recurse", shows="<key>"),
-    *_gets(KEY, "history-diff/?recurse&limit=1000&from=<index>", shows="<key>"),
+    *_gets(KEY, "history/?recurse&limit=1000&from=<index>", shows="<key>"),
     AccessRow("PUT /v1/history-rollback/<key>?to=<index>", KEY_W),
     AccessRow("DELETE /v1/history/<key>", KEY_W),
-    *_gets("operator::read", "operator/versioning"),
-    AccessRow("PUT /v1/operator/versioning?versions-max=100", "operator::write"),
 ]
 
 _FOLDER, _DEFAULTS = "key:config/<app>/:read", "key:config/<app>/default/:read"

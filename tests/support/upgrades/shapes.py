@@ -27,7 +27,6 @@ from registry.calls.dumps import DumpCall, DumpHandle, DumpOpened
 from registry.calls.state import CommandCall, QueryCall, ReadAnswer, ReadCall, ReadOnCall, WriteCall
 from registry.features.appconfig.store.revisions import Revision
 from registry.features.console.state.times import Last
-from registry.features.kv.versions.shares import Share
 from registry.features.kv.versions.storage import Head, TreeDeletion, Version
 from registry.features.timeline import storage as timeline
 from registry.raft.messages import AnyMessage
@@ -54,7 +53,6 @@ OTHER_ROOTS: dict[str, Any] = {
     "row of locks to release": kv.LockRelease,
     "row of the newest version": Head,
     "row of a version": Version,
-    "row of a share of versions": Share,
     "row of a deleted tree": TreeDeletion,
     "row of the last time": Last,
     "row of the timeline": timeline.Entry,

@@ -122,6 +122,7 @@ def config_for(directory: Path) -> dict[str, object]:
     return {
         "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
         "secrets": {"key_file": str(directory / "keys")},
+        "kv_versions": {"age_max": "876000h"},  # or a recording would expire after 90 days
     }
 
 
@@ -155,10 +156,9 @@ def fill(client: Client, *, with_releases: bool = True) -> dict[str, Any]:
     put("acl/token", SecretID=_READER, Roles=[{"Name": "readers"}])
     put("kv/app/password", word="example")
     paths += [f"acl/token/self?token={_READER}", f"kv/app/?keys&token={_READER}"]
-    put("operator/versioning?age-max=876000h")  # or the recording would expire after 90 days
     for value in (b"1", b"2"):
         client.put("/v1/kv/config/versioned", {"reason": "a test"}, body=value)
-    paths += ["history/config/versioned", "operator/versioning"]
+    paths += ["history/config/versioned"]
     paths += _fill_releases(client, put) if with_releases else []
     answers = {path: client.get(f"/v1/{path}").json() for path in paths}
     assert all(answers.values()), answers

@@ -37,6 +37,7 @@ from registry.state.cluster import RaiseIndexes
 from registry.testing.command_line import Stub
 from registry.testing.consensus import InstantBackend
 from registry.testing.in_process import agent_in_process
+from registry.values.kv_versions import KvVersions
 from support.access.authorities import VERIFY, FileAuthority
 from support.access.guarded import ACL, ROOT, Guarded, guarded_agent
 from support.access.issuer import Issuer
@@ -362,6 +363,16 @@ def test_keys_are_compared_without_being_shown() -> None:
     digests = r"digest \w{8} on a; digest \w{8} on b\."
     assert re.fullmatch(f"The servers differ in the primary gossip key: {digests}", primary.text)
     assert re.fullmatch(f"The servers differ in their gossip keys: {digests}", ring.text)
+
+
+def test_the_settings_of_versions_are_compared_in_any_order() -> None:
+    def keeping(*prefixes: str) -> dict[str, str]:
+        config = AgentConfig(kv_versions=KvVersions(prefixes))
+        return shared_settings(config, Mock(lan_keys=tuple, rules=Mock(dialling=None)))
+
+    assert not list(differences({"a": keeping("x/", "y/"), "b": keeping("y/", "x/")}))
+    (found,) = differences({"a": keeping("x/", "y/"), "b": keeping("x/")})
+    assert re.search(r'in kv_versions: "x/" "y/" \(.*\) on a; "x/" \(.*\) on b', found.text)
 
 
 async def test_a_server_that_could_not_start_again_must_not_stop(tmp_path: Path) -> None:

@@ -9,8 +9,7 @@ import pytest
 from registry.cli.commands import plugins
 from registry.testing.command_line import RunCommand
 
-KV_COMMANDS = ["delete", "diff", "export", "get", "history", "import"]
-KV_COMMANDS += ["purge", "put", "rollback", "versioning"]
+KV_COMMANDS = ["delete", "export", "get", "history", "import", "purge", "put", "rollback"]
 
 
 @pytest.mark.parametrize(

@@ -120,6 +120,13 @@ SHOWN_BY = {
     "security/test_authorizer.py::test_the_list_policy_covers_searches_and_streams": (
         "acl.enable_key_list_policy"
     ),
+    "unit/features/kv/test_versions_api.py::test_the_setting_of_the_leader_applies_also_to_a_"
+    "restored_snapshot": "kv_versions.prefixes kv_versions.versions_max",
+    "unit/features/kv/test_versions_api.py::test_the_leader_deletes_the_versions_that_are_older_"
+    "than_its_setting": "kv_versions.age_max",
+    "unit/features/kv/test_versions_api.py::test_the_setting_limits_the_size_of_all_versions": (
+        "kv_versions.bytes_max"
+    ),
     "cluster/test_agent_life.py::test_sighup_reloads_and_sigterm_ends_cleanly": "pid_file",
     "cluster/test_certificates.py::test_a_reload_shows_the_renewed_certificate_and_refuses_a_"
     "broken_pair": "cert_file key_file",

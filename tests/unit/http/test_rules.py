@@ -372,7 +372,6 @@ class UnknownDatacenters(NoDatacenters):
 
 #: Parameters that some paths require.
 QUERIES = {
-    "/v1/history-diff/x": "from=1",
     "/v1/internal/dns/explain": "name=x",
     "/v1/kv/": "keys",
     "/v1/operator/ok-to-stop": "node=x",

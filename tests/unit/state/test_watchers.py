@@ -247,8 +247,8 @@ NEVER_BLOCKING = {
     ServiceStates,
     LockWaits,
     *(ReadSourcesAsOf, CheckReports, GetRelease, GetServed, ReadSecrets, OutdatedServices),
-    *(versions.GetVersioning, versions.ListVersions, versions.FindVersion),
-    *(versions.CompareVersions, versions.OldEntry),
+    *(versions.ListVersions, versions.FindVersion),
+    versions.CompareVersions,
 }
 #: Queries without an index. They do not block.
 WITHOUT_INDEX = {ExplainQuery, ExecuteQuery, RunQuery, DottedServices}

@@ -52,8 +52,7 @@ BOOKKEEPING: Final = _names(
     appconfig-reports appconfig-reporters
     config-objects config-uses config-releases config-reports config-reporters config-rollouts
     config-rollout-results config-rollout-taken config-trials
-    versions-status versions-gaps versions-counted versions-heads versions-values versions-live
-    versions-queue versions-trees versions-shares versions-share-members
+    versions-status versions-heads versions-values versions-live versions-queue versions-trees
     availability.healthy availability.removals
     times times-last timeline-lanes timeline-folds timeline-rates"""
 )

@@ -2,6 +2,6 @@
 
 They are a part of the replicated state, and are written by the command that changes the key.
 `storage` has the tables and finds the version at a point in time, `recording` writes and trims
-them, `shares` chooses whose are trimmed, `queries` filters them by the reader's permissions, and
-`rollback` writes old values back with the transactions of `restoring`.
+them, `queries` filters them by the reader's permissions, and `rollback` writes old values back
+with the transaction of `restoring`. The `leader` writes its setting `kv_versions` into the log.
 """

@@ -1,4 +1,4 @@
-"""`/v1/history`, `/v1/history-diff`, `/v1/history-rollback` and `/v1/operator/versioning`."""
+"""`/v1/history` and `/v1/history-rollback`."""
 
 from __future__ import annotations
 
@@ -12,17 +12,15 @@ from registry.features.kv.versions.queries import (
     LIMIT_MAX,
     CompareVersions,
     Difference,
-    DifferencePage,
     FindVersion,
-    GetVersioning,
     ListVersions,
     Revision,
     VersionPage,
 )
-from registry.features.kv.versions.recording import Purged, PurgeVersions, SetVersioning
-from registry.features.kv.versions.storage import PRESENT, Point, Versioning
+from registry.features.kv.versions.recording import Purged, PurgeVersions
+from registry.features.kv.versions.storage import PRESENT, Point
 from registry.http import subjects
-from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
+from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.endpoints.kv import RAW_HEADERS
 from registry.http.errors import accepted
 from registry.http.operations import (
@@ -48,7 +46,6 @@ from registry.http.reads import ask, read_response
 from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.objects import ApiObject
 from registry.http.targets import origin_of, with_origin, write
-from registry.values.durations import DURATION, MILLISECOND, format_duration, parse_duration
 from registry.values.times import time_text
 
 routes = Routes(is_namespaced=True)
@@ -88,23 +85,6 @@ class KeyHistoryObject(ApiObject, frozen=True):
     next_key: str | None
 
 
-class KeyDifferenceObject(ApiObject, frozen=True):
-    """A side is null where the key did not exist or, with `Unknown`, its version is trimmed."""
-
-    key: str
-    before: KeyVersionObject | None
-    after: KeyVersionObject | None
-    unknown: bool
-
-
-class KeyDifferencesObject(ApiObject, frozen=True):
-    """`Next` is the `start` of the next page, null at the end. `Index` is the cluster's last."""
-
-    differences: list[KeyDifferenceObject]
-    next: str | None
-    index: int
-
-
 class RollbackStepObject(ApiObject, frozen=True):
     """The change of a key: "set" to the version of `Index`, or "delete"."""
 
@@ -119,14 +99,10 @@ class LeftKeyObject(ApiObject, frozen=True):
 
 
 class KeyRollbackObject(ApiObject, frozen=True):
-    """`Operations` has the first 1000 of `Count` changes, and `Left` the first of `LeftCount` keys
-    that `partial` has left as they are. `Done` is false for a dry run."""
+    """`Left` has the keys that `partial` has left as they are. `Done` is false for a dry run."""
 
     operations: list[RollbackStepObject]
-    count: int
     left: list[LeftKeyObject]
-    left_count: int
-    transactions: int
     done: bool
 
 
@@ -134,25 +110,6 @@ class PurgeObject(ApiObject, frozen=True):
     """`Versions` counts those whose values were erased."""
 
     versions: int
-
-
-class VersionedPrefixObject(ApiObject, frozen=True):
-    """The whole prefix can be rolled back to `SinceIndex` or `SinceTime` at the earliest. Both are
-    null while its existing keys are copied."""
-
-    prefix: str
-    since_index: int | None
-    since_time: str | None
-
-
-class VersioningObject(ApiObject, frozen=True):
-    """`Bytes` is the size of the replaced versions, which `BytesMax` limits."""
-
-    prefixes: list[VersionedPrefixObject]
-    versions_max: int
-    age_max: str
-    bytes_max: int
-    bytes: int
 
 
 def _parse_point(text: str) -> Point:
@@ -173,15 +130,10 @@ def _point(name: str, about: str, *, is_required: bool = False) -> Parsed[Point]
     )
 
 
-def _number(name: str, about: str, highest: int = (1 << 63) - 1) -> Parsed[int]:
-    def parse(text: str) -> int:
-        if not 1 <= (number := parse_uint(text)) <= highest:
-            raise ValueError("out of range")
-        return number
-
-    schema = {"type": "integer", "minimum": 1, "maximum": highest}
-    invalid = ErrorResponse(400, f'Invalid {name} "…": use 1 to {highest}')
-    return Parsed(name, about, schema, parse=parse, invalid=invalid)
+def _parse_limit(text: str) -> int:
+    if not 1 <= (number := parse_uint(text)) <= LIMIT_MAX:
+        raise ValueError("out of range")
+    return number
 
 
 _NO_KEY: Final = ErrorResponse(400, "Missing key name")
@@ -190,18 +142,17 @@ _RECURSE: Final = QueryFlag("recurse", "All keys with this prefix.", is_strict=T
 _SINCE: Final = _point("from", "Only versions since this point")
 _UNTIL: Final = _point("to", "Only versions up to this point")
 _AT: Final = _point("at", "Only the version of the key that was current then")
-_BEFORE: Final = _point("from", "The point to compare", is_required=True)
-_AFTER: Final = _point("to", "The point to compare it with, by default the present")
 _TARGET: Final = _point("to", "The point to restore", is_required=True)
 _START: Final = Parameter("start", "The key at which the page begins.")
-_LIMIT: Final = _number(
-    "limit", f"Maximum number of items per page, {LIMIT} by default.", LIMIT_MAX
+_LIMIT: Final = Parsed(
+    "limit",
+    f"Maximum number of items per page, {LIMIT} by default.",
+    {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX},
+    parse=_parse_limit,
+    invalid=ErrorResponse(400, f'Invalid limit "…": use 1 to {LIMIT_MAX}'),
 )
 _RAW: Final = QueryFlag("raw", "Only the bytes of one value.")
 _DRY_RUN: Final = QueryFlag("dry-run", "Only show what would change.", is_strict=True)
-_CHUNKED: Final = QueryFlag(
-    "chunked", "Allow several transactions, which are not atomic as a whole.", is_strict=True
-)
 _PARTIAL: Final = QueryFlag(
     "partial", "Leave the keys that cannot be restored as they are.", is_strict=True
 )
@@ -304,36 +255,9 @@ async def purge(request: ApiRequest) -> PurgeObject:
         command = replace(command, start=purged.next_key)
 
 
-def _difference_object(found: Difference) -> KeyDifferenceObject:
-    before, after = (_version_object(it) if it else None for it in (found.before, found.after))
-    return KeyDifferenceObject(_text(found.key), before, after, found.is_unknown)
-
-
-@routes.get("/v1/history-diff/", *_READ, _BEFORE, _AFTER, _START, _LIMIT)
-async def compare(request: ApiRequest) -> ReadResponse[KeyDifferencesObject]:
-    """Compare a key, or the keys with a prefix, at two points.
-
-    A point that the versions do not reach is refused. It never blocks.
-    """
-    query = CompareVersions(
-        **_keys(request),
-        before=_BEFORE.of(request) or PRESENT,
-        after=_AFTER.of(request) or PRESENT,
-        start=_START.bytes_of(request),
-        limit=_LIMIT.of(request) or LIMIT,
-    )
-    meta = await ask(request, query)
-    page: DifferencePage = accepted(meta.value)
-    following = None if page.next_key is None else _text(page.next_key)
-    found = KeyDifferencesObject(
-        list(map(_difference_object, page.differences)), following, page.index
-    )
-    return read_response(query, meta, found)
-
-
 @routes.put(
     "/v1/history-rollback/",
-    *(_KEY, _RECURSE, DATACENTER, _TARGET, REASON, _DRY_RUN, _CHUNKED, _PARTIAL),
+    *(_KEY, _RECURSE, DATACENTER, _TARGET, REASON, _DRY_RUN, _PARTIAL),
     *(_NO_KEY, rollback.LOST, rollback.TOO_MANY, rollback.OVERTAKEN, *_REFUSALS),
 )
 async def roll_back(request: ApiRequest) -> KeyRollbackObject:
@@ -348,83 +272,23 @@ async def roll_back(request: ApiRequest) -> KeyRollbackObject:
     permissions.validate("key", keys["key"], "write-tree" if keys["is_prefix"] else "write")
     reason = ": ".join(filter(None, (f"rollback to {_point_text(to)}", REASON.of(request))))
     origin = origin_of(request, reason[:REASON_CHARACTERS_MAX])
-    outcome = await rollback.Rollback(
-        **keys,
-        request=request,
-        origin=replace(origin, is_dry_run=_DRY_RUN.of(request)),
-        to=to,
-        is_chunked=_CHUNKED.of(request),
-        is_partial=_PARTIAL.of(request),
-    ).run()
-    return KeyRollbackObject.of(
-        outcome,
-        operations=[
-            RollbackStepObject(_text(key), "delete" if index is None else "set", index)
-            for key, index in outcome.steps
-        ],
-        left=[LeftKeyObject(_text(key), why) for key, why in outcome.left],
-        done=not _DRY_RUN.of(request),
+    query, is_dry_run = CompareVersions(**keys, before=to), _DRY_RUN.of(request)
+    plan = await rollback.make_plan(request, query, is_partial=_PARTIAL.of(request))
+    await rollback.write_plan(request, plan, replace(origin, is_dry_run=is_dry_run))
+    return KeyRollbackObject(
+        operations=list(map(_step_object, plan.changes)),
+        left=[LeftKeyObject(_text(key), why) for key, why in plan.left],
+        done=not is_dry_run,
     )
+
+
+def _step_object(change: Difference) -> RollbackStepObject:
+    if change.before is None:
+        return RollbackStepObject(_text(change.key), "delete", None)
+    return RollbackStepObject(_text(change.key), "set", change.before.version.index)
 
 
 def _point_text(point: Point) -> str:
     if point.time_ms is not None:
         return time_text(point.time_ms)
     return f"index {point.index}"
-
-
-# The settings
-
-_SETTINGS: Final = "/v1/operator/versioning"
-_ADD: Final = Parameter("add", "A prefix whose keys get versions; empty for all.", repeated=True)
-_REMOVE: Final = Parameter("remove", "A prefix whose versions are dropped.", repeated=True)
-_VERSIONS_MAX: Final = _number("versions-max", "Maximum number of versions per key.")
-_BYTES_MAX: Final = _number("bytes-max", "Maximum total size of replaced versions.")
-_AGE_MAX: Final = Parsed(
-    "age-max",
-    "How long a version is kept after it was replaced.",
-    DURATION,
-    parse=lambda text: parse_duration(text) // MILLISECOND,
-    invalid=ErrorResponse(400, 'Invalid age-max "…": use a duration such as 720h'),
-)
-
-
-def _versioning_object(found: Versioning) -> VersioningObject:
-    prefixes = [
-        VersionedPrefixObject(_text(name), since.index, _time(since.time_ms))
-        if since
-        else VersionedPrefixObject(_text(name), None, None)
-        for name, since in found.prefixes
-    ]
-    age_max = format_duration(found.limits.age_ms_max * MILLISECOND)
-    return VersioningObject.of(
-        found.limits, prefixes=prefixes, age_max=age_max, bytes=found.replaced_bytes
-    )
-
-
-@routes.get(_SETTINGS, DATACENTER, *CONSISTENCY, ErrorResponse(409, "…"))
-async def versioning(request: ApiRequest) -> VersioningObject:
-    """Show the prefixes whose keys have versions, and the limits. It needs operator read."""
-    return _versioning_object(accepted((await ask(request, GetVersioning())).value))
-
-
-@routes.put(
-    _SETTINGS, DATACENTER, _ADD, _REMOVE, _VERSIONS_MAX, _AGE_MAX, _BYTES_MAX, REASON, *_REFUSALS
-)
-async def change_versioning(request: ApiRequest) -> VersioningObject:
-    """Add or remove prefixes whose keys have versions, or change limits.
-
-    The settings are replicated, and hold for the whole datacenter. It needs operator write.
-    """
-    add, remove = (
-        tuple(name.encode("utf-8", "surrogateescape") for name in each.of(request))
-        for each in (_ADD, _REMOVE)
-    )
-    command = SetVersioning(
-        add=add,
-        remove=remove,
-        versions_max=_VERSIONS_MAX.of(request),
-        age_ms_max=_AGE_MAX.of(request),
-        bytes_max=_BYTES_MAX.of(request),
-    )
-    return _versioning_object(await write(request, with_origin(request, command)))

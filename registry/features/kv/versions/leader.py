@@ -1,4 +1,4 @@
-"""The leader's task that does the pending work on versions, and trims them when they are due."""
+"""The leader's task: it writes its setting into the log, and does the due work on versions."""
 
 from __future__ import annotations
 
@@ -7,16 +7,23 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
-from registry.features.kv.versions.recording import WORK_TOPIC, TidyVersions, next_work_ms
-from registry.features.kv.versions.storage import STATUS, Status
+from registry.features.kv.versions.recording import (
+    WORK_TOPIC,
+    SetVersioning,
+    TidyVersions,
+    next_work_ms,
+)
+from registry.features.kv.versions.storage import Limits, status_of
 from registry.runtime.tasks import is_set_within
 from registry.runtime.wall_clock import now_ms
 from registry.server.host import ReplicatedState, try_write
 from registry.storage.store import Reader
+from registry.values.durations import MILLISECOND
+from registry.values.kv_versions import KvVersions
 
 logger = logging.getLogger("registry.kv")
 
-_ACTION: Final = "clean up key versions"
+_ACTION: Final = "maintain key versions"
 _RETRY_S: Final = 5.0
 #: Versions that expire within this time are dropped by one command.
 _GATHER_S: Final = 1.0
@@ -35,7 +42,7 @@ class WorkTimer:
     def wait_s(self, reader: Reader, wall_ms: int, monotonic_s: float) -> float | None:
         """The time until the next look: 0 if work is due, None if no time brings any."""
         before_ms = self._age_ms_max
-        self._age_ms_max = (STATUS.get(reader, "all") or Status()).limits.age_ms_max
+        self._age_ms_max = status_of(reader).limits.age_ms_max
         if self._age_ms_max < before_ms:  # an operator has made them overdue
             self._doubt_ends_s = monotonic_s
         if (due_ms := next_work_ms(reader)) == 0:
@@ -49,15 +56,24 @@ class WorkTimer:
         return max(0.0, self._doubt_ends_s - monotonic_s)
 
 
-async def tidy(state: ReplicatedState) -> None:
-    """Run until cancelled. Sleeps while no work is due."""
-    timer = WorkTimer()
+async def tidy(state: ReplicatedState, setting: KvVersions) -> None:
+    """Run until cancelled. Sleeps while no work is due. A restore may bring other settings."""
+    timer, wanted = WorkTimer(), _command_of(setting)
     while True:
         with state.machine.topics.waiting((WORK_TOPIC,)) as changed:
-            wait_s = timer.wait_s(state.machine.reader, now_ms(), time.monotonic())
-            if wait_s is None:
+            reader = state.machine.reader
+            wait_s = timer.wait_s(reader, now_ms(), time.monotonic())
+            is_in_force = wanted.is_in_force(reader)
+            if is_in_force and wait_s is None:
                 await changed.event.wait()
-            elif wait_s:
+            elif is_in_force and wait_s:
                 await is_set_within(changed.event, wait_s + _GATHER_S)
-            elif not await try_write(state.propose(TidyVersions()), logger, _ACTION):
-                await is_set_within(changed.event, _RETRY_S)
+            else:
+                command = TidyVersions() if is_in_force else wanted
+                if not await try_write(state.propose(command), logger, _ACTION):
+                    await is_set_within(changed.event, _RETRY_S)
+
+
+def _command_of(setting: KvVersions) -> SetVersioning:
+    limits = Limits(setting.versions_max, setting.age_max_ns // MILLISECOND, setting.bytes_max)
+    return SetVersioning(prefixes=tuple(each.encode() for each in setting.prefixes), limits=limits)

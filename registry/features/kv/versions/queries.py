@@ -10,19 +10,17 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
-from registry.features.kv.versions.recording import NOT_YET
+from registry.features.kv.versions.restoring import KEYS_MAX
 from registry.features.kv.versions.storage import (
     PRESENT,
-    STATUS,
     UNKNOWN,
     Histories,
     KeyHistory,
     Point,
     Unknown,
     Version,
-    Versioning,
 )
-from registry.state.acl.declarations import needs, unfiltered
+from registry.state.acl.declarations import unfiltered
 from registry.state.authors import shown_author
 from registry.state.backup.restore import APPLIED
 from registry.state.base import Query, Refused
@@ -58,27 +56,17 @@ class VersionPage(msgspec.Struct, frozen=True):
 
 
 class Difference(msgspec.Struct, frozen=True):
-    """A key at two points; None where it did not exist. `is_unknown`: a version was trimmed."""
+    """A key that has changed since a point. `is_unknown`: its version of then was trimmed."""
 
     key: bytes
-    before: Revision | None
-    after: Revision | None
+    before: Revision | None  # None if it did not exist
+    current_index: int  # 0 if it does not exist now
     is_unknown: bool
 
 
 class DifferencePage(msgspec.Struct, frozen=True):
     differences: list[Difference]
-    next_key: bytes | None
-    index: int  # of the state that was read
-
-
-class GetVersioning(Query, tag="versions-settings", frozen=True, kw_only=True):
-    authorize = needs("operator", "read")
-    visible = unfiltered
-
-    def run(self, reader: Reader) -> tuple[int, Versioning | Refused]:
-        status = STATUS.get(reader, "all")
-        return 0, status.summary(reader) if status else NOT_YET
+    has_more: bool  # than fit into one transaction
 
 
 class _KeysQuery(Query, frozen=True, kw_only=True):
@@ -103,34 +91,30 @@ class _KeysQuery(Query, frozen=True, kw_only=True):
         # Otherwise the header would tell whether a guessed prefix has had keys.
         return self.may_hide(permissions)
 
-    def _readable(
-        self, permissions: Permissions, histories: Histories, start: bytes = b""
-    ) -> Iterator[KeyHistory]:
+    def _readable(self, permissions: Permissions, histories: Histories) -> Iterator[KeyHistory]:
         if not self.is_prefix:
             return filter(None, [histories.of(self.key)])
-        found = histories.below(self.key, start)
+        found = histories.below(self.key)
         return (each for each in found if permissions.allows("key", each.key, "read"))
 
-    def _known(self, reader: Reader, histories: Histories, point: Point) -> Point | Refused:
-        """The resolved point, if the versions tell which of the keys existed then."""
-        if (status := histories.status) is None:
-            return NOT_YET
-        if not status.covers(self.key):
-            remedy = "keep them from now on with `registry kv versioning -add=PREFIX`"
+    def _refusal(self, reader: Reader, histories: Histories, point: Point) -> Refused | None:
+        """None if the versions tell which of the keys existed at the point."""
+        if not histories.status.covers(self.key):
+            remedy = "add its prefix to the servers' setting kv_versions.prefixes"
             return Refused(f"no versions are kept of {quote(self.key)}: {remedy}", "bad-request")
-        if isinstance(resolved := _resolved(reader, point), Refused):
-            return resolved
+        if refused := _future_refusal(reader, point):
+            return refused
         history = None if self.is_prefix else histories.of(self.key)
-        if history is not None and history.index_at(resolved) is not None:
-            return resolved
-        if (since := status.complete_since(reader, self.key)) is None:
+        if history is not None and history.index_at(point) is not None:
+            return None
+        if (since := histories.status.complete_since(self.key)) is None:
             text = f"the keys of {quote(self.key)} are still being copied: retry soon"
             return Refused(text, "conflict")
-        if not resolved.includes(since):
+        if not point.includes(since):
             start = f"index {since.index} ({time_text(since.time_ms)})"
             text = f"the versions of {quote(self.key)} begin at {start}: choose a later point"
             return Refused(text, "bad-request")
-        return resolved
+        return None
 
 
 class ListVersions(_KeysQuery, tag="versions-list", frozen=True, kw_only=True):
@@ -144,13 +128,9 @@ class ListVersions(_KeysQuery, tag="versions-list", frozen=True, kw_only=True):
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, VersionPage | Refused]:
         histories, limit = Histories(reader), min(max(self.limit, 1), LIMIT_MAX)
-        if (status := histories.status) is None:
-            return 0, NOT_YET
-        since, until = self.since and _resolved(reader, self.since), _resolved(reader, self.until)
-        if isinstance(since, Refused):
-            return 0, since
-        if isinstance(until, Refused):
-            return 0, until
+        since, until = self.since, self.until
+        if refused := _future_refusal(reader, since or PRESENT) or _future_refusal(reader, until):
+            return 0, refused
         fitting = (
             (-moment.index, each.key, each)
             for each in self._readable(permissions, histories)
@@ -164,7 +144,7 @@ class ListVersions(_KeysQuery, tag="versions-list", frozen=True, kw_only=True):
             if isinstance(found, Revision) and not page.add(found, len(key) + found.size):
                 following = -negated, key
                 break
-        return 0, VersionPage(page.items, following, status.covers(self.key))
+        return 0, VersionPage(page.items, following, histories.status.covers(self.key))
 
 
 class FindVersion(_KeysQuery, tag="versions-find", frozen=True, kw_only=True):
@@ -177,10 +157,10 @@ class FindVersion(_KeysQuery, tag="versions-find", frozen=True, kw_only=True):
     ) -> tuple[int, Revision | Refused | None]:
         permissions.validate("key", self.key, "read")  # also if another agent sets `is_prefix`
         histories = Histories(reader)
-        if isinstance(point := self._known(reader, histories, self.at), Refused):
-            return 0, point
+        if refused := self._refusal(reader, histories, self.at):
+            return 0, refused
         history = histories.of(self.key)
-        found = _existing(permissions, history, history.index_at(point)) if history else None
+        found = _existing(permissions, history, history.index_at(self.at)) if history else None
         if found is UNKNOWN:
             text = f"that version of {quote(self.key)} is trimmed: choose a later point"
             return 0, Refused(text, "bad-request")
@@ -188,33 +168,26 @@ class FindVersion(_KeysQuery, tag="versions-find", frozen=True, kw_only=True):
 
 
 class CompareVersions(_KeysQuery, tag="versions-compare", frozen=True, kw_only=True):
-    """The keys from `start` on whose value or flags differ at two points, in key order.
+    """The keys whose value or flags have changed since a point, in key order: a rollback's plan.
 
-    Erased values differ unless they are the same version.
+    An erased value differs from every other version.
     """
 
     before: Point
-    after: Point = PRESENT
-    start: bytes = b""
-    limit: int = 50
 
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, DifferencePage | Refused]:
         histories = Histories(reader)
-        if isinstance(before := self._known(reader, histories, self.before), Refused):
-            return 0, before
-        if isinstance(after := self._known(reader, histories, self.after), Refused):
-            return 0, after
-        page, next_key = _Page[Difference](min(max(self.limit, 1), LIMIT_MAX)), None
-        for history in self._readable(permissions, histories, self.start):
-            if (found := _difference(permissions, history, before, after)) is None:
+        if refused := self._refusal(reader, histories, self.before):
+            return 0, refused
+        page = _Page[Difference](KEYS_MAX)
+        for history in self._readable(permissions, histories):
+            if (found := _difference(permissions, history, self.before)) is None:
                 continue
-            size = len(found.key) + sum(each.size for each in (found.before, found.after) if each)
-            if not page.add(found, size):
-                next_key = found.key
-                break
-        return 0, DifferencePage(page.items, next_key, _last_index(reader))
+            if not page.add(found, len(found.key) + (found.before.size if found.before else 0)):
+                return 0, DifferencePage(page.items, has_more=True)
+        return 0, DifferencePage(page.items, has_more=False)
 
 
 class _Page(Generic[T]):
@@ -233,30 +206,23 @@ class _Page(Generic[T]):
         return True
 
 
-def _last_index(reader: Reader) -> int:
-    return decode_u64(reader.get(APPLIED) or b"") + last_indexes(reader).offset
-
-
-def _resolved(reader: Reader, point: Point) -> Point | Refused:
-    """The point, if it is a time or an index that the state has reached."""
-    if point.release is not None:
-        return Refused("a release has no keys: use `registry release diff`", "bad-request")
-    if point.index is not None and point.index > (last := _last_index(reader)):
+def _future_refusal(reader: Reader, point: Point) -> Refused | None:
+    """None for a time, and for an index that the state has reached."""
+    last = decode_u64(reader.get(APPLIED) or b"") + last_indexes(reader).offset
+    if point.index is not None and point.index > last:
         return Refused(f"index {point.index} is not reached yet: the last is {last}", "bad-request")
-    return point
+    return None
 
 
-def _difference(
-    permissions: Permissions, history: KeyHistory, before: Point, after: Point
-) -> Difference | None:
-    indexes = history.index_at(before), history.index_at(after)
-    if indexes[0] == indexes[1] is not UNKNOWN:
+def _difference(permissions: Permissions, history: KeyHistory, before: Point) -> Difference | None:
+    indexes = history.index_at(before), history.index_at(PRESENT)
+    if indexes[0] == indexes[1]:
         return None
     old, new = sides = [_existing(permissions, history, index) for index in indexes]
     if UNKNOWN not in sides and _is_same(old, new):
         return None
-    old, new = (None if each is UNKNOWN else each for each in sides)
-    return Difference(history.key, old, new, UNKNOWN in sides)
+    current_index = new.version.index if isinstance(new, Revision) else 0
+    return Difference(history.key, None if old is UNKNOWN else old, current_index, UNKNOWN in sides)
 
 
 def _is_same(old: Revision | Unknown | None, new: Revision | Unknown | None) -> bool:

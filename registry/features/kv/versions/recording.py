@@ -4,8 +4,6 @@ Work that grows with the number of keys is done in pieces: copying the existing 
 prefix, dropping the versions of a removed one, deleting a tree, and trimming. The command that
 causes it does the first piece, and the leader proposes `TidyVersions` for the others.
 
-If the versions are too large, the largest of the `shares` loses some.
-
 The constants here are a part of `apply`. A change of one needs a feature level.
 """
 
@@ -17,10 +15,8 @@ from typing import Annotated, Final
 import msgspec
 
 from registry.acl.permissions import Permissions
-from registry.features.kv.versions import shares
 from registry.features.kv.versions.storage import (
-    COUNTED,
-    DAY_MS,
+    DEFAULT_PREFIX,
     HEADS,
     LIVE,
     QUEUE,
@@ -28,7 +24,6 @@ from registry.features.kv.versions.storage import (
     TREES,
     VALUES,
     VERSIONS,
-    Counted,
     Head,
     Limits,
     Moment,
@@ -36,35 +31,25 @@ from registry.features.kv.versions.storage import (
     Status,
     TreeDeletion,
     Version,
-    Versioning,
-    add_gap,
     decode_head,
     encode,
     get_head,
     missing_deletion,
     rows_from,
+    status_of,
     tree_deletions,
     version_row,
 )
-from registry.state.acl.declarations import needs, servers_only
+from registry.state.acl.declarations import servers_only
 from registry.state.authors import author_of
-from registry.state.base import Command, Event, Listener, Refused, Transaction
+from registry.state.base import Command, Event, Listener, Transaction
 from registry.state.kv import ENTRIES, KvEntry, decode_entry, get_entry
 from registry.state.tables import rows_under
 from registry.state.topics import feed_topic
 from registry.storage.keys import decode_u64, encode_u64
 from registry.storage.store import Reader
 from registry.values.bounds import Bound
-from registry.values.quote import quote
-
-DEFAULT_PREFIX: Final = b"config/"
-PREFIXES_MAX: Final = 64
-PREFIX_BYTES_MAX: Final = 256
-
-#: The bounds of `Limits`. A deletion needs a version before it, and each write decodes the `Head`.
-VERSIONS_RANGE: Final = range(2, 1001)
-AGE_MS_RANGE: Final = range(1000, 36_500 * DAY_MS + 1)
-BYTES_RANGE: Final = range(1 << 10, (64 << 30) + 1)
+from registry.values.kv_versions import PREFIXES_MAX
 
 #: Versions that one piece of work adds or drops. It takes about 2 ms.
 PIECE: Final = 64
@@ -80,8 +65,6 @@ _REASON_MAX: Final = 1024
 #: Touched when the leader's next work may be due earlier.
 WORK_TOPIC: Final = feed_topic("versions")
 
-NOT_YET: Final = Refused("no key has versions yet", "conflict")
-
 
 @Listener
 def after_command(tx: Transaction) -> None:
@@ -95,63 +78,29 @@ def after_command(tx: Transaction) -> None:
 
 
 class SetVersioning(Command, tag="versions-set", frozen=True, kw_only=True):
-    """Add and remove prefixes, and change the given limits. Returns the new settings.
+    """Replace the prefixes and limits by the leader's setting, and do a piece of the work.
 
-    The versions of the keys that no prefix covers any more are dropped.
+    The versions of the keys that no prefix covers any more are dropped. Until they are gone, the
+    command only continues that work: a prefix that returned would have gaps in its history.
     """
 
-    add: Annotated[tuple[bytes, ...], Bound(max_length=PREFIXES_MAX)] = ()
-    remove: Annotated[tuple[bytes, ...], Bound(max_length=PREFIXES_MAX)] = ()
-    versions_max: int | None = None
-    age_ms_max: int | None = None
-    bytes_max: int | None = None
+    prefixes: Annotated[tuple[bytes, ...], Bound(max_length=PREFIXES_MAX)] = (DEFAULT_PREFIX,)
+    limits: Limits = Limits()
 
-    authorize = needs("operator", "write")
+    authorize = servers_only
 
-    def apply(self, tx: Transaction) -> Versioning | Refused:
+    def is_in_force(self, reader: Reader) -> bool:
+        status = status_of(reader)
+        names = {each.name for each in status.prefixes}
+        return names == set(self.prefixes) and status.limits == self.limits
+
+    def apply(self, tx: Transaction) -> None:
         writer = _Writer.of(tx)
-        status = writer.status
-        given = {name: getattr(self, name) for name in Limits.__struct_fields__}
-        limits = msgspec.structs.replace(
-            status.limits, **{name: value for name, value in given.items() if value is not None}
-        )
-        if error := _limits_error(limits) or self._prefixes_error(writer.names):
-            return Refused(error, "bad-request")
-        for name in self.add:
-            if any(
-                name.startswith(old.name) or old.name.startswith(name) for old in status.removed
-            ):
-                text = f"old versions below {quote(name)} are still being dropped: retry soon"
-                return Refused(text, "conflict")
-        if len(status.removed) + len(self.remove) > PREFIXES_MAX:
-            return Refused("old versions are still being dropped: retry soon", "conflict")
-        status.limits = limits
-        writer.change_prefixes(self.add, self.remove)
+        if not writer.status.removed:
+            writer.status.limits = self.limits
+            writer.set_prefixes(self.prefixes)
+            tx.events.append(Event("versions", "changed"))
         writer.tidy(tx)
-        tx.events.append(Event("versions", "changed"))
-        return status.summary(tx)
-
-    def _prefixes_error(self, names: tuple[bytes, ...]) -> str | None:
-        for name in self.remove:
-            if name not in names:
-                return f"{quote(name)} is not one of the prefixes with versions"
-            if name in self.add:
-                return f"{quote(name)} is both added and removed"
-        if any(len(name) > PREFIX_BYTES_MAX for name in self.add):
-            return f"a prefix with versions has at most {PREFIX_BYTES_MAX} bytes"
-        if len({*names, *self.add} - {*self.remove}) > PREFIXES_MAX:
-            return f"at most {PREFIXES_MAX} prefixes have versions: use a shorter one for several"
-        return None
-
-
-def _limits_error(limits: Limits) -> str | None:
-    if limits.versions_max not in VERSIONS_RANGE:
-        return f"the number of versions must be {VERSIONS_RANGE[0]} to {VERSIONS_RANGE[-1]}"
-    if limits.age_ms_max not in AGE_MS_RANGE:
-        return "the age of versions must be a second to 100 years"
-    if limits.bytes_max not in BYTES_RANGE:
-        return "the size of versions must be 1 KiB to 64 GiB"
-    return None
 
 
 class Purged(msgspec.Struct, frozen=True):
@@ -172,7 +121,7 @@ class PurgeVersions(Command, tag="versions-purge", frozen=True, kw_only=True):
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("key", self.key, "write-tree" if self.is_prefix else "write")
 
-    def apply(self, tx: Transaction) -> Purged | Refused:
+    def apply(self, tx: Transaction) -> Purged:
         writer, keys = _Writer.of(tx), [self.key]
         if self.is_prefix:
             keys = [key for key, _ in rows_from(tx, HEADS, self.key, self.start, PIECE + 1)]
@@ -202,12 +151,9 @@ class TidyVersions(Command, tag="versions-tidy", frozen=True, kw_only=True):
 
 def next_work_ms(reader: Reader) -> int | None:
     """When `TidyVersions` has work, in ms since 1970; None if no time brings any."""
-    if (status := STATUS.get(reader, "all")) is None:
-        return None
+    status = status_of(reader)
     is_copying = any(each.since is None for each in status.prefixes)
     if is_copying or status.removed or any(rows_under(reader, TREES, limit=1)):
-        return 0
-    if shares.total(reader) != status.replaced_bytes:
         return 0
     for row, _ in rows_from(reader, QUEUE, b"", encode_u64(status.queue_start), 1):
         return _due_ms(status, row, get_head(reader, row[8:]))
@@ -224,10 +170,6 @@ def _due_ms(status: Status, row: bytes, head: Head | None) -> int:
 def _is_oldest(row: bytes, head: Head) -> bool:
     """Whether a row of the queue stands for the oldest version. Only a restored row may not."""
     return len(head.moments) > 1 and row[:8] == encode_u64(head.moments[1].index)
-
-
-def _uncounted_from(reader: Reader) -> bytes:
-    return (COUNTED.get(reader, "all") or Counted()).next_row
 
 
 def _erase(tx: Transaction, key: bytes, head: Head, until: int) -> int:
@@ -265,25 +207,24 @@ class _Writer:
 
     @classmethod
     def of(cls, tx: Transaction) -> _Writer:
-        """The writer of this state. The first one of all adds `DEFAULT_PREFIX`."""
+        """The writer of this state. The first one of all stores the status of a new state."""
         writer: _Writer | None = tx.decoded.get(HEADS)
         if writer is None:
-            stored = STATUS.get(tx, "all")
-            status = stored or Status([Prefix(DEFAULT_PREFIX)])
+            status = status_of(tx)
             names = tuple(each.name for each in status.prefixes)
             writer = tx.decoded[HEADS] = cls(status, tree_deletions(tx), names)
-            if stored is None:
+            if STATUS.get(tx, "all") is None:
                 writer.tidy(tx)
         return writer
 
     def save(self, tx: Transaction) -> None:
         STATUS.put(tx, self.status, "all")
 
-    def change_prefixes(self, add: tuple[bytes, ...], remove: tuple[bytes, ...]) -> None:
+    def set_prefixes(self, names: tuple[bytes, ...]) -> None:
         status = self.status
-        status.prefixes = [each for each in status.prefixes if each.name not in remove]
-        status.prefixes += [Prefix(name) for name in sorted({*add} - {*self.names})]
-        status.removed += [Prefix(name) for name in remove]
+        status.removed += [Prefix(name) for name in self.names if name not in names]
+        status.prefixes = [each for each in status.prefixes if each.name in names]
+        status.prefixes += [Prefix(name) for name in sorted({*names} - {*self.names})]
         self.names = tuple(each.name for each in status.prefixes)
 
     # The changes of a command
@@ -306,11 +247,8 @@ class _Writer:
         # Each command does more work than it adds, so the limits hold without the leader's task.
         if trees:
             self._delete_trees(tx, PIECE + 2 * len(trees))
-        if self._is_too_large() and self._has_shares(tx):
-            self._evict(tx, PIECE + len(changes))
-        elif self._is_too_large():
+        if self._is_too_large():
             self._trim(tx, PIECE + len(changes))
-            self._count(tx, PIECE + len(changes))
         if self.trees or self._is_too_large():
             tx.touch(WORK_TOPIC)
         self.save(tx)
@@ -356,9 +294,8 @@ class _Writer:
             if not status.replaced_bytes or new.index < status.queue_start:
                 status.queue_start = min(status.queue_start, new.index)
                 tx.touch(WORK_TOPIC)
-            queued = encode_u64(new.index) + key
-            tx.put(QUEUE + queued, encode_u64(head.last_bytes))
-            self._add_size(tx, queued, head.last_bytes)
+            tx.put(QUEUE + encode_u64(new.index) + key, encode_u64(head.last_bytes))
+            status.replaced_bytes += head.last_bytes
         row, raw = version_row(key, new.index), encode(new)
         tx.put(VERSIONS + row, raw)
         head.last_bytes = 3 * len(row) + len(raw)
@@ -384,17 +321,8 @@ class _Writer:
             tx.delete(LIVE + key)
 
     def _dequeue(self, tx: Transaction, row: bytes) -> None:
-        self._add_size(tx, row, -decode_u64(tx.get(QUEUE + row) or b""))
+        self.status.replaced_bytes -= decode_u64(tx.get(QUEUE + row) or b"")
         tx.delete(QUEUE + row)
-
-    def _add_size(self, tx: Transaction, row: bytes, size: int) -> None:
-        if self._has_shares(tx) or row < _uncounted_from(tx):
-            shares.add(tx, row[8:], size)
-        self.status.replaced_bytes += size
-
-    def _has_shares(self, tx: Transaction) -> bool:
-        """Whether each row of the queue counts in the shares."""
-        return shares.total(tx) == self.status.replaced_bytes
 
     def _is_too_large(self) -> bool:
         return self.status.replaced_bytes > self.status.limits.bytes_max
@@ -410,10 +338,6 @@ class _Writer:
             self._copy(tx, copied)
         elif self.status.removed:
             self._drop_removed(tx, self.status.removed[0])
-        elif not self._has_shares(tx):
-            self._count(tx, PIECE)
-        elif self._is_too_large() and self._has_shares(tx):
-            self._evict(tx, PIECE)
         else:
             self._trim(tx, PIECE)
         tx.touch(WORK_TOPIC)
@@ -471,38 +395,9 @@ class _Writer:
             if head is None or not _is_oldest(row, head):
                 self._dequeue(tx, row)
                 continue
-            if deleted := self._drop_replaced(tx, key, head):
-                status.forgotten = max(status.forgotten, deleted)
-
-    def _evict(self, tx: Transaction, room: int) -> None:
-        """Drop the oldest version of the largest share, while all together are too large."""
-        while room > 0 and self._is_too_large():
-            key, before = shares.largest_key(tx), self.status.replaced_bytes
-            head = get_head(tx, key)
-            if head and len(head.moments) > 1 and (deleted := self._drop_replaced(tx, key, head)):
-                add_gap(tx, key, deleted)
-            if self.status.replaced_bytes == before:  # restored shares may not fit the queue
-                self._trim(tx, 1)
-            room -= 1
-
-    def _drop_replaced(self, tx: Transaction, key: bytes, head: Head) -> Moment | None:
-        """Drop the oldest version. If only a deletion is left, drop that and return its moment."""
-        self._drop_oldest(tx, key, head)
-        if not head.is_deleted or len(head.moments) > 1:
-            tx.put(HEADS + key, encode(head))
-            return None
-        deleted = head.moments[0]
-        self._drop_oldest(tx, key, head)
-        return deleted
-
-    def _count(self, tx: Transaction, room: int) -> None:
-        """Add rows of the queue to the shares, if some are missing there."""
-        if self._has_shares(tx):
-            return
-        rows = list(rows_from(tx, QUEUE, b"", _uncounted_from(tx), room))
-        for row, size in rows:
-            shares.add(tx, row[8:], decode_u64(size))
-        if rows:
-            COUNTED.put(tx, Counted(rows[-1][0] + b"\0"), "all")
-        else:  # a restored status may not fit the queue
-            self.status.replaced_bytes = shares.total(tx)
+            self._drop_oldest(tx, key, head)
+            if head.is_deleted and len(head.moments) == 1:  # a deletion alone tells nothing
+                status.forgotten = max(status.forgotten, head.moments[0])
+                self._drop_oldest(tx, key, head)
+            else:
+                tx.put(HEADS + key, encode(head))

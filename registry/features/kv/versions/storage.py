@@ -7,8 +7,6 @@
     versions-live    key         -> nothing       the keys whose last version is no deletion
     versions-queue   index, key  -> size          replaced versions, by the index that replaced them
     versions-trees   index, n    -> TreeDeletion  deleted trees whose keys lack that version yet
-    versions-gaps    "all"       -> Gaps          where deleted keys were dropped for their size
-    versions-counted "all"       -> Counted       how much of a queue of 1.0 is in `shares`
 
 The current value of a key is a version too. So a tree can be deleted without copying a value: the
 command leaves a `TreeDeletion`, and the leader adds the version to each key later. Until then,
@@ -21,23 +19,19 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterator
-from itertools import pairwise
-from os.path import commonprefix
 from typing import Annotated, Final
 
 import msgspec
 
 from registry.state.authors import Author
-from registry.state.base import Transaction
 from registry.state.tables import PlainRows, Table, any_row, rows_under, u64_row
 from registry.storage.keys import STATE, encode_part, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
 
 DAY_MS: Final = 24 * 3_600_000
 
-#: So much of a key decides to which share or gap it belongs. Both limits are a part of `apply`.
-GROUPED_BYTES_MAX: Final = 128
-GAPS_MAX: Final = 64
+#: The prefix of a new state. It is a part of `apply`, like the defaults of `Limits`.
+DEFAULT_PREFIX: Final = b"config/"
 
 #: It becomes a part of keys, so a restore has to validate it.
 _Index = Annotated[int, msgspec.Meta(ge=0)]
@@ -55,7 +49,6 @@ class Point(msgspec.Struct, frozen=True, omit_defaults=True):
 
     index: int | None = None
     time_ms: int | None = None
-    release: int | None = None  # only an agent of 1.0 sends it; it is refused
 
     def includes(self, moment: Moment) -> bool:
         """Whether a change at this moment had happened by then."""
@@ -112,21 +105,12 @@ class Prefix(msgspec.Struct, array_like=True):
 class Limits(msgspec.Struct, frozen=True, array_like=True):
     """Limits for replaced versions. The current version of a key is always kept.
 
-    The defaults are a part of `apply`. A change of one needs a feature level.
+    The defaults hold until a leader writes other limits. A change of one needs a feature level.
     """
 
     versions_max: int = 100  # of one key
     age_ms_max: int = 90 * DAY_MS  # since the version was replaced
     bytes_max: int = 64 << 20  # of all keys together
-
-
-class Versioning(msgspec.Struct, frozen=True):
-    """The settings as an operator sees them, and the size of the replaced versions."""
-
-    #: Each prefix, with its `Status.complete_since`.
-    prefixes: list[tuple[bytes, Moment | None]]
-    limits: Limits
-    replaced_bytes: int
 
 
 class Status(msgspec.Struct, array_like=True):
@@ -145,34 +129,15 @@ class Status(msgspec.Struct, array_like=True):
     def overlaps(self, prefix: bytes) -> bool:
         return self.covers(prefix) or any(each.name.startswith(prefix) for each in self.prefixes)
 
-    def complete_since(self, reader: Reader, prefix: bytes) -> Moment | None:
+    def complete_since(self, prefix: bytes) -> Moment | None:
         """From when on each key below `prefix` that has existed is known; None if never."""
         known = [
             each.since for each in self.prefixes if each.since and prefix.startswith(each.name)
         ]
-        gaps = gaps_of(reader)
-        ends = (gaps[name] for name in gaps if name.startswith(prefix) or prefix.startswith(name))
-        return max(min(known), self.forgotten, *ends) if known else None
-
-    def summary(self, reader: Reader) -> Versioning:
-        names = sorted(each.name for each in self.prefixes)
-        prefixes = [(name, self.complete_since(reader, name)) for name in names]
-        return Versioning(prefixes, self.limits, self.replaced_bytes)
-
-
-class Gaps(msgspec.Struct, frozen=True):
-    """Like `Status.forgotten`, for single prefixes. Other prefixes can still be rolled back."""
-
-    until: list[tuple[bytes, Moment]] = []
-
-
-class Counted(msgspec.Struct, frozen=True):
-    next_row: bytes = b""
+        return max(min(known), self.forgotten) if known else None
 
 
 STATUS: Final = Table("versions-status", Status)
-GAPS: Final = Table("versions-gaps", Gaps)
-COUNTED: Final = Table("versions-counted", Counted)
 HEADS: Final = STATE + encode_parts("versions-heads")
 VERSIONS: Final = STATE + encode_parts("versions")
 VALUES: Final = STATE + encode_parts("versions-values")
@@ -208,6 +173,11 @@ PLAIN_ROWS: Final = PlainRows(
 )
 
 
+def status_of(reader: Reader) -> Status:
+    """The stored status, or that of a new state."""
+    return STATUS.get(reader, "all") or Status([Prefix(DEFAULT_PREFIX)])
+
+
 def version_row(key: bytes, index: int) -> bytes:
     """The key of a version in `VERSIONS` and `VALUES`."""
     return encode_part(key) + encode_u64(index)
@@ -226,20 +196,6 @@ def rows_from(
     if first < stop:
         for key, raw in reader.scan(first, stop, limit=limit):
             yield key[len(table) :], raw
-
-
-def gaps_of(reader: Reader) -> dict[bytes, Moment]:
-    return dict((GAPS.get(reader, "all") or Gaps()).until)
-
-
-def add_gap(tx: Transaction, key: bytes, deleted: Moment) -> None:
-    """Note that a deleted key has no version left. Beyond `GAPS_MAX`, the closest gaps merge."""
-    gaps, name = gaps_of(tx), (key + b"\0")[:GROUPED_BYTES_MAX]  # not the keys that extend it
-    gaps[name] = max(deleted, gaps.get(name, deleted))
-    if len(gaps) > GAPS_MAX:
-        name = max((commonprefix(pair) or b"" for pair in pairwise(sorted(gaps))), key=len)  # noqa: RUF071
-        gaps[name] = max(gaps.pop(each) for each in list(gaps) if each.startswith(name))
-    GAPS.put(tx, Gaps(sorted(gaps.items())), "all")
 
 
 def tree_deletions(reader: Reader) -> dict[bytes, TreeDeletion]:
@@ -298,17 +254,16 @@ class Histories:
 
     def __init__(self, reader: Reader) -> None:
         self._reader, self._trees = reader, tree_deletions(reader)
-        #: None until the state has the feature level of versions.
-        self.status = STATUS.get(reader, "all")
+        self.status = status_of(reader)
 
     def of(self, key: bytes) -> KeyHistory | None:
-        head = get_head(self._reader, key) if self.status and self.status.covers(key) else None
+        head = get_head(self._reader, key) if self.status.covers(key) else None
         return self._history(key, head) if head else None
 
-    def below(self, prefix: bytes, start: bytes = b"") -> Iterator[KeyHistory]:
-        """Those of the keys from `start` on, in key order."""
-        for key, raw in rows_from(self._reader, HEADS, prefix, start):
-            if self.status and self.status.covers(key):
+    def below(self, prefix: bytes) -> Iterator[KeyHistory]:
+        """Those of the keys with a prefix, in key order."""
+        for key, raw in rows_from(self._reader, HEADS, prefix, b""):
+            if self.status.covers(key):
                 yield self._history(key, decode_head(raw))
 
     def _history(self, key: bytes, head: Head) -> KeyHistory:

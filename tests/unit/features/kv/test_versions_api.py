@@ -10,13 +10,13 @@ import pytest
 
 from registry.acl.permissions import Permissions
 from registry.acl.rules import parse_rules
-from registry.errors import Rejected, WaitedTooLong
+from registry.errors import ConfigError, Rejected
 from registry.features.kv.versions import rollback
 from registry.features.kv.versions.recording import PIECE
 from registry.features.kv.versions.restoring import RestoreKeys
 from registry.hooks import KvValidator, KvWrite, WriteRefused, hookimpl
 from registry.state.txn import KvOperation
-from support.access.guarded import Guarded, guarded_agent
+from support.access.guarded import AS_ROOT, Guarded, guarded_agent
 from support.agents.state import newest_replica
 
 FILTERED = "X-Consul-Results-Filtered-By-ACLs"
@@ -38,7 +38,6 @@ class Frozen:
 @pytest.fixture
 async def agent() -> AsyncIterator[Guarded]:
     async with guarded_agent({"frozen": Frozen()}, tokens={}) as running:
-        await running.until("/v1/operator/versioning")
         yield running
 
 
@@ -61,19 +60,17 @@ async def test_versions_are_filtered_by_rights(agent: Guarded) -> None:
     for request in (
         "GET /v1/history/config/{}",
         "GET /v1/history/config/{}?raw",
-        "GET /v1/history-diff/config/{}?from={}",
         "PUT /v1/history-rollback/config/{}?dry-run&to={}",
     ):
         assert await agent.status(request.format("open", index), token) == 200
         assert await agent.status(request.format("payroll", index), token) == 403
     for request in ("PUT /v1/history-rollback/config/?dry-run&", "DELETE /v1/history/config/?"):
         assert await agent.status(f"{request}recurse&to={index}", token) == 403
-    for path in ("history", "history-diff"):
-        request = f"GET /v1/{path}/config/?recurse&limit=1&from={index}"
-        answer = await agent.send(request, token)
-        assert ("config/open" in answer.text, "payroll" in answer.text) == (True, False)
-        assert answer.headers[FILTERED] == "true"
-        assert FILTERED not in (await agent.send(request)).headers
+    request = f"GET /v1/history/config/?recurse&limit=1&from={index}"
+    answer = await agent.send(request, token)
+    assert ("config/open" in answer.text, "payroll" in answer.text) == (True, False)
+    assert answer.headers[FILTERED] == "true"
+    assert FILTERED not in (await agent.send(request)).headers
     own, other = (await agent.send("GET /v1/history/config/open", token)).json()["Versions"]
     assert (own["Author"]["Address"], other["Author"]) == ("127.0.0.1", None)
     assert (other["Reason"], other["Value"]) == ("first", b64encode(b"1").decode())
@@ -92,26 +89,70 @@ async def test_a_purge_erases_old_values(agent: Guarded) -> None:
     assert await raw(agent, "s/password") == "2222"
 
 
-async def test_the_leader_finishes_large_work_and_a_large_rollback_needs_chunks(
-    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+async def test_the_setting_of_the_leader_applies_also_to_a_restored_snapshot(
+    agent: Guarded,
 ) -> None:
     for part in range(3):
         sets = [{"KV": {"Verb": "set", "Key": f"big/{part}/{at}"}} for at in range(PIECE)]
         await agent.ok("PUT /v1/txn", body=sets)
-    assert not (await agent.ok("GET /v1/history/big/0/0"))["Kept"]
-    await agent.ok("PUT /v1/operator/versioning?add=big/")
-    found = await agent.until("/v1/operator/versioning", lambda it: it["Prefixes"][0]["SinceIndex"])
-    await agent.ok("DELETE /v1/kv/big/?recurse")
-    back = f"PUT /v1/history-rollback/big/?recurse&to={found['Prefixes'][0]['SinceIndex']}"
-    monkeypatch.setattr(rollback, "KEYS_MAX", 2 * PIECE)
-    assert "192 keys differ" in (await agent.send(back)).text
-    assert not (await agent.ok(f"{back}&chunked&dry-run"))["Done"]
-    assert await agent.status("GET /v1/kv/big/?keys") == 404
-    assert (await agent.ok(f"{back}&chunked"))["Transactions"] == 2
-    assert len(await agent.ok("GET /v1/kv/big/?keys")) == 3 * PIECE
-    assert await agent.ok("DELETE /v1/history/big/?recurse") == {"Versions": 6 * PIECE}
-    await agent.ok("PUT /v1/operator/versioning?bytes-max=1024")
-    await agent.until("/v1/operator/versioning", lambda it: it["Bytes"] <= 1024)
+    await put(agent, "a", 1)
+    assert not (await agent.ok("GET /v1/history/big/2/9"))["Kept"]
+    snapshot = (await agent.send("GET /v1/snapshot")).content
+
+    async with guarded_agent(kv_versions={"prefixes": ["big/"], "versions_max": 2}) as other:
+        await other.until("/v1/history/big/a", lambda it: it["Kept"])
+        assert (await other.http.put("/v1/snapshot", content=snapshot, headers=AS_ROOT)).is_success
+        await other.until("/v1/history/big/2/9", lambda it: it["Versions"])
+        for value in range(3):
+            await other.ok("PUT /v1/kv/big/a", body=value)
+        assert len((await other.ok("GET /v1/history/big/a"))["Versions"]) == 2
+        removed = await other.ok("GET /v1/history/config/a")
+        assert (removed["Kept"], removed["Versions"]) == (False, [])
+
+
+async def test_the_leader_deletes_the_versions_that_are_older_than_its_setting() -> None:
+    async with guarded_agent(kv_versions={"age_max": "1s"}) as agent:
+        for value in (1, 2):
+            await put(agent, "a", value)
+        await agent.until("/v1/history/config/a", lambda it: len(it["Versions"]) == 1)
+
+
+async def test_the_setting_limits_the_size_of_all_versions() -> None:
+    async with guarded_agent(kv_versions={"bytes_max": 1024}) as agent:
+        for value in "abc":
+            await put(agent, "a", value * 600)
+        await agent.until("/v1/history/config/a", lambda it: len(it["Versions"]) == 2)
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("prefixes", ["a" * 257]),
+        ("prefixes", [str(at) for at in range(65)]),
+        ("versions_max", 1),
+        ("age_max", "0s"),
+        ("bytes_max", 1),
+    ],
+)
+async def test_a_wrong_setting_is_refused(key: str, value: object) -> None:
+    with pytest.raises(ConfigError, match=f"kv_versions.{key} must be"):
+        async with guarded_agent(kv_versions={key: value}):
+            pass
+
+
+async def test_a_rollback_that_is_too_large_is_refused_but_its_folders_are_not(
+    agent: Guarded,
+) -> None:
+    keys, old = ("large/a/key", "large/b/key"), "x" * 500_000
+    index = max([await put(agent, key, old) for key in keys])
+    for key in keys:
+        await put(agent, key, 2)
+    refused = await agent.send(f"PUT /v1/history-rollback/config/large/?recurse&to={index}")
+    assert (refused.status_code, "narrower prefixes" in refused.text) == (400, True)
+    assert [await raw(agent, key) for key in keys] == ["2", "2"]
+    for folder in "ab":
+        await agent.ok(f"PUT /v1/history-rollback/config/large/{folder}/?recurse&to={index}")
+    assert all([old in await raw(agent, key) for key in keys])
 
 
 async def test_a_rollback_of_more_keys_than_a_transaction_has_is_atomic(agent: Guarded) -> None:
@@ -122,7 +163,7 @@ async def test_a_rollback_of_more_keys_than_a_transaction_has_is_atomic(agent: G
     back = f"PUT /v1/history-rollback/config/?recurse&to={await put(agent, 'web/default/a', 2)}"
     before = {it["Key"]: it["Value"] for it in await agent.ok("GET /v1/kv/config/?recurse")}
     await agent.ok("DELETE /v1/kv/config/?recurse")
-    assert (await agent.ok(f"{back}&dry-run"))["Count"] == 3 * PIECE + 2
+    assert len((await agent.ok(f"{back}&dry-run"))["Operations"]) == 3 * PIECE + 2
     await agent.ok(back)
     entries = await agent.ok("GET /v1/kv/config/?recurse")
     assert {it["Key"]: it["Value"] for it in entries} == before
@@ -148,31 +189,12 @@ async def test_a_rollback_is_validated_and_yields_to_another_write(
     for request in (f"{back}&dry-run", back):
         assert (await agent.send(request)).text == "it is frozen"
     await put(agent, "v/frozen", 1)
-    write = rollback.Rollback._write
+    write = rollback.write_plan
 
     async def overtaken(*arguments: Any) -> None:
         await put(agent, "v/a", 3)
         await write(*arguments)
 
-    monkeypatch.setattr(rollback.Rollback, "_write", overtaken)
+    monkeypatch.setattr(rollback, "write_plan", overtaken)
     assert await agent.status(back) == 409
     assert await raw(agent, "v/a") == "3"
-
-
-async def test_a_rollback_that_is_refused_halfway_gets_no_429(
-    agent: Guarded, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    write = rollback.Rollback._write
-
-    async def write_once(*arguments: Any) -> None:
-        await write(*arguments)
-        raise WaitedTooLong
-
-    for name in "ab":
-        await agent.ok(f"PUT /v1/kv/config/half/{name}", body=1)
-    index = (await agent.ok("GET /v1/kv/config/half/b"))[0]["ModifyIndex"]
-    await agent.ok("DELETE /v1/kv/config/half/?recurse")
-    monkeypatch.setattr(rollback, "KEYS_MAX", 1)
-    monkeypatch.setattr(rollback.Rollback, "_write", write_once)
-    answer = await agent.send(f"PUT /v1/history-rollback/config/half/?recurse&chunked&to={index}")
-    assert (answer.status_code, "rolled back before" in answer.text) == (500, True)

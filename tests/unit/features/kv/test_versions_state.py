@@ -7,13 +7,12 @@ from typing import Any
 
 import pytest
 
-from registry.features.kv.versions import recording, shares, storage
+from registry.features.kv.versions import recording, storage
 from registry.features.kv.versions.leader import DOUBT_S, WorkTimer
 from registry.features.kv.versions.queries import (
     PAGE_BYTES_MAX,
     CompareVersions,
     FindVersion,
-    GetVersioning,
     ListVersions,
 )
 from registry.features.kv.versions.recording import (
@@ -23,7 +22,7 @@ from registry.features.kv.versions.recording import (
     TidyVersions,
     next_work_ms,
 )
-from registry.features.kv.versions.storage import DAY_MS, Point
+from registry.features.kv.versions.storage import DAY_MS, Limits, Point, status_of
 from registry.state import kv
 from registry.state.base import Command, Refused, Transaction
 from registry.state.kv import KvDelete, KvDeleteTree, KvSet
@@ -50,6 +49,10 @@ def rows(replica: Replica, table: bytes) -> list[tuple[bytes, bytes]]:
     return list(rows_under(replica.machine.reader, table))
 
 
+def replaced_bytes(replica: Replica) -> int:
+    return status_of(replica.machine.reader).replaced_bytes
+
+
 def present(replica: Replica, prefix: bytes) -> dict[bytes, Any]:
     return {key: entry.value for key, entry in kv.list_entries(replica.machine.reader, prefix)}
 
@@ -57,16 +60,14 @@ def present(replica: Replica, prefix: bytes) -> dict[bytes, Any]:
 def tree_at(replica: Replica, prefix: bytes, point: Point) -> dict[bytes, Any] | Refused:
     """The keys at a point, by their differences from now. A trimmed value is None."""
     tree = present(replica, prefix)
-    start: bytes | None = b""
-    while start is not None:
-        page = replica.ask(CompareVersions(key=prefix, is_prefix=True, before=point, start=start))
-        if isinstance(page, Refused):
-            return page
-        for each in page.differences:
-            tree.pop(each.key, None)
-            if each.before or each.is_unknown:
-                tree[each.key] = each.before and each.before.value
-        start = page.next_key
+    page = replica.ask(CompareVersions(key=prefix, is_prefix=True, before=point))
+    if isinstance(page, Refused):
+        return page
+    assert not page.has_more
+    for each in page.differences:
+        tree.pop(each.key, None)
+        if each.before or each.is_unknown:
+            tree[each.key] = each.before and each.before.value
     return tree
 
 
@@ -80,11 +81,12 @@ def random_command(rng: random.Random, *, has_limits: bool) -> Command:
         name = key()[: rng.choice((0, 7, 9, 99))] if verb == "delete-tree" else key()
         return KvOperation(verb=verb, key=name, value=b"%d" % rng.randrange(3) * 60)
 
-    prefix = (rng.choice((b"", b"x/", b"config/", b"config/a/")),)
-    others = [TidyVersions(), SetVersioning(add=prefix)]
+    prefixes = rng.sample((b"", b"x/", b"config/", b"config/a/"), 2)
     if has_limits:
-        others.append(SetVersioning(remove=prefix))
-        others.append(SetVersioning(versions_max=3, age_ms_max=40_000, bytes_max=3000))
+        limits = rng.choice((Limits(), Limits(3, 40_000, 3000)))
+    else:
+        limits, prefixes = Limits(), [*prefixes, b"config/"]
+    others = [TidyVersions(), SetVersioning(prefixes=tuple(prefixes), limits=limits)]
     writes = Txn(operations=tuple(operation() for _ in range(rng.choice((1, 1, 6)))))
     return writes if rng.random() < 0.7 else rng.choice(others)
 
@@ -97,7 +99,6 @@ def test_an_answer_is_the_true_earlier_state_or_a_refusal(
     monkeypatch.setattr(recording, "PIECE", 1)
     monkeypatch.setattr(kv, "TREE_KEYS_MAX", 2)
     rng, replica, past, answered = random.Random(seed), Replica(), [], 0
-    monkeypatch.setattr(storage, "GAPS_MAX", 2)
     for _ in range(120):
         replica.now_ms += 1000
         result = replica.apply(random_command(rng, has_limits=has_limits))
@@ -118,21 +119,40 @@ def test_an_answer_is_the_true_earlier_state_or_a_refusal(
 
     tidy(replica)
     queued = sum(decode_u64(size) for _, size in rows(replica, storage.QUEUE))
-    assert (
-        replica.ask(GetVersioning()).replaced_bytes
-        == queued
-        == shares.total(replica.machine.reader)
-    )
+    assert replaced_bytes(replica) == queued
     at_once = Replica()
     at_once.machine.apply(replica.log)
     assert at_once.dump() == replica.dump()
 
-    names = tuple(name for name, _ in replica.ask(GetVersioning()).prefixes)
-    replica.apply(SetVersioning(remove=names))
+    replica.apply(SetVersioning(prefixes=()))
     tidy(replica)
     for table in ("HEADS", "VERSIONS", "VALUES", "LIVE", "QUEUE", "TREES"):
         assert rows(replica, getattr(storage, table)) == []
-    assert rows(replica, shares.SHARES) == rows(replica, shares.MEMBERS) == []
+
+
+def test_the_keys_of_a_new_prefix_are_copied_in_pieces() -> None:
+    replica = newest_replica()
+    replica.apply_all([KvSet(key=b"app/%03d" % at, value=b"old") for at in range(3 * PIECE)])
+    replica.apply(SetVersioning(prefixes=(b"app/", b"config/")))
+    assert len(rows(replica, storage.HEADS)) == PIECE
+    replica.apply(KvSet(key=b"app/150", value=b"new"))
+    assert values(replica, b"app/150") == [b"new", b"old"]
+    assert "still being copied" in str(tree_at(replica, b"app/", Point(replica.index)))
+    tidy(replica)
+    (copied,) = replica.ask(ListVersions(key=b"app/191")).revisions
+    assert (copied.value, copied.version.time_ms, copied.version.author) == (b"old", 0, None)
+    assert "begin at index" in str(tree_at(replica, b"app/", Point(5)))
+
+
+def test_a_prefix_returns_only_after_its_old_versions_are_gone() -> None:
+    replica, back = newest_replica(), SetVersioning(prefixes=(b"config/",))
+    for value in (b"1", b"2"):
+        replica.apply_all([KvSet(key=b"config/%d" % at, value=value) for at in range(2 * PIECE)])
+    replica.apply_all([SetVersioning(prefixes=()), KvDelete(key=b"config/99")])
+    while not back.is_in_force(replica.machine.reader):
+        replica.apply(back)
+    tidy(replica)
+    assert (values(replica, b"config/98"), values(replica, b"config/99")) == ([b"2"], [])
 
 
 def test_a_deleted_tree_costs_the_same_for_any_size_and_is_complete_at_once() -> None:
@@ -159,7 +179,7 @@ def test_a_deleted_tree_costs_the_same_for_any_size_and_is_complete_at_once() ->
 
 def test_the_number_of_versions_is_limited() -> None:
     replica = newest_replica()
-    replica.apply(SetVersioning(versions_max=3))
+    replica.apply(SetVersioning(limits=Limits(versions_max=3)))
     before = replica.index
     replica.apply_all([KvSet(key=KEY, value=b"%d" % at) for at in range(5)])
     assert values(replica) == [b"4", b"3", b"2"]
@@ -192,16 +212,16 @@ def test_the_leader_doubts_a_clock_by_which_versions_are_long_overdue() -> None:
     assert wait_s(90, 6) == 0  # on time
     assert [wait_s(98, DOUBT_S), wait_s(99, 2 * DOUBT_S)] == [DOUBT_S, 0]  # it was right
     assert wait_s(10, 2 * DOUBT_S)
-    replica.apply(SetVersioning(age_ms_max=DAY_MS))
+    replica.apply(SetVersioning(limits=Limits(age_ms_max=DAY_MS)))
     assert wait_s(10, 2 * DOUBT_S) == 0
 
 
 def test_the_size_is_limited_without_the_leader() -> None:
     replica = newest_replica()
-    replica.apply(SetVersioning(bytes_max=5000))
+    replica.apply(SetVersioning(limits=Limits(bytes_max=5000)))
     for at in range(30):
         replica.apply(KvSet(key=b"config/%d" % (at % 3), value=b"%d" % at * 500))
-        assert replica.ask(GetVersioning()).replaced_bytes <= 5000
+        assert replaced_bytes(replica) <= 5000
     assert values(replica, b"config/2") == [b"29" * 500, b"26" * 500, b"23" * 500]
 
 
@@ -230,63 +250,12 @@ def test_a_purge_goes_in_pieces_and_keeps_the_current_values() -> None:
     assert values(replica, b"config/0") == [b"new", b""]
 
 
-@pytest.mark.parametrize(
-    ("command", "text"),
-    [
-        (SetVersioning(versions_max=1), "2 to 1000"),
-        (SetVersioning(age_ms_max=0), "a second to"),
-        (SetVersioning(bytes_max=1), "1 KiB to"),
-        (SetVersioning(remove=(b"x/",)), "not one of the prefixes"),
-        (SetVersioning(add=(b"config/",), remove=(b"config/",)), "both added and removed"),
-        (SetVersioning(add=(bytes(257),)), "at most 256 bytes"),
-        (SetVersioning(add=tuple(b"%d" % at for at in range(64))), "at most 64 prefixes"),
-    ],
-)
-def test_wrong_settings_are_refused(command: Command, text: str) -> None:
-    assert text in newest_replica().apply(command).reason
-
-
-def with_quiet_team(replica: Replica, folder: bytes) -> Point:
-    """Write three versions of a key, each larger than one of `flood`. Returns the first's point."""
-    replica.apply(SetVersioning(add=(b"",), bytes_max=20_000))
-    replica.apply_all([KvSet(key=folder + b"a", value=b"%d" % at * 1000) for at in range(3)])
-    return Point(replica.index - 2)
-
-
-def flood(replica: Replica, pattern: bytes, count: int = 150) -> None:
-    for at in range(count):
-        key = pattern.replace(b"*", b"%d" % at)
-        replica.apply_all([KvSet(key=key, value=bytes(400)), KvDelete(key=key)])
-        assert replica.ask(GetVersioning()).replaced_bytes <= 20_000
-
-
-def test_large_writes_below_one_folder_leave_the_versions_of_others() -> None:
+def test_beyond_the_size_the_oldest_versions_go_first_whatever_their_key() -> None:
     replica = newest_replica()
-    replica.apply_all([KvSet(key=b"config/quiet/a", value=each) for each in (b"1", b"2")])
-    for at in range(136):
-        replica.apply(KvSet(key=b"config/loud/%d" % (at % 2), value=bytes([at]) * 520_000))
-    assert 63 << 20 < replica.ask(GetVersioning()).replaced_bytes <= 64 << 20
-    assert values(replica, b"config/quiet/a") == [b"2", b"1"]
-
-
-@pytest.mark.parametrize("above", [b"", b"config/", b"config/our-teams/"])
-@pytest.mark.parametrize(
-    "keys", [b"z/a", b"z/*", b"z/*/a", b"z" + b"/*" * 20, b"z-*/a", b"*", b"q"]
-)
-def test_the_folder_that_holds_the_most_loses_versions(above: bytes, keys: bytes) -> None:
-    replica, quiet = newest_replica(), above + b"quiet/"
-    first = with_quiet_team(replica, quiet)
-    flood(replica, above + keys)
-    tidy(replica)
-    assert tree_at(replica, quiet, first) == {quiet + b"a": b"0" * 1000}
-
-
-def test_only_the_folders_that_lost_deleted_keys_cannot_be_rolled_back() -> None:
-    replica = newest_replica()
-    first = with_quiet_team(replica, b"config/quiet/")
-    for pattern in (b"config/a/*", b"config/z/*"):
-        flood(replica, pattern)
-    assert tree_at(replica, b"config/quiet/", first) == {b"config/quiet/a": b"0" * 1000}
-    for prefix in (b"config/", b"config/a/", b"config/z/"):
-        assert "begin at index" in str(tree_at(replica, prefix, first))
-    assert len(storage.gaps_of(replica.machine.reader)) <= storage.GAPS_MAX
+    replica.apply(SetVersioning(limits=Limits(bytes_max=5000)))
+    replica.apply_all([KvSet(key=KEY, value=b"1"), KvSet(key=KEY, value=b"2")])
+    large = [KvSet(key=b"config/large", value=bytes([at]) * 1000) for at in range(8)]
+    replica.apply_all(large[:4])
+    assert values(replica) == [b"2", b"1"]
+    replica.apply_all(large[4:])
+    assert values(replica) == [b"2"]

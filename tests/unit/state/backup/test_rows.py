@@ -17,6 +17,7 @@ from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.commands import AdvanceRollout
 from registry.features.appconfig.rollouts.records import STARTING, Instance
 from registry.features.kv.versions.recording import PIECE, SetVersioning, TidyVersions
+from registry.features.kv.versions.storage import Limits
 from registry.features.leases.state import RegisterLease
 from registry.features.mesh.entries import SetConfigEntry
 from registry.features.overrides.state import SetOverride
@@ -96,7 +97,7 @@ def full() -> Replica:
         KvDelete(key=b"config/large"),
         RaiseLevel(to=FEATURE_LEVEL),
         TidyVersions(),
-        SetVersioning(bytes_max=40_000),
+        SetVersioning(limits=Limits(bytes_max=40_000)),
         *(Register(node="n", skip_node_update=True, checks=(each,)) for each in flaps * 6),
         Register(node="gone", address=ADDRESS, service=Service(id="gone", name="gone")),
         Deregister(node="gone"),

@@ -10,7 +10,7 @@
   import { bytesOf, formatOf, textOf } from "../../lib/value";
   import { t } from "./words";
 
-  /** Lists, compares and restores the versions of a key. */
+  /** Lists the versions of a key, shows what each has changed, and restores one. */
   const { name, index }: {
     name: string;
     /** The key's `ModifyIndex`, 0 if there is none. */
@@ -22,35 +22,31 @@
       title: "History",
       now: "now",
       unknown: "unknown time",
-      with: "Compare with",
-      before: "the previous version",
-      version: "{time}, {author}",
-      same: "These versions have the same value",
+      same: "The value is the same as in the previous version",
       restore: "Restore this version",
       restoreAbout: "The key gets the value and flags of this version. The current value stays in the history.",
       restored: "Restored",
-      differs: "Differences",
+      differs: "Changes in this version",
       binary: "This version is not text",
       failed: "The history could not be loaded",
       erased: "A value was erased",
       unkept: "No versions are kept of this key",
+      keep: "To keep them, add its prefix to this setting on every server:",
     },
     {
       title: "历史",
       now: "当前",
       unknown: "时间未知",
-      with: "比较对象",
-      before: "上一个版本",
-      version: "{time}，{author}",
-      same: "这两个版本的值相同",
+      same: "值与上一个版本相同",
       restore: "恢复此版本",
       restoreAbout: "该键将恢复为此版本的值和标志。当前值会保留在历史中。",
       restored: "已恢复",
-      differs: "差异",
+      differs: "此版本的更改",
       binary: "此版本不是文本",
       failed: "无法加载历史",
       erased: "有一个值已被清除",
       unkept: "未保存此键的版本",
+      keep: "如需保存，请在每台服务器的此项设置中添加它的前缀：",
     },
   );
 
@@ -58,8 +54,6 @@
   let isKept = $state(true);
   let problem = $state("");
   let chosen = $state(0);
-  /** 0: the version before the chosen one. */
-  let other = $state(0);
   let isAsking = $state(false);
   let reason = $state("");
 
@@ -74,29 +68,26 @@
   });
 
   const version = $derived(versions.find((each) => each.Index === chosen) ?? versions[0]);
-  const compared = $derived(versions.find((each) => each.Index === other) ?? versions[version ? versions.indexOf(version) + 1 : 0]);
+  const compared = $derived(versions[version ? versions.indexOf(version) + 1 : 0]);
   const textIn = (each: Version | undefined) => (each?.Value ? textOf(bytesOf(each.Value)) : "");
   const before = $derived(textIn(compared));
   const after = $derived(textIn(version));
 
-  const nameOf = (each: Version) =>
-    own("version", { time: each.Time ? new Date(each.Time).toLocaleString() : own("unknown"), author: authorOf(each) || "?" });
-
   async function run(): Promise<void> {
     await restore(name, version!.Index, reason);
-    [chosen, other, reason] = [0, 0, ""];
+    [chosen, reason] = [0, ""];
     written(name);
   }
 </script>
 
 {#if problem}<Notice kind="bad" title={own("failed")}>{problem}</Notice>{/if}
-{#if !isKept && index}<Notice icon="history" title={own("unkept")}><code>registry kv versioning -add=PREFIX</code></Notice>{/if}
+{#if !isKept && index}<Notice icon="history" title={own("unkept")}>{own("keep")} <code>kv_versions.prefixes</code></Notice>{/if}
 {#if version}
   <section class="card">
     <ol aria-label={own("title")}>
       {#each versions as each (each.Index)}
         <li>
-          <button aria-current={each === version ? "true" : undefined} onclick={() => ([chosen, other] = [each.Index, other === each.Index ? 0 : other])}>
+          <button aria-current={each === version ? "true" : undefined} onclick={() => (chosen = each.Index)}>
             <span class="row">
               <strong>{#if each.Time}<Ago at={new Date(each.Time)} />{:else}{own("unknown")}{/if}</strong>
               {#if each.Index === index}<small class="now">{own("now")}</small>{/if}
@@ -110,12 +101,7 @@
     </ol>
     <div class="shown">
       <header class="row">
-        <label>{own("with")}
-          <select bind:value={other}>
-            <option value={0}>{own("before")}</option>
-            {#each versions as each (each.Index)}{#if each !== version}<option value={each.Index}>{nameOf(each)}</option>{/if}{/each}
-          </select>
-        </label>
+        <span class="faint">{own("differs")}</span>
         {#if version.Index !== index && !version.Deleted && !version.Erased}
           <button class="button push" {@attach guard(writeDenial("key", name))} onclick={() => (isAsking = true)}>{own("restore")}</button>
         {/if}
@@ -143,8 +129,7 @@
   small { padding: 0 0.4rem; border-radius: 99px; font-weight: 600; }
   .now { color: var(--good); background: var(--good-bg); }
   .bad { color: var(--bad); background: var(--bad-bg); }
-  header { padding: 0.6rem 0.9rem; border-bottom: 1px solid var(--line); }
-  select { max-width: 16rem; }
+  header { min-height: 3.3rem; padding: 0.6rem 0.9rem; border-bottom: 1px solid var(--line); }
   p.faint { padding: 1.5rem; text-align: center; }
   .reason-field { display: grid; gap: 0.25rem; }
   @media (max-width: 48rem) {

@@ -1,0 +1,30 @@
+"""Rules for the section `kv_versions`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from registry.config.values import AgentConfig
+from registry.values.durations import SECOND
+from registry.values.kv_versions import PREFIXES_MAX
+
+#: A deletion needs a version before it, and each write decodes the list of its key's versions.
+_VERSIONS: Final = range(2, 1001)
+_BYTES: Final = range(1 << 10, (64 << 30) + 1)
+_PREFIX_BYTES_MAX: Final = 256
+
+
+def kv_versions_errors(config: AgentConfig) -> Iterator[tuple[str, str]]:
+    """Yield the key and the text of each error."""
+    given = config.kv_versions
+    are_short = all(len(each.encode()) <= _PREFIX_BYTES_MAX for each in given.prefixes)
+    for name, is_valid, allowed in (
+        ("prefixes", len(given.prefixes) <= PREFIXES_MAX, f"at most {PREFIXES_MAX} prefixes"),
+        ("prefixes", are_short, f"at most {_PREFIX_BYTES_MAX} bytes each"),
+        ("versions_max", given.versions_max in _VERSIONS, f"{_VERSIONS[0]} to {_VERSIONS[-1]}"),
+        ("age_max", given.age_max_ns >= SECOND, "at least a second"),
+        ("bytes_max", given.bytes_max in _BYTES, "1 KiB to 64 GiB, in bytes"),
+    ):
+        if not is_valid:
+            yield f"kv_versions.{name}", f"kv_versions.{name} must be {allowed}"
