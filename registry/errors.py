@@ -326,20 +326,8 @@ class Locked(StorageError):
     """Another process uses the data directory."""
 
 
-class OlderFormat(StorageError):
-    """The data directory was written by a 0.x version whose formats are no longer read."""
-
-    def __init__(self, directory: object, note: str = "") -> None:
-        super().__init__(
-            f"data directory {directory}: written by an earlier 0.x version, which this version "
-            "cannot continue. Run `registry snapshot save` with the old version, start all agents "
-            "of this version with empty data directories, and run `registry snapshot restore`"
-            + note
-        )
-
-
-class NewerFormat(StorageError):
-    """The data directory was written by a newer version of this program."""
+class OtherFormat(StorageError):
+    """An earlier build or a newer version wrote the data, and this version would misread it."""
 
 
 #: An error may quote a request, and escaping takes a microsecond for each character.

@@ -5,8 +5,11 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-#: An empty file that says that a directory is ours, and has the present layout.
-LAYOUT_FILE = "layout-1"
+from registry.values.format import FORMAT
+
+#: An empty file says that a directory is ours, and its name says in which format.
+LAYOUT_PREFIX = "layout-"
+LAYOUT_FILE = f"{LAYOUT_PREFIX}{FORMAT}"
 #: Our directory inside that of a Consul agent.
 SUBDIRECTORY = "registry"
 #: In that directory: what was imported from Consul. An import writes it last.

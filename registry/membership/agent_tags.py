@@ -12,6 +12,8 @@ from collections.abc import Mapping
 
 import msgspec
 
+from registry.values.format import FORMAT
+
 SERVER_ROLE, CLIENT_ROLE = "consul", "node"
 
 _BUILD = re.compile(r"[0-9]{1,9}\.[0-9]{1,9}\.[0-9]{1,9}")
@@ -21,8 +23,8 @@ _PORT_MAX = 65535
 #: A feature flag that only this product sets. Agents without it have level 0.
 _LEVEL_TAG = "ft_level"
 
-#: Servers of 0.x announced levels of another numbering in this tag.
-_OBSOLETE_LEVEL_TAG = "ft_commands"
+#: The number of the format, beside the level. Consul accepts only numbers in its flags.
+_FORMAT_TAG = "ft_format"
 
 #: Present while the catalog may show failed checks of the agent as healthy.
 OUTDATED_TAG = "outdated"
@@ -79,7 +81,7 @@ class AgentTags(msgspec.Struct, frozen=True, kw_only=True):
             "vsn_min": "2",
         }
         if self.feature_level:
-            tags[_LEVEL_TAG] = str(self.feature_level)
+            tags |= {_LEVEL_TAG: str(self.feature_level), _FORMAT_TAG: str(FORMAT)}
         if self.is_server:
             tags |= self._server_tags(wan=wan)
         return dict(sorted(tags.items()))
@@ -186,22 +188,25 @@ def is_consul_server(tags: Mapping[str, str]) -> bool:
     return is_server(tags) and not _is_ours(tags)
 
 
-def is_obsolete(tags: Mapping[str, str]) -> bool:
-    """Whether an earlier 0.x version sent the tags. The first ones cannot be told from Consul."""
-    return _is_ours(tags) and _LEVEL_TAG not in tags
+def format_of(tags: Mapping[str, str]) -> int:
+    """The format that an agent announces; 0 for one of Consul or of an earlier build."""
+    return _count_or_zero(tags, _FORMAT_TAG)
 
 
 def feature_level_of(tags: Mapping[str, str]) -> int:
     """The level that an agent announces; 0 for one of Consul, and for an invalid tag."""
+    return _count_or_zero(tags, _LEVEL_TAG)
+
+
+def _count_or_zero(tags: Mapping[str, str], name: str) -> int:
     try:
-        return _parse_count(tags.get(_LEVEL_TAG, "0"))
+        return _parse_count(tags.get(name, "0"))
     except ValueError:
         return 0
 
 
 def _is_ours(tags: Mapping[str, str]) -> bool:
-    has_level = _LEVEL_TAG in tags or _OBSOLETE_LEVEL_TAG in tags
-    return has_level or ":registry-" in tags.get("build", "")
+    return _LEVEL_TAG in tags
 
 
 def is_cluster_id(text: str) -> bool:

@@ -13,12 +13,14 @@ import msgspec
 from registry.membership.agent_tags import (
     UNIQUE_IDS_SINCE,
     build_of,
+    format_of,
     is_client,
-    is_obsolete,
+    is_consul,
     read_any_server,
     read_server,
 )
 from registry.values.catalog import Service
+from registry.values.format import format_error
 from registry.values.members import Member, MemberStatus
 
 #: An error names at most this many members.
@@ -40,7 +42,7 @@ class LanRules(msgspec.Struct, frozen=True, kw_only=True):
         ids: dict[str, str] = {}
         for member in members:
             if (
-                reason := _version_error(member)
+                reason := _format_error(member)
                 or self._id_error(member, ids)
                 or self._place_error(member)
             ):
@@ -75,7 +77,7 @@ class LanRules(msgspec.Struct, frozen=True, kw_only=True):
 def wan_merge_error(members: Sequence[Member]) -> str | None:
     """The rules of the WAN pool: it accepts servers of any datacenter."""
     for member in members:
-        if reason := _version_error(member):
+        if reason := _format_error(member):
             return reason
         if read_any_server(member.tags) is None:
             return f"Member '{member.name}' is not a server"
@@ -121,9 +123,9 @@ class ForeignServers(msgspec.Struct, frozen=True, kw_only=True):
         return self.refusal.format(names=", ".join(names[:NAMES_MAX]))
 
 
-def _version_error(member: Member) -> str | None:
-    if is_obsolete(member.tags):
-        return f"Member '{member.name}' runs an earlier 0.x version: upgrade it, or stop it"
+def _format_error(member: Member) -> str | None:
+    if not is_consul(member.tags) and (error := format_error(format_of(member.tags))):
+        return f"Member '{member.name}' {error}"
     return None
 
 

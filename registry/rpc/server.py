@@ -58,6 +58,7 @@ from registry.runtime.shares import (
     error_for_caller,
 )
 from registry.values.first_bytes import is_own_first_byte
+from registry.values.format import format_error
 from registry.values.limits import CALL
 from registry.values.publisher import Publisher
 from registry.values.recorder import Recorder
@@ -533,9 +534,9 @@ class _Session(asyncio.Protocol):
             self.end()
 
     def _handle_hello(self, hello: Hello) -> None:
-        if hello.version < stream.VERSION_MIN:
-            self._server.log_refusal(self.host, f"caller refused: {stream.TOO_OLD}")
-            self._refuse(stream.TOO_OLD)
+        if error := format_error(hello.format):
+            self._server.log_refusal(self.host, f"caller refused: its agent {error}")
+            self._refuse(f"the calling agent {error}")
             return
         reason = self._server.end_reason or self._server.admit(hello)
         caller = (

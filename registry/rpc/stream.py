@@ -16,8 +16,8 @@ allows exactly the requests in that direction.
 
 `receive` takes received bytes and returns the frames that the caller must handle. `data_to_send`
 returns the bytes to write. If the peer breaks the rules, `receive` raises `RemoteProtocolError`,
-and the connection must be closed. Unknown frames break the rules too: `Hello` agrees on a version,
-so a newer peer does not send frames that an older one does not know.
+and the connection must be closed. Unknown frames break the rules too: `Hello` names the format,
+and agents of different formats do not talk to each other.
 """
 
 from __future__ import annotations
@@ -29,18 +29,12 @@ import msgspec
 
 from registry.errors import LocalProtocolError, Overloaded, RemoteProtocolError, TooLarge
 from registry.rpc.faults import Fault, fault_of
+from registry.values.format import FORMAT, format_error
 from registry.values.limits import CALL
 from registry.values.value_room import HOW_TO_RAISE
 
 #: The first bytes that a dialler sends. They expose other protocols before anything is parsed.
 PREFACE = b"registry-rpc\n"
-
-#: The highest supported version of the protocol. Peers use the lower one of both.
-VERSION = 2
-
-#: Version 1 is that of 0.x agents, whose commands have other meanings.
-VERSION_MIN = 2
-TOO_OLD = "an agent of an earlier 0.x version cannot work with this one; upgrade it, or stop it"
 
 _LENGTH = struct.Struct(">I")
 
@@ -66,23 +60,17 @@ class Hello(Frame, frozen=True, array_like=True, tag=1):
     node: str
     server_id: str = ""
     address: str = ""
-    version: int = VERSION
+    format: int = FORMAT
     meant: str = ""
     nonce: str = ""
     #: The id of the dialler's cluster; "" if it has none, or calls another datacenter.
     cluster: str = ""
     #: The largest frame that an acceptor takes on this connection, if that is more than usual.
     request_bytes_max: int = 0
-    #: The feature level of a server's version, whatever its `feature_level_max`. 0 from a server of
-    #: version 1.0, which does not send the field.
-    sent_level: int = 0
+    #: The feature level of a server's version, whatever its `feature_level_max`.
+    feature_level: int = 1
     #: The cluster that a client agent has just left, because its servers were replaced.
     former_cluster: str = ""
-
-    @property
-    def feature_level(self) -> int:
-        """The server can decode the requests of this level. Version 1.0 has level 3."""
-        return self.sent_level or 3
 
 
 class Goodbye(Frame, frozen=True, array_like=True, tag=2):
@@ -378,10 +366,8 @@ class Stream:
         return True
 
     def _handle_hello(self, hello: Hello) -> None:
-        if hello.version < 1:
-            raise RemoteProtocolError(f"protocol version {hello.version} does not exist")
-        if hello.version < VERSION_MIN and self._side is Side.DIALLER:
-            raise RemoteProtocolError(TOO_OLD)  # an acceptor says it in a Goodbye
+        if self._side is Side.DIALLER and (error := format_error(hello.format)):
+            raise RemoteProtocolError(f"the server {error}")  # an acceptor says it in a Goodbye
         self.peer = hello
         if self._side is Side.DIALLER:
             self.phase = StreamPhase.OPEN

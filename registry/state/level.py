@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from registry.errors import NewerFormat
+from registry.errors import OtherFormat
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Transaction
 from registry.state.tables import PlainRows, u64_row
@@ -70,9 +70,9 @@ PLAIN_ROWS: Final = PlainRows({_TABLE: _level_row})
 
 
 def validate_state_level(reader: Reader, where: str) -> None:
-    """Raise `NewerFormat` if this version would apply commands differently from newer servers."""
+    """Raise `OtherFormat` if this version would apply commands differently from newer servers."""
     if error := _level_error(state_level(reader)):
-        raise NewerFormat(f"{where}: {error}")
+        raise OtherFormat(f"{where}: {error}")
 
 
 class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
@@ -87,7 +87,7 @@ class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
 
     def apply(self, tx: Transaction) -> bool:
         if error := _level_error(self.to):
-            raise NewerFormat(f"entry {tx.index}: {error}")
+            raise OtherFormat(f"entry {tx.index}: {error}")
         if self.to >= state_level(tx):
             tx.put(LEVEL_KEY, encode_u64(self.to))
             tx.decoded[LEVEL_KEY] = self.to

@@ -11,11 +11,10 @@ version of the stored format). Import engines by their own module names: importi
 loads no native code.
 """
 
-from registry.storage.format import FORMAT, check_format
+from registry.storage.format import check_format
 from registry.storage.store import Batch, Reader, Snapshot, Staged, Store, prefix_stop
 
 __all__ = [
-    "FORMAT",
     "Batch",
     "Reader",
     "Snapshot",

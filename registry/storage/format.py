@@ -1,20 +1,13 @@
-"""The version of the stored format, which every store contains.
-
-The number covers everything in `registry.storage.keys`: the keys and the encoding of their values.
-Raise it when an older program would misread newer data. Additions that older programs ignore do not
-need a new number.
-"""
+"""Writes the number of the format (`registry.values.format`) into a store, and checks it."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from registry.errors import Corrupt, DamagedStore, NewerFormat, OlderFormat
+from registry.errors import Corrupt, DamagedStore, OtherFormat
 from registry.storage.keys import META
 from registry.storage.store import Batch, Store
-
-#: The lower numbers belong to 0.x versions, whose logs have commands with other meanings.
-FORMAT = 3
+from registry.values.format import FORMAT, format_error
 
 FORMAT_KEY = META + b"format"
 
@@ -25,7 +18,7 @@ def check_format(store: Store, directory: Path, *, stamp: bool = True) -> None:
     Every durable engine calls this before it returns a store. The version is synced, so that no
     directory has data without one. If `stamp` is False (read-only), an empty store stays empty.
 
-    Raises `OlderFormat`, `NewerFormat`, or `Corrupt` if there is data without a version.
+    Raises `OtherFormat`, or `Corrupt` if there is data without a version.
     """
     raw = store.get(FORMAT_KEY)
     if raw is None:
@@ -41,10 +34,5 @@ def check_format(store: Store, directory: Path, *, stamp: bool = True) -> None:
             store.sync()
     elif not raw.isdigit():
         raise DamagedStore(directory, f"the format version is unreadable: {raw!r}", directory)
-    elif int(raw) < FORMAT:
-        raise OlderFormat(directory)
-    elif int(raw) > FORMAT:
-        raise NewerFormat(
-            f"data directory {directory}: written in format {int(raw)}, this version reads formats "
-            f"up to {FORMAT}: run the newer version, or choose another directory"
-        )
+    elif error := format_error(int(raw)):
+        raise OtherFormat(f"data directory {directory} {error}")

@@ -491,7 +491,7 @@ class RocksStore:
         `read_only` needs no lock and changes nothing. It shows the data of a stopped agent, or of a
         running one as of now.
 
-        Raises `Locked`, `Corrupt`, `DiskFull`, `OlderFormat`, `NewerFormat`, or `StorageError` if
+        Raises `Locked`, `Corrupt`, `DiskFull`, `OtherFormat`, or `StorageError` if
         the directory cannot be used at all.
         """
         synced: SyncedFile | None = None

@@ -30,10 +30,11 @@ from typing import Any, ClassVar
 
 import pytest
 
-from registry.errors import Locked, NewerFormat, OlderFormat, StorageError
-from registry.storage.format import FORMAT, FORMAT_KEY
+from registry.errors import Locked, OtherFormat, StorageError
+from registry.storage.format import FORMAT_KEY
 from registry.storage.store import Batch, Reader, Store
 from registry.testing.storage_writer import check_whole
+from registry.values.format import FORMAT
 
 #: The longest key and value that the HTTP API accepts. A key is part of the request head, which is
 #: limited to 1 MiB; a value is limited to 512 KiB unless `limits.kv_max_value_size` changes that.
@@ -434,24 +435,19 @@ class StoreContract:
         self.only_durable()
         assert store.get(FORMAT_KEY) == str(FORMAT).encode()
 
-    def test_a_newer_format_is_rejected_and_not_changed(self, directory: Path) -> None:
+    @pytest.mark.parametrize(
+        ("found", "remedy"), [(FORMAT - 1, "snapshot save"), (FORMAT + 1, "run the newer version")]
+    )
+    def test_another_format_is_rejected_and_not_changed(
+        self, directory: Path, found: int, remedy: str
+    ) -> None:
         self.only_durable()
         store = self.open(directory)
-        put(store, (FORMAT_KEY, str(FORMAT + 1).encode()), (b"k", b"v"))
+        put(store, (FORMAT_KEY, str(found).encode()), (b"k", b"v"))
         store.sync()
         store.close()
         for _ in range(2):
-            with pytest.raises(NewerFormat, match=f"format {FORMAT + 1}.*run the newer version"):
-                self.open(directory)
-
-    def test_a_store_of_0_x_is_rejected_and_not_changed(self, directory: Path) -> None:
-        self.only_durable()
-        store = self.open(directory)
-        put(store, (FORMAT_KEY, b"2"))
-        store.sync()
-        store.close()
-        for _ in range(2):
-            with pytest.raises(OlderFormat, match="snapshot save"):
+            with pytest.raises(OtherFormat, match=remedy):
                 self.open(directory)
 
     def test_a_killed_writer_loses_no_synced_batch(self, directory: Path) -> None:

@@ -1,4 +1,4 @@
-"""The sequences of `support/procedures` on processes, with the real last release and PostgreSQL."""
+"""The sequences of `support/procedures` on processes, with PostgreSQL."""
 
 from __future__ import annotations
 
@@ -14,9 +14,6 @@ from support.procedures.machines import Processes
 from support.procedures.sequence import random_steps, run_sequence
 from support.runs.campaign import size
 from support.runs.seeds import seed_from
-from support.upgrades.versions import released_version
-
-_PLUGINS = ("plugins/registry-backup", "plugins/registry-postgres")
 
 
 @pytest.mark.campaign
@@ -27,11 +24,9 @@ def test_green_means_that_it_works(number: int, tmp_path: Path) -> None:
         pytest.skip(reason)
     print(f"PROCEDURES_SEED={(seed := seed_from('PROCEDURES_SEED'))}; the logs are in {tmp_path}")
     rng = random.Random(seed + number)
-    steps = random_steps(rng, starts_old=number % 2 == 0)
-    old = released_version(tmp_path / "released", *_PLUGINS).site
-    old_path = os.pathsep.join(str(old / each) for each in ("", *_PLUGINS))
+    steps = random_steps(rng)
     with (
         running_engine("postgres") as engine,
-        closing(Processes(tmp_path, old_path, engine.arguments)) as machines,
+        closing(Processes(tmp_path, engine.arguments)) as machines,
     ):
         run_sequence(machines, tmp_path, rng, os.environ.get("PROCEDURES", "").split() or steps)

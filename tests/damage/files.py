@@ -6,7 +6,7 @@ import random
 from fnmatch import fnmatch
 from pathlib import Path
 
-from registry.agent.data_directory import LAYOUT_FILE
+from registry.config.data_dir import LAYOUT_FILE
 from support.agents.data_files import files_in
 from support.runs.campaign import size
 

@@ -31,7 +31,7 @@ from damage.files import (
     kind_of,
     validate_message,
 )
-from registry.agent.data_directory import LAYOUT_FILE
+from registry.config.data_dir import LAYOUT_FILE
 from registry.errors import Corrupt
 from registry.raft.messages import SnapshotMeta
 from registry.raft.shell.disk import DiskLog

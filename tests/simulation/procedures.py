@@ -28,7 +28,6 @@ from simulation.world.process import current_process
 from support.procedures.machines import STOP_S
 from support.procedures.sequence import random_steps, run_sequence
 from support.procedures.site import Violation
-from support.upgrades.versions import RELEASED_LEVEL
 
 #: These replace the settings of `init`. The audit log needs a thread. The timing of Raft is that of
 #: a cluster on several hosts.
@@ -58,13 +57,12 @@ class _SimulatedMachines:
     def new_address(self) -> str:
         return next(self._addresses)
 
-    def start(self, host: Host, arguments: Sequence[str], *, is_old: bool = False) -> None:
+    def start(self, host: Host, arguments: Sequence[str]) -> None:
         if host not in self._agents:
             self._agents[host] = _AgentFromFiles(self._cluster, host.name, host.address, {})
         agent = self._agents[host]
         agent.wall_offset_s, agent.clock_rate = self._cluster.tester.host.wall_offset_s, 1
-        level = [f"-hcl=feature_level_max = {RELEASED_LEVEL}"] if is_old else []
-        agent.arguments = [*arguments, *_SETTINGS, *level]
+        agent.arguments = [*arguments, *_SETTINGS]
         agent.start()
 
     def stop(self, host: Host, *, kills: bool) -> None:
@@ -95,7 +93,7 @@ async def _no_edits(*paths: object) -> AsyncIterator[set[str]]:
 def run_procedures(cluster: Cluster, steps: Sequence[str]) -> None:
     """Run the steps, or random ones, in a cluster without agents. This ends the scheduler's run."""
     rng = cluster.scheduler.rng("steps")
-    steps = steps or random_steps(rng, starts_old=rng.random() < 0.15)
+    steps = steps or random_steps(rng)
     cluster.checks.append(Logs(cluster))
     cluster.tester.host.wall_offset_s = int(time.time())  # OpenSSL reads the real clock
     with (

@@ -22,7 +22,7 @@ from simulation.faults.drills import NAMED_DRILLS
 from simulation.faults.starts import STARTS
 from simulation.fleets.oracle import shortfall
 from simulation.scenario import Options, Outcome, simulate, start_of
-from support.procedures.sequence import OLD_START, STEPS
+from support.procedures.sequence import STEPS
 
 _PROGRESS_S = 10
 
@@ -56,7 +56,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--restores", choices=("yes", "no"), help="restore snapshots under load")
     add("--drills", choices=("engine",), help="end each run with a drill on an engine")
     add("--fleet", choices=("agents", "state", "discovery", "procedures"), help="see the README")
-    add("--steps", nargs="+", choices=(OLD_START, *STEPS), help="of --fleet procedures")
+    add("--steps", nargs="+", choices=STEPS, help="of --fleet procedures")
     add("--faults", nargs="+", choices=faults, metavar="FAULT", help="only these: %(choices)s")
     add("--without", nargs="+", choices=RULES, metavar="RULE", help="remove: %(choices)s")
     add("--logs", nargs="?", const="info", choices=("debug", "info", "warning"), help="show a run")

@@ -1,4 +1,4 @@
-"""A version with a new field, command and query runs beside servers of the real last release."""
+"""A version with a new field, command and query runs beside servers of this version."""
 
 from __future__ import annotations
 
@@ -16,13 +16,11 @@ from support.upgrades.versions import (
     cluster_of,
     make_leader,
     next_version,
-    released_version,
+    present_version,
     send,
 )
 
 pytestmark = pytest.mark.slow
-
-DOTTED = {"Node": "n", "Address": "192.0.2.1", "Service": {"Service": "s", "Meta": {"a.b": "c"}}}
 
 
 def keepers(agent: AgentProcess, service: str) -> list[str | None]:
@@ -31,14 +29,10 @@ def keepers(agent: AgentProcess, service: str) -> list[str | None]:
 
 
 def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Path) -> None:
-    old, new = released_version(tmp_path / "old"), next_version(tmp_path / "new")
+    old, new = present_version(tmp_path / "old"), next_version(tmp_path / "new")
     with cluster_of(tmp_path, [new, old, old, new], {}) as cluster:
         first, *others, client = cluster.agents
         assert all(map(old.is_run_by, others))
-        make_leader(cluster, first)
-        assert "server2 runs a version without digests" in first.run(
-            "operator", "compare", status=3
-        )
         # First the leader refuses. Then the leader is older and would not notice: the senders do.
         for leader, requests in (
             (first, NEW_WRITES),
@@ -46,19 +40,9 @@ def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Pa
         ):
             make_leader(cluster, leader)
             for agent in (first, client):
-                findings = agent.client.get("/v1/operator/findings").json()
-                assert {it["Severity"] for it in findings if "too old" in it["Text"]} == {"unknown"}
                 for name, request in requests:
                     with pytest.raises(ApiError, match=f"server server[23] is too old for {name}"):
                         send(agent, request)
-                with pytest.raises(ApiError, match="too old for a dot in a key"):
-                    send(agent, ("PUT", "/v1/catalog/register", DOTTED))
-        make_leader(cluster, first)
-        with pytest.raises(ApiError, match="too old for a dot in a key"):  # it sends unchecked
-            send(others[0], ("PUT", "/v1/catalog/register", DOTTED))
-        make_leader(cluster, others[0])
-        for agent in (first, others[0]):  # beside an older leader, and at an older agent
-            assert "without digests; upgrade it" in agent.run("operator", "compare", status=1)
         client.client.put("/v1/agent/service/register", json_body={"Name": "web", "Keeper": "bob"})
         client.client.put("/v1/agent/service/register", json_body={"Name": "plain"})
         assert "sync blocked by an older server: service=web" in client.log_path.read_text()
@@ -74,7 +58,6 @@ def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Pa
         assert level_of_state(first.client) == new.level
         for _, request in NEW_WRITES:
             assert send(client, request)
-        assert send(client, ("PUT", "/v1/catalog/register", DOTTED))
         assert send(client, NEW_QUERY) is True
         assert keepers(first, "kept") == ["ann"]
         assert_equal_stores(cluster.servers)

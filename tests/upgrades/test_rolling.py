@@ -1,7 +1,6 @@
-"""Three servers and a client go to another version and back, under load.
+"""Three servers and a client go to a pretended next version and back, under load.
 
-They go from the real last release to this version, and from this version to a pretended next one.
-That one has a new field, command and query, which work when the upgrade has ended. The campaign
+That version has a new field, command and query, which work when the upgrade has ended. The campaign
 also kills agents.
 """
 
@@ -16,14 +15,13 @@ import pytest
 
 from registry.client import ApiError
 from registry.server.leader import REAP_INTERVAL_SECONDS
-from registry.state.level import RELEASE_LEVEL
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.loads.history_load import HistoryLoad, wait_for_equal_state
 from support.loads.kv_load import RetryingClient
 from support.runs.campaign import IS_LONG, size
 from support.runs.seeds import seed_from
-from support.upgrades.stored import answers_now, config_for, fill, level_of_state, retired_tables_in
+from support.upgrades.stored import answers_now, config_for, fill, level_of_state
 from support.upgrades.versions import (
     NEW_QUERY,
     NEW_WRITES,
@@ -33,7 +31,6 @@ from support.upgrades.versions import (
     cluster_of,
     next_version,
     present_version,
-    released_version,
     send,
 )
 
@@ -66,13 +63,12 @@ async def watch(agent: AgentProcess, mode: str, index: int, value: bytes) -> Non
 class Upgrade:
     """Restarts agents, and checks after each restart that nothing is lost."""
 
-    def __init__(self, cluster: AgentCluster, first: Version) -> None:
+    def __init__(self, cluster: AgentCluster) -> None:
         self.cluster, self.rng = cluster, random.Random(SEED)
         self.load = HistoryLoad(cluster.agents, "load/", self.rng)
         self.client = client = cluster.clients[0].client
         self.restarts = 0
-        self.is_from_1_0 = first.level < RELEASE_LEVEL
-        self.answers = fill(client, with_releases=not self.is_from_1_0)
+        self.answers = fill(client)
         self.services = {
             each.name: set(each.client.get("/v1/agent/services").json()) for each in cluster.agents
         }
@@ -115,17 +111,6 @@ class Upgrade:
         for name in (f"a{self.restarts}", f"b{self.restarts}"):
             agent.client.put("/v1/agent/service/register", json_body={"Name": name})
             names.add(name)
-        if self.is_from_1_0:
-            self._report()
-
-    def _report(self) -> None:
-        """Programs report also without releases. That works as long as only 1.0 is on the way."""
-        for agent in self.cluster.agents:
-            for name in self.services[agent.name]:
-                body = {"Instance": name, "Error": f"after {self.restarts} restarts"}
-                with suppress(ApiError):
-                    agent.client.put("/v1/appconfig/web/running", json_body=body)
-        assert self.restarts > 1 or "appconfig-reports" in retired_tables_in(self.client)
 
     def _start(self, agent: AgentProcess) -> None:
         def is_healthy() -> bool:
@@ -167,26 +152,17 @@ class Upgrade:
             assert found["ServiceKeeper"] == "ann"
 
 
-async def test_from_the_last_release_and_back(tmp_path: Path) -> None:
-    old, new = released_version(tmp_path / "old"), present_version(tmp_path / "new")
-    held = new if new.level == old.level else new.held_at(old.level)
-    await follow_route(tmp_path, old, [held, old] * ROUNDS + [new])
-
-
 async def test_to_the_next_version_and_back(tmp_path: Path) -> None:
     old, new = present_version(tmp_path / "old"), next_version(tmp_path / "new")
     held = new.held_at(old.level)
-    await follow_route(tmp_path, old, [held, old] * ROUNDS + [held] * IS_LONG + [new])
-
-
-async def follow_route(tmp_path: Path, first: Version, route: list[Version]) -> None:
+    route = [held, old] * ROUNDS + [held] * IS_LONG + [new]
     config = CONFIG | config_for(tmp_path)
     secrets = {"secrets": config.pop("secrets")}
-    cluster = cluster_of(tmp_path, [first] * 4, config)
+    cluster = cluster_of(tmp_path, [old] * 4, config)
     for agent in cluster.agents:
         agent.write_config("30-secrets.json", secrets if agent in cluster.servers else {})
     with cluster:
-        upgrade = Upgrade(cluster, first)
+        upgrade = Upgrade(cluster)
         load = upgrade.load
         async with load.running():
             for version in route:
@@ -198,13 +174,11 @@ async def follow_route(tmp_path: Path, first: Version, route: list[Version]) -> 
                 for server in cluster.servers:
                     tags = server.client.get("/v1/agent/self").json()["Member"]["Tags"]
                     assert int(tags["ft_level"]) == level
-            if route[-1].is_pretended:
-                await asyncio.to_thread(upgrade.check_additions)
+            await asyncio.to_thread(upgrade.check_additions)
             await load.progress()
         assert not load.violations(upgrade.client)
         wait_for_equal_state(cluster.servers)
         assert_equal_stores(cluster.servers)
-        assert retired_tables_in(upgrade.client) == []
         assert "3 of 3 servers equal" in cluster.clients[0].run("operator", "compare")
     logs = "".join(agent.log_path.read_text() for agent in cluster.agents)
     print(

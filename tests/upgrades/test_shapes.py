@@ -9,43 +9,17 @@ import msgspec
 import pytest
 from msgspec import UNSET, UnsetType, defstruct
 
-from registry.state.retired import names as retired
 from registry.values.bounds import Unsigned
 from registry.values.levels import Since
 from support.upgrades.shapes import RECORD, Shapes, differences, present
 
-#: Additions without a level, each with the reason why an older agent may ignore or refuse it.
-#: Empty it when a release is recorded.
-HARMLESS = {
-    "bytes of a frame, 1, sent_level": "its default stands for the level of those that omit it",
-    "bytes of a frame, 1, former_cluster": "a server that ignores it does not wait for the agents",
-    "call relay, need": "only a relay that has the level gets a call with a need",
-    **dict.fromkeys(
-        ("call compare", "call comparison", "call raft.digest", "call raft.findings"),
-        "it changes no state, and a server of 1.0 refuses the unknown method by name",
-    ),
-}
-
-#: What is gone, and must never come back with another meaning. Reports are still applied.
-RETIRED = {
-    *(f"command {tag}" for tag in retired.COMMANDS),
-    *(f"query {tag}" for tag in retired.QUERIES),
-    *(f"table {name}" for name in retired.TABLES if "report" not in name),
-    "bytes of a release",  # only these commands and tables had them
-}
-
-GUIDE = 'See "How to extend it" in registry/state/DESIGN.md. Do not record again before a release.'
+GUIDE = 'See "How to extend it" in registry/state/DESIGN.md.'
 
 
 def test_what_differs_from_the_last_release_has_a_level() -> None:
     found = differences(Shapes.parse(RECORD.read_text()), present())
-    wrapped = {f"command rechecked, command, {tag}" for tag in retired.COMMANDS} & found.keys()
-    for place in RETIRED | wrapped:
-        assert found.pop(place).startswith("is gone"), place
-    errors = [f"{place}: {error}" for place, error in found.items() if place not in HARMLESS]
-    if errors:
-        pytest.fail("\n".join([*errors, GUIDE]), pytrace=False)
-    assert found.keys() == HARMLESS.keys()
+    if found:
+        pytest.fail("\n".join([*map(": ".join, found.items()), GUIDE]), pytrace=False)
 
 
 NAME, PORT = ("name", str), ("port", int, 0)

@@ -2,38 +2,33 @@
 
 from __future__ import annotations
 
-import json
 import logging
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from registry.state.retired.names import retired_tag
 
 from registry.client import ApiError
 from registry.raft.shell.disk import DiskLog
+from registry.state.backup.dump import STATE_STOP
+from registry.state.backup.restore import APPLIED
 from registry.state.level import FEATURE_LEVEL
-from registry.storage.format import FORMAT
+from registry.storage.keys import STATE, decode_u64
 from registry.storage.rocks import RocksStore
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.state import Replica
 from support.upgrades.stored import (
     DIRECTORY,
-    RELEASE,
     RUNNING_ROLLOUT,
     answers_now,
-    config_for,
     level_of_state,
     recorded_in,
-    retired_tables_in,
     server_in,
-    snapshot_of,
 )
 
 VERSIONS = recorded_in(DIRECTORY)
 NEWEST = max(VERSIONS.values(), key=lambda each: each.level)
-WITH_ROLLOUT = [name for name, each in VERSIONS.items() if RUNNING_ROLLOUT in each.kept_answers]
-RECORD = "run: PYTHONPATH=tests python -m support.upgrades.stored"
 NEXT_LEVEL = FEATURE_LEVEL + 1
 
 
@@ -43,7 +38,7 @@ def test_a_data_directory(tmp_path: Path, name: str, caplog: pytest.LogCaptureFi
     stored.write_directory(tmp_path / "data")
     with server_in(tmp_path) as agent:
         client = agent.client
-        assert answers_now(client, stored.kept_answers) == stored.kept_answers
+        assert answers_now(client, stored.answers) == stored.answers
         # This needs the rows that no answer shows: from a node to its sessions, and to their locks.
         client.put("/v1/catalog/deregister", json_body={"Node": "far"})
         assert "Session" not in client.get("/v1/kv/app/lock").json()[0]
@@ -51,7 +46,7 @@ def test_a_data_directory(tmp_path: Path, name: str, caplog: pytest.LogCaptureFi
     assert not [each for each in caplog.records if each.levelno >= logging.ERROR]
 
 
-@pytest.mark.parametrize("name", WITH_ROLLOUT)
+@pytest.mark.parametrize("name", VERSIONS)
 def test_a_stored_rollout_can_be_promoted(tmp_path: Path, name: str) -> None:
     VERSIONS[name].write_directory(tmp_path / "data")
     with server_in(tmp_path) as agent:
@@ -61,76 +56,26 @@ def test_a_stored_rollout_can_be_promoted(tmp_path: Path, name: str) -> None:
 
 @pytest.mark.parametrize("name", VERSIONS)
 def test_old_commands_keep_their_meaning(tmp_path: Path, name: str) -> None:
-    """Without its state, the server applies the whole log again, except for retired commands."""
-    stored = VERSIONS[name]
-    log = {key: value for key, value in stored.store.items() if not key.startswith("s")}
-    replace(stored, store=log, store_files={}).write_directory(tmp_path / "data")
+    """The recorded log gives the recorded rows. A new behaviour without `has_level` fails here."""
+    VERSIONS[name].write_directory(tmp_path / "data")
+    replica = Replica()
     with closing(RocksStore.open(tmp_path / "data/store")) as store:
-        disk = DiskLog(store)
-        entries = disk.entries(1, disk.last_index() + 1, 1 << 30)
-    skipped = [{"index": it.index, "term": it.term} for it in entries if retired_tag(it.data)]
-    (tmp_path / "data/raft").mkdir(exist_ok=True)
-    (tmp_path / "data/raft/skip.json").write_text(json.dumps(skipped))
-    answers = stored.kept_answers
-    with server_in(tmp_path) as agent:
-        assert answers_now(agent.client, answers) == answers
-
-
-@pytest.mark.parametrize("source", ["data directory", "snapshot"])
-def test_the_releases_of_1_0_are_dropped_and_their_keys_stay(tmp_path: Path, source: str) -> None:
-    if source == "data directory":
-        VERSIONS["1.0"].write_directory(tmp_path / "data")
-    with server_in(tmp_path) as agent:
-        if source == "snapshot":
-            agent.client.put("/v1/snapshot", body=VERSIONS["1.0"].archive())
-        wait_until(lambda: level_of_state(agent.client) == FEATURE_LEVEL, "the present level")
-        assert retired_tables_in(agent.client) == []
-        assert agent.client.get("/v1/release/list").json() == []
-        values = [agent.client.kv_get(f"config/{app}/default/pool") for app in ("shop", "cart")]
-        assert values == [b"5", b"1"]
-
-
-@pytest.mark.slow
-def test_a_restore_says_what_it_skips(tmp_path: Path) -> None:
-    text = "what the config server of 1.0 has stored (releases, canaries), but no key"
-    with AgentProcess(tmp_path, config=config_for(tmp_path)) as agent:
-        for stored in (NEWEST, VERSIONS["1.0"]):
-            (file := tmp_path / "backup.snap").write_bytes(stored.archive())
-            printed = [agent.run("snapshot", verb, str(file)) for verb in ("inspect", "restore")]
-            said = {text in each for each in (*printed, agent.log_path.read_text())}
-            assert said == {stored is not NEWEST}
-
-
-def test_a_canary_of_1_0_is_not_restored_beside_servers_of_1_0(tmp_path: Path) -> None:
-    refusal = pytest.raises(ApiError, match="too old for a snapshot with a running canary")
-    with server_in(tmp_path, feature_level_max=3) as agent, refusal:
-        agent.client.put("/v1/snapshot", body=VERSIONS["1.0"].archive())
+        applied = decode_u64(store.get(APPLIED) or b"")
+        replica.machine.apply(DiskLog(store).entries(1, applied + 1, 1 << 30))
+        recorded = dict(store.scan(STATE, STATE_STOP))
+    assert dict(replica.machine.reader.scan(STATE, STATE_STOP)) == recorded
 
 
 @pytest.mark.parametrize("name", VERSIONS)
 def test_a_snapshot(tmp_path: Path, name: str) -> None:
     stored = VERSIONS[name]
-    replicated = {path: old for path, old in stored.kept_answers.items() if "agent/" not in path}
+    replicated = {path: old for path, old in stored.answers.items() if "agent/" not in path}
     with server_in(tmp_path) as agent:
         agent.client.put("/v1/snapshot", body=stored.archive())
-        if replicated.pop(RUNNING_ROLLOUT, None):
-            path = f"/v1/{RUNNING_ROLLOUT}"
-            wait_until(lambda: agent.client.get(path).json()["State"] == "aborted", "the abort")
+        del replicated[RUNNING_ROLLOUT]
+        path = f"/v1/{RUNNING_ROLLOUT}"
+        wait_until(lambda: agent.client.get(path).json()["State"] == "aborted", "the abort")
         assert answers_now(agent.client, replicated) == replicated
-
-
-def test_each_level_and_format_is_recorded(tmp_path: Path) -> None:
-    def format_of(snapshot: dict[str, str]) -> object:
-        first_line = snapshot["state.bin"].partition("%0A")[0]
-        return set(snapshot), json.loads(snapshot["meta.json"])["Version"], first_line
-
-    recorded = VERSIONS.values()
-    assert {each.level for each in recorded} == set(range(1, FEATURE_LEVEL + 1)), RECORD
-    assert FORMAT in {each.store_format for each in recorded}, RECORD
-    assert RELEASE in VERSIONS, f"{RECORD} --release"
-    with server_in(tmp_path) as agent:
-        present = format_of(snapshot_of(agent.client))
-    assert present in [format_of(each.snapshot) for each in recorded], RECORD
 
 
 @pytest.mark.slow

@@ -15,7 +15,7 @@ from registry.plugin_api import Rule
 
 from .settings import Settings
 
-__version__ = "2.0.0"
+__version__ = "0.9.0"
 
 
 @hookimpl

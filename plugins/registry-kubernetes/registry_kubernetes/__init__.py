@@ -14,7 +14,7 @@ from registry.runtime.tasks import task_group
 
 from .settings import Settings
 
-__version__ = "2.0.0"
+__version__ = "0.9.0"
 
 
 async def _lead(context: PluginContext, term: int) -> None:

@@ -10,7 +10,7 @@ from registry.http.operations import ErrorResponse, Operation, Parameter, Succes
 
 from . import endpoints
 
-__version__ = "2.0.0"
+__version__ = "0.9.0"
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):

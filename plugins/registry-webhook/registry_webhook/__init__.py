@@ -13,7 +13,7 @@ from .settings import Settings
 if TYPE_CHECKING:
     from .sending import Webhook
 
-__version__ = "2.0.0"
+__version__ = "0.9.0"
 
 
 async def _deliver(context: PluginContext, changes: Sequence[Change]) -> None:

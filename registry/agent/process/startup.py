@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from registry.agent.consul_import import consul_import
+from registry.agent.data_directory import validate_data_directory
 from registry.agent.local.persistence import stored_services
 from registry.agent.local.preparing import (
     complete_check,
@@ -63,9 +64,12 @@ def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:
     """Return the configuration, and apply the plugins' settings.
 
     Raises `ConfigError`, or `ConfigErrors` for several, for everything that would keep this agent
-    from starting, as far as this can be checked without opening ports and stores.
+    from starting, as far as this can be checked without opening ports and stores. Raises
+    `OtherFormat` for a data directory that this version must not touch.
     """
     loaded = load_flags(flags, plugins)
+    if loaded.config.data_dir and not loaded.config.dev_mode:
+        validate_data_directory(Path(loaded.config.data_dir))
     start_errors(loaded, plugins).raise_any()
     return loaded
 

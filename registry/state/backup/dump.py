@@ -9,6 +9,7 @@ bytes.
 from __future__ import annotations
 
 import hashlib
+import re
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -19,10 +20,12 @@ import msgspec
 from registry.errors import Corrupt
 from registry.storage.keys import STATE
 from registry.storage.store import Reader, prefix_stop
+from registry.values.format import FORMAT, format_error
 
 STATE_STOP = prefix_stop(STATE) or b""
 
-_MAGIC = b"registry-state-1\n"
+_MAGIC = b"registry-state-%d\n" % FORMAT
+_ANY_MAGIC = re.compile(rb"registry-state-([0-9])\n")
 _FRAME = struct.Struct(">II")
 _FRAME_BYTES = 256 * 1024  # about one chunk of a snapshot transfer
 _FRAME_BYTES_MAX = 64 * 1024 * 1024  # larger than any valid frame; limits a corrupt length
@@ -129,8 +132,10 @@ def _frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
         del rest[:size]
         return taken
 
-    if take(len(_MAGIC)) != _MAGIC:
-        raise BadDump("not a state dump, or a state dump of another version")
+    if (magic := _ANY_MAGIC.fullmatch(take(len(_MAGIC)))) is None:
+        raise BadDump("not a state dump")
+    if error := format_error(int(magic[1])):
+        raise BadDump(f"the snapshot {error}")
     while has(1):
         header = take(_FRAME.size)
         length, checksum = _FRAME.unpack(header)

@@ -25,8 +25,6 @@ class Rollouts(Workload):
         self._first: asyncio.Task[None] | None = None
 
     async def prepare(self) -> None:
-        if any("feature_level_max" in each.keys for each in self.cluster.agents):
-            return  # there are no releases before the upgrade
         await self._fleet.start()
         await asyncio.sleep(5)
         self._site.calm_s = self._site.stale_s = math.inf

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -24,8 +23,8 @@ class Machines(Protocol):
 
     def new_address(self) -> str: ...
 
-    def start(self, host: Host, arguments: Sequence[str], *, is_old: bool = False) -> None:
-        """Start `registry agent`, of the last release or of this version."""
+    def start(self, host: Host, arguments: Sequence[str]) -> None:
+        """Start `registry agent`."""
 
     def stop(self, host: Host, *, kills: bool) -> None:
         """Send SIGKILL or SIGTERM if the agent runs, and wait for its end."""
@@ -37,22 +36,19 @@ class Machines(Protocol):
 
 
 class Processes:
-    """Agents on loopback addresses. `old_path` is the `PYTHONPATH` of the last release."""
+    """Agents on loopback addresses."""
 
-    def __init__(self, logs: Path, old_path: str, engine_arguments: Sequence[str]) -> None:
-        self._logs, self._old_path, self._engine_arguments = logs, old_path, engine_arguments
+    def __init__(self, logs: Path, engine_arguments: Sequence[str]) -> None:
+        self._logs, self._engine_arguments = logs, engine_arguments
         self._running: dict[Host, subprocess.Popen[bytes]] = {}
 
     def new_address(self) -> str:
         return loopback_address()
 
-    def start(self, host: Host, arguments: Sequence[str], *, is_old: bool = False) -> None:
+    def start(self, host: Host, arguments: Sequence[str]) -> None:
         command = [sys.executable, "-m", "registry", "agent", *arguments, *self._engine_arguments]
-        variables = os.environ | ({"PYTHONPATH": self._old_path} if is_old else {})
         with open(self._logs / f"{host.name}.log", "ab") as log:
-            self._running[host] = subprocess.Popen(
-                command, cwd=self._logs, env=variables, stdout=log, stderr=log
-            )
+            self._running[host] = subprocess.Popen(command, cwd=self._logs, stdout=log, stderr=log)
 
     def stop(self, host: Host, *, kills: bool) -> None:
         if process := self._running.get(host):

@@ -82,8 +82,7 @@ def remove_server(site: Site) -> None:
 
 
 def upgrade(site: Site) -> None:
-    """From the last release; after that, it is a rolling restart."""
-    site.is_old = False
+    """The restarts of a rolling upgrade. `tests/upgrades` also changes the version."""
     for host in sorted(site.hosts, key=lambda each: not each.is_server):
         site.restart(site.spare(host))
 
@@ -164,9 +163,7 @@ def lose_all_servers(site: Site) -> None:
         restore(site)
 
 
-#: These work with the last release, too.
-OLD_PROCEDURES = (add_client, add_server, replace_server, remove_server, migrate, back_up)
 PROCEDURES = (
-    *OLD_PROCEDURES,
+    *(add_client, add_server, replace_server, remove_server, migrate, back_up),
     *(upgrade, rotate_gossip, rotate_secrets, rotate_ca, restore, lose_all_servers),
 )

@@ -17,9 +17,6 @@ from support.procedures.faults import FAULTS, MISTAKES
 from support.procedures.machines import Machines
 from support.procedures.site import PATIENCE_S, Site, Violation
 
-#: As the first step, it lets the cluster start with the last release.
-OLD_START = "old_start"
-
 STEPS = {each.__name__: each for each in (*manual.PROCEDURES, *FAULTS, *MISTAKES)}
 
 #: A probe may fail for this long while `status` is green, or does not name the mistake.
@@ -28,9 +25,9 @@ NOTICE_S = 30
 _PROCEDURES = 3
 
 
-def random_steps(rng: random.Random, *, starts_old: bool) -> list[str]:
-    steps = [OLD_START, rng.choice(manual.OLD_PROCEDURES).__name__, "upgrade"] if starts_old else []
-    for procedure in rng.choices(manual.PROCEDURES, k=_PROCEDURES - starts_old):
+def random_steps(rng: random.Random) -> list[str]:
+    steps = []
+    for procedure in rng.choices(manual.PROCEDURES, k=_PROCEDURES):
         steps.append(procedure.__name__)
         if rng.random() < 0.6:
             steps.append(rng.choice((*FAULTS, *MISTAKES)).__name__)
@@ -41,7 +38,6 @@ def run_sequence(machines: Machines, root: Path, rng: random.Random, steps: Sequ
     """Raises `Violation`. A mistake lasts through the next procedure, unless it hinders that."""
     machines.note("runs", " ".join(steps))
     site = Site(machines, root, rng)
-    site.is_old = steps[0] == OLD_START
     others = ",".join(entry_points(group=GROUP).names - {"backup"})
     with patch.dict(os.environ, {IGNORE_VARIABLE: others}):
         manual.install(site)
@@ -49,7 +45,7 @@ def run_sequence(machines: Machines, root: Path, rng: random.Random, steps: Sequ
         probes.add_values(site)
         manual.back_up(site)
         users = probes.Probes(site)
-        for number, name in enumerate(steps[site.is_old :], 1 + site.is_old):
+        for number, name in enumerate(steps, 1):
             if not site.mistake:
                 probes.add_values(site)
             machines.note(f"step {name}")
@@ -73,9 +69,8 @@ def _judge(site: Site, users: probes.Probes, *, must_name: bool = False) -> None
         if site.mistake and status and _names(text, site.mistake.cause):
             site.machines.note("failures named" if failures else "mistakes named early")
             return
-        # Servers of the last release cannot be checked, so `status` is never green with them.
         # Two slow restarts of an agent count as flapping for ten minutes.
-        is_excused = site.is_old or ("(flapping)" in text and "Self-checks: pass" in text)
+        is_excused = "(flapping)" in text and "Self-checks: pass" in text
         if not (failures or must_name) and (not status or is_excused or site.mistake):
             site.machines.note("probes passed")
             return

@@ -49,7 +49,7 @@ class Site:
         self.admin = self.directory / "admin"
         self.hosts: list[Host] = []
         self.stopped: set[Host] = set()
-        self.is_old, self.engine = False, "raft"
+        self.engine = "raft"
         self.issuer = Issuer()
         self.mistake: Mistake | None = None
         #: The numbers of the values that the cluster must have, and its newest backup.
@@ -98,7 +98,7 @@ class Site:
         for host in hosts:
             if host.is_server:
                 (self.files(host) / "site.json").write_text(json.dumps(settings))
-            self.machines.start(host, [f"-config-dir={self.files(host)}"], is_old=self.is_old)
+            self.machines.start(host, [f"-config-dir={self.files(host)}"])
             self.stopped.discard(host)
 
     def stop(self, *hosts: Host, kills: bool = False) -> None:

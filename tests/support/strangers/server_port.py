@@ -132,8 +132,8 @@ def greets_with_nonsense(target: Target) -> None:
         Hello("dc1", "stranger", ids[0], "nonsense"),
         Hello("dc1", "stranger", ids[0], "0.0.0.0:0"),
         Hello("dc1", "stranger", "\x00", "127.0.0.1:1"),
-        Hello("dc1", "stranger", version=0),
-        Hello("dc1", "stranger", version=2**63),
+        Hello("dc1", "stranger", format=0),
+        Hello("dc1", "stranger", format=2**63),
     ]
     for server in target.servers:
         for hello in greetings:

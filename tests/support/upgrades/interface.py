@@ -1,14 +1,11 @@
 """The promised and provisional names of `registry/docs/stability.md`, and their record.
 
-    PYTHONPATH=tests python -m support.upgrades.interface
-
 A line of the record is a thing and its parts, such as a route and its parameters.
 """
 
 from __future__ import annotations
 
 import inspect
-import re
 from collections.abc import Iterable, Iterator
 from importlib import import_module
 from typing import Any
@@ -24,8 +21,7 @@ from registry.http.app import build_routes
 from registry.http.extensions import http_hook
 from registry.testing.serving import make_facade
 from support.plugins.public_api import public_modules
-from support.project.manual import DOCS
-from support.upgrades.stored import DIRECTORY, RELEASE
+from support.upgrades.stored import DIRECTORY
 
 Interface = dict[str, set[str]]
 _Things = Iterator[tuple[str, Iterable[str]]]
@@ -128,52 +124,7 @@ def removed(old: Interface, new: Interface) -> list[str]:
     return things + parts
 
 
-def next_major_changes() -> str:
-    """Return the guide from the recorded major version to the next one; "" without one."""
-    major = RECORD.read_text().split()[2].partition(".")[0]
-    guide = DOCS / f"from-{major}.0.md"
-    return guide.read_text() if guide.exists() else ""
-
-
-def unannounced(gone: list[str], changes: str) -> list[str]:
-    """Leave out of `gone` the Python names that a table in `changes` has in its first column,
-    "removed": in backticks, as `Class.member`. Likewise a field or a flag, if the same cell ends
-    with "of `PATH`" or "of `COMMAND`". A path that ends with a slash covers those below it.
-    A whole metric, route or response is named with its kind: "the metric `NAME`"."""
-    tables = re.findall(r"^ *\| removed \|.*\n((?: *\|.*\n)+)", changes, re.MULTILINE)
-    cells = [row.split("|")[1].strip() for table in tables for row in table.splitlines()]
-    scoped = [found for cell in cells if (found := re.fullmatch(r"(.*) of `([^`]+)`", cell))]
-    listed = "".join(set(cells) - {found[0] for found in scoped})
-
-    def is_announced(thing: str) -> bool:
-        if part := re.fullmatch(r"(?:command|body \w+|response \w+) (.+): (.+)", thing):
-            return any(
-                f"`{part[2]}`" in names
-                and (part[1] == owner or (owner.endswith("/") and part[1].startswith(owner)))
-                for names, owner in (found.groups() for found in scoped)
-            )
-        if whole := re.fullmatch(r"(metric|route|response) (.+)", thing):
-            kinds = (whole[1], "route") if whole[1] == "response" else (whole[1],)
-            return any(f"the {kind} `{whole[2]}`" in listed for kind in kinds)
-        name = re.sub(r"^python (registry\.)?\w+\.", "", thing)
-        steps = name.replace(": ", ".").split(".")
-        named = (".".join(steps[: count + 1]) for count in range(len(steps)))
-        return name != thing and any(f"`{each}`" in listed for each in named)
-
-    return [thing for thing in gone if not is_announced(thing)]
-
-
-def main() -> None:
-    interface = present()
-    gone = removed(recorded(), interface) if RECORD.exists() else []
-    if gone and (missing := unannounced(gone, next_major_changes())):
-        raise SystemExit("the record may only grow, but this is gone:\n" + "\n".join(missing))
-    lines = [" ".join([f"{thing}:", *sorted(parts)]) for thing, parts in sorted(interface.items())]
-    RECORD.write_text(
-        "\n".join([f"# Release {RELEASE}, by support.upgrades.interface", *lines, ""])
-    )
-    print(RECORD)
-
-
-if __name__ == "__main__":
-    main()
+def record_text() -> str:
+    things = sorted(present().items())
+    lines = [" ".join([f"{thing}:", *sorted(parts)]) for thing, parts in things]
+    return "\n".join(["# By support.upgrades.release", *lines, ""])

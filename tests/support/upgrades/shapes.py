@@ -1,7 +1,5 @@
 """Records the encoded form of all that servers store and agents exchange, and compares with it.
 
-    PYTHONPATH=tests python -m support.upgrades.shapes      # for a release, and only then
-
 The record begins with *roots*: `command TAG`, `query TAG`, `call METHOD`, `table NAME` and so on.
 Then each struct has a line with its form and its fields. `@Name` refers to such a line. It is only
 a label: the comparison follows the fields from the roots, so a class may move or get another name.
@@ -125,7 +123,7 @@ class Shapes:
         return found
 
     def __str__(self) -> str:
-        lines = [f"# By support.upgrades.shapes, at feature level {self.level}"]
+        lines = [f"# By support.upgrades.release, at feature level {self.level}"]
         lines += [f"{name}: {text}" for name, text in self.roots.items()]
         for label, (form, fields) in sorted(self.shapes.items()):
             lines.append("; ".join([f"{label}: {form}", *map(": ".join, fields.items())]))
@@ -322,8 +320,3 @@ class _Comparison:
         wanted = self.old.level + 1
         remedy = f"declare {declaration.format(wanted)}, and set FEATURE_LEVEL to {wanted}"
         return f"is new, and older servers do not know it: {remedy}"
-
-
-if __name__ == "__main__":
-    RECORD.write_text(str(present()))
-    print(RECORD)

@@ -1,24 +1,19 @@
 """Records what this version stores and answers, as a text file in `tests/upgrades/testdata`.
 
-    PYTHONPATH=tests python -m support.upgrades.stored            # a new feature level or format
-    PYTHONPATH=tests python -m support.upgrades.stored --release  # a new minor version
-
-Bytes are escaped as in URLs. The store is kept as its pairs. A release also keeps the files of
-RocksDB, which a later version of that library must still open.
+Bytes are escaped as in URLs. The store is kept twice: as its pairs, and as the files of RocksDB,
+which a later version of that library must still open.
 """
 
 from __future__ import annotations
 
 import base64
 import io
-import sys
 import tarfile
 import time
 import zlib
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, closing
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import quote, unquote_to_bytes
 
@@ -30,7 +25,6 @@ from registry.client import Client
 from registry.runtime.private_files import make_private_directory, replace_private_file
 from registry.state.backup.dump import read_dump
 from registry.state.level import FEATURE_LEVEL, LEVEL_KEY
-from registry.storage.format import FORMAT_KEY
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch
 from registry.testing.agent_thread import AgentThread, agent_thread
@@ -38,9 +32,6 @@ from registry.testing.process import AgentProcess, wait_until
 from support.plugins.packages import REPOSITORY
 
 DIRECTORY = REPOSITORY / "tests/upgrades/testdata"
-
-#: The minor version, such as "1.0". It names the recording of a release.
-RELEASE = __version__.rpartition(".")[0]
 
 RUNNING_ROLLOUT = "release/rollout/3"
 
@@ -51,7 +42,7 @@ _READER = "00000000-0000-4000-8000-000000000002"
 class StoredVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     """The data directory of a single server, its snapshot, and its answers by path."""
 
-    command: str
+    version: str
     level: int
     files: dict[str, str]
     store: dict[str, str]
@@ -59,10 +50,6 @@ class StoredVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     answers: dict[str, Any]
     #: The files of RocksDB, compressed. `write_directory` prefers them to the pairs.
     store_files: dict[str, bytes] = {}
-
-    @property
-    def store_format(self) -> int:
-        return int(self.store[FORMAT_KEY.decode()])
 
     def write_directory(self, data_dir: Path) -> None:
         for name, content in self.files.items():
@@ -126,7 +113,7 @@ def config_for(directory: Path) -> dict[str, object]:
     }
 
 
-def fill(client: Client, *, with_releases: bool = True) -> dict[str, Any]:
+def fill(client: Client) -> dict[str, Any]:
     """Store one thing of each kind. Returns the answers that show them, by path."""
 
     def put(path: str, **body: object) -> Any:
@@ -159,7 +146,7 @@ def fill(client: Client, *, with_releases: bool = True) -> dict[str, Any]:
     for value in (b"1", b"2"):
         client.put("/v1/kv/config/versioned", {"reason": "a test"}, body=value)
     paths += ["history/config/versioned"]
-    paths += _fill_releases(client, put) if with_releases else []
+    paths += _fill_releases(client, put)
     answers = {path: client.get(f"/v1/{path}").json() for path in paths}
     assert all(answers.values()), answers
     return answers
@@ -216,7 +203,7 @@ def _escaped(pairs: Iterable[tuple[str | bytes, bytes]]) -> dict[str, str]:
     return {quote(key, safe): quote(value, safe) for key, value in pairs}
 
 
-def record(root: Path, *, is_release: bool) -> StoredVersion:
+def record(root: Path) -> StoredVersion:
     with AgentProcess(root, arguments=("-server", "-bootstrap"), config=config_for(root)) as agent:
         answers = fill(agent.client)
         snapshot = snapshot_of(agent.client)
@@ -224,7 +211,7 @@ def record(root: Path, *, is_release: bool) -> StoredVersion:
     store_files = {
         path.name: zlib.compress(path.read_bytes(), 9)
         for path in sorted((agent.data_dir / "store").iterdir())
-        if is_release and not path.name.startswith("LOG")  # RocksDB's diagnostics
+        if not path.name.startswith("LOG")  # RocksDB's diagnostics
     }
     with closing(RocksStore.open(agent.data_dir / "store", read_only=True)) as store:
         pairs = _escaped(store.scan(b""))
@@ -235,19 +222,4 @@ def record(root: Path, *, is_release: bool) -> StoredVersion:
         if path.is_file() and path.parent.name != "store" and path.suffix != ".info"
         if path.name not in ("views", "former-services")
     )
-    command = "python -m support.upgrades.stored" + " --release" * is_release
-    return StoredVersion(command, FEATURE_LEVEL, files, pairs, snapshot, answers, store_files)
-
-
-def main() -> None:
-    is_release = sys.argv[1:] == ["--release"]
-    with TemporaryDirectory() as root:
-        stored = record(Path(root), is_release=is_release)
-    name = RELEASE if is_release else f"level-{stored.level}-format-{stored.store_format}"
-    path = DIRECTORY / f"{name}.json"
-    path.write_bytes(msgspec.json.format(msgspec.json.encode(stored), indent=1) + b"\n")
-    print(path)
-
-
-if __name__ == "__main__":
-    main()
+    return StoredVersion(__version__, FEATURE_LEVEL, files, pairs, snapshot, answers, store_files)

@@ -1,18 +1,15 @@
-"""Other versions of the registry for real agents: the last release, and a pretended next one."""
+"""Versions of the registry for real agents: the present one, and a pretended next one."""
 
 from __future__ import annotations
 
 import os
 import shutil
 import signal
-import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
-
-import pytest
 
 from registry.client import ApiError
 from registry.state.backup.dump import STATE_STOP
@@ -23,12 +20,6 @@ from registry.storage.rocks import RocksStore
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address
 from registry.testing.process import AgentProcess, wait_until
 from support.plugins.packages import REPOSITORY
-
-#: The commit and the feature level of the last release, 1.0.0.
-RELEASED_COMMIT, RELEASED_LEVEL = "cbd31d57", 3
-
-#: The folder of the Python client, also in the site of the last release.
-CLIENT = "plugins/registry-agent-client"
 
 NEXT_LEVEL = FEATURE_LEVEL + 1
 
@@ -114,19 +105,6 @@ class Version(NamedTuple):
     def is_run_by(self, agent: AgentProcess) -> bool:
         last_start = agent.log_path.read_text().rpartition("sources: ")[2]
         return last_start.startswith(f"{(self.site / 'registry').resolve()}\n")
-
-
-def released_version(site: Path, *plugins: str) -> Version:
-    """Take the last release from the history of the repository. Skips the test without it."""
-    command = ["git", "-C", str(REPOSITORY), "archive", RELEASED_COMMIT, "registry", CLIENT]
-    try:
-        archive = subprocess.run([*command, *plugins], capture_output=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError):
-        pytest.skip(f"git does not find the commit {RELEASED_COMMIT}: use a clone with its history")
-    site.mkdir()
-    subprocess.run(["tar", "-x", "-C", str(site)], input=archive, check=True)
-    (site / "sitecustomize.py").write_text(_SITECUSTOMIZE)
-    return Version(site, RELEASED_LEVEL)
 
 
 def present_version(site: Path) -> Version:

@@ -131,14 +131,9 @@ def test_open_rules() -> None:
     assert settings.merge_error([member("x", {})]) is None
 
 
-@pytest.mark.parametrize(
-    "tags",
-    [
-        pytest.param(SERVER.to_tags() | {"ft_commands": "2"}, id="server"),
-        pytest.param(CLIENT.to_tags() | {"build": "1.8.4:registry-0.2.0"}, id="client"),
-    ],
-)
-def test_an_agent_of_0_x_is_refused(tags: dict[str, str]) -> None:
+def test_an_agent_of_an_earlier_build_is_refused() -> None:
+    present = msgspec.structs.replace(SERVER, feature_level=1).to_tags()
     for rules in (RULES, wan_merge_error):
-        assert "'old' runs an earlier 0.x version" in (rules([member("old", tags)]) or "")
-    assert RULES([member("new", tags, ft_level="1")]) is None
+        earlier = member("old", SERVER.to_tags(), ft_level="4")
+        assert "'old' belongs to an earlier build" in (rules([earlier]) or "")
+        assert rules([member("new", present)]) is None

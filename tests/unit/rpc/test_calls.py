@@ -428,11 +428,11 @@ async def _silent_peer() -> AsyncIterator[str]:
 # Connections that the server refuses
 
 
-async def test_an_agent_of_0_x_is_refused(address: str, caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_earlier_build_is_refused(address: str, caplog: pytest.LogCaptureFixture) -> None:
     for _ in range(2):
-        with pytest.raises(Unreachable, match=r"earlier 0\.x version"):
-            await dial(address, Hello("dc1", "old", version=1))
-    assert caplog.text.count("earlier 0.x version") == 1
+        with pytest.raises(Unreachable, match=r"earlier build"):
+            await dial(address, Hello("dc1", "old", format=2))
+    assert caplog.text.count("earlier build") == 1
 
 
 async def test_a_client_of_another_datacenter_is_refused(address: str) -> None:

@@ -185,7 +185,6 @@ BROKEN_ACCEPTOR = [
     pytest.param(
         lambda: PREFACE + struct.pack(">I", 5000), "5000 bytes is over", id="a long Hello"
     ),
-    pytest.param(lambda: PREFACE + raw(Hello("dc1", "x", version=0)), "version 0", id="version 0"),
 ]
 
 

@@ -16,6 +16,7 @@ import msgspec
 import pytest
 
 from registry.errors import EngineUnavailable, NoLeader, NotServing, Rejected
+from registry.hooks import Item
 from registry.raft.membership import AddLearner, ChangeAddress, Remove, voter_ids
 from registry.raft.messages import Peer
 from registry.raft.ready import RaftRole
@@ -23,6 +24,7 @@ from registry.raft.shell.disk import Owner
 from registry.raft.shell.engine.connection import LogConnection
 from registry.raft.shell.engine.liveness.presence import Presence, announce, living_servers
 from registry.raft.shell.engine.ownership.bindings import Binding, Mismatch, mismatch
+from registry.raft.shell.engine.ownership.names import NAMES_LOG
 from registry.raft.shell.engine.ownership.takeover import Takeover
 from registry.server.cluster.recovery import INFO_FILE, PEERS_FILE, recover_from_file
 from registry.server.consensus import log_status
@@ -529,3 +531,19 @@ async def test_a_stalled_reader_takes_nobody_for_dead() -> None:
         engine = LogConnection(AsyncMock(return_value=log), "one", "log", LONG_HOLD_S)
         asyncio.get_running_loop().call_soon(time.sleep, 0.02)  # after the first look
         assert await living_servers(engine, 0.001) == [presence]
+
+
+async def test_blank_servers_leave_the_log_of_an_earlier_build_alone(
+    engine: MemoryEngine, old: LocalCluster
+) -> None:
+    log = log_of(engine, old.members[0])
+    await old.kill(old.members[0])
+    names = engine.logs[NAMES_LOG].items
+    ((key, item),) = names.items()
+    record = json.loads(item.value)
+    del record["format"]
+    names[key] = Item(value=json.dumps(record).encode(), version=item.version)
+    before = list(log.entries), dict(log.items)
+    async with servers(engine, 2) as new:
+        await says(new.members[0], "belongs to an earlier build")
+    assert (log.entries, log.items) == before

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from registry.calls.cluster import AutopilotCall
 from registry.errors import ServerTooOld
@@ -55,12 +54,6 @@ def test_a_level_that_all_servers_have_is_accepted(members: list[Member]) -> Non
 def test_the_error_names_the_server_that_is_too_old(members: list[Member], name: str) -> None:
     with pytest.raises(ServerTooOld, match=f"server {name} is too old .* upgrade it first"):
         validate_level(Need(2), SERVERS, servers_of(members, "dc1"))
-
-
-def test_a_level_of_0_x_is_not_mistaken_for_a_new_one() -> None:
-    old = member("a", 0)
-    (server,) = servers_of([replace(old, tags={**old.tags, "ft_commands": "7"})], "dc1")
-    assert server.feature_level == 0
 
 
 async def test_no_agent_sends_a_request_to_a_server_without_its_level(

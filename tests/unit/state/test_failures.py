@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from registry.errors import CannotApply, NewerFormat, StorageError
+from registry.errors import CannotApply, OtherFormat, StorageError
 from registry.raft.messages import Entry, EntryKind
 from registry.state.base import Refused, Transaction
 from registry.state.key_listings import KvList
@@ -164,8 +164,8 @@ def test_a_server_stops_before_it_uses_a_state_of_a_higher_level(
         patch.setattr("registry.state.level.FEATURE_LEVEL", FEATURE_LEVEL + 1)
         newer.apply(RaiseLevel(to=FEATURE_LEVEL + 1))
     older = Machine()
-    with pytest.raises(NewerFormat, match="run the newer version"):
+    with pytest.raises(OtherFormat, match="run the newer version"):
         older.apply(newer.log)
     assert older.applied_index == 0
-    with pytest.raises(NewerFormat, match="run the newer version"):
+    with pytest.raises(OtherFormat, match="run the newer version"):
         older.restore([newer.dump()])

@@ -2,6 +2,6 @@ apiVersion: v2
 name: registry
 description: A service registry and config server that speaks Consul's API
 type: application
-version: 2.0.0
-appVersion: "2.0.0"
+version: 0.9.0
+appVersion: "0.9.0"
 kubeVersion: ">=1.27.0-0"

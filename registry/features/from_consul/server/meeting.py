@@ -50,7 +50,7 @@ class Meeting:
         """`own` is the agent's directory. Raises `ConfigError`."""
         self._config, self._offer = config, offer
         self._hello = Hello(
-            config.datacenter, config.node_name, offer().server_id, sent_level=announced_level(0)
+            config.datacenter, config.node_name, offer().server_id, feature_level=announced_level(0)
         )
         ring = open_keyring(lan_settings(config, offer().server_id, own, NullRecorder()), logger)
         keys = ring.keys if ring else ()

@@ -19,6 +19,7 @@ from registry.raft.shell.engine import records
 from registry.raft.shell.engine.connection import LogConnection
 from registry.raft.shell.engine.snapshots.items import Manifest, read_manifest
 from registry.raft.shell.parts import ShellParts
+from registry.values.format import FORMAT, format_error
 
 NAMES_LOG = "names"
 
@@ -28,6 +29,13 @@ class NameRecord(msgspec.Struct, frozen=True):
 
     log: str
     cluster_id: str
+    format: int = FORMAT
+
+
+class _AnyNameRecord(NameRecord, frozen=True):
+    """A record as it is read: those of earlier builds have no format."""
+
+    format: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,8 +103,11 @@ class ClusterName:
         return aclosing(LogConnection(self._parts.open_log, self._engine, log, self._limit_s))
 
     async def read(self) -> NameRecord | None:
-        record, self._version = await self._names.get_json(self._key, NameRecord)
-        return record
+        """Raises if the cluster with this name has another format, so that nobody takes it over."""
+        found, self._version = await self._names.get_json(self._key, _AnyNameRecord)
+        if found and (error := format_error(found.format)):
+            raise self._names.error(f'choose another log_engine_name: "{self.text}" {error}')
+        return found and NameRecord(found.log, found.cluster_id)
 
     async def write(self, record: NameRecord) -> None:
         """Replace the record that `read` has returned last. Raises if that has changed since."""

@@ -1,0 +1,29 @@
+"""The number of the format in which agents store and exchange data.
+
+Data directories, stores, snapshots, logs in PostgreSQL or etcd, gossip tags and connections all
+carry it. An agent uses none that has another number. Releases do not change it: what they add has a
+feature level (`registry.values.levels`), so that a cluster can be upgraded while it runs.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+FORMAT: Final = 4
+
+_EARLIER: Final = (
+    "belongs to an earlier build, which this version cannot continue. With that build, run "
+    "`registry snapshot save -consul-version=1.22.0 FILE`, and `registry release export` for each "
+    "application. Then start this version with empty data directories, restore the snapshot, and "
+    "apply the exported files. `registry docs changelog` has the steps"
+)
+
+
+def format_error(found: int) -> str | None:
+    """Why this version cannot use data or an agent of this format, and what to do; or None.
+
+    The text follows the name of the thing, as in "the snapshot belongs to …".
+    """
+    if found > FORMAT:
+        return f"has format {found}, and this version has {FORMAT}: run the newer version"
+    return _EARLIER if found < FORMAT else None
