@@ -1,9 +1,7 @@
-"""An agent with access control, secrets and a plugin's panel, and helpers for its pages."""
+"""An agent with access control and a plugin's panel, and helpers for its pages."""
 
 from __future__ import annotations
 
-import base64
-import os
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -35,15 +33,11 @@ def registry_ui_panels():
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
     root = tmp_path_factory.mktemp("agent")
-    key_file = root / "secrets.key"
-    key_file.touch(0o600)
-    key_file.write_bytes(base64.b64encode(os.urandom(32)))
     (root / "plugins").mkdir()
     (root / "plugins" / "pager.py").write_text(PLUGIN)
     tokens = {"master": MASTER, "agent": MASTER}
     config: dict[str, object] = {
         "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
-        "secrets": {"key_file": str(key_file)},
     }
     arguments = ("-dev", "-ui", "-plugin-dir", str(root / "plugins"))
     with AgentProcess(root, arguments=arguments, config=config) as agent:

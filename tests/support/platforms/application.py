@@ -58,6 +58,7 @@ def seed(release: str) -> None:
     call(release, "PUT acl/auth-method", {"Name": "pods", "Type": "kubernetes"})
     rule = {"AuthMethod": "pods", "BindType": "service", "BindName": "web"}
     call(release, "PUT acl/binding-rule", rule)
+    call(release, "PUT release/apply", {"Files": {"web/default.yaml": "{}"}})
 
 
 def probe(release: str) -> None:

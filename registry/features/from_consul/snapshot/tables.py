@@ -23,7 +23,10 @@ LOST: Final = {
         "a drain or another change lasts only until the agent of its instance syncs",
     ),
     "leases": ("leases", "their instances stay as they are, until you deregister them"),
-    "config-current": ("releases", "only the keys come along, also their unreleased changes"),
+    "config-current": (
+        "releases",
+        "`registry release export` saves their files, but not their overrides and secrets",
+    ),
     "appconfig-current": ("releases", "only the keys come along, also their unreleased changes"),
     "config-rollout-running": ("rollouts", "they end without a result"),
     "appconfig-canary-running": ("rollouts", "they end without a result"),
