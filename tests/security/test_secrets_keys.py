@@ -80,7 +80,7 @@ def test_a_restore_with_the_retired_key_is_refused(
         assert (NEW_ID in said, "missing on b" in said, OLD_ID in said) == (True, True, False)
         assert agent.send("GET appconfig/web").status == 404
         assert run(agent, "snapshot restore", "-allow-missing-keys", file) == 0
-        assert run(agent, "appconfig render", "-app=web") == 1
+        assert run(agent, "appconfig render", "web") == 1
         assert f"lacks the key whose SHA-256 starts with {NEW_ID}" in capsys.readouterr().err
         assert findings(agent) == [("b", "critical")]
         write_keys(tmp_path / "b.keys", OLD, NEW)
