@@ -19,7 +19,7 @@ from registry.http.routing import Match
 from registry.http.subjects import Subject
 from registry.redaction import redact_urls
 from registry.values.acl import HIDDEN
-from registry.values.limits import escaped_json
+from registry.values.limits import QUOTED, escaped_json
 
 T = TypeVar("T")
 
@@ -100,8 +100,10 @@ def _cleaned_text(text: str, token: str) -> str:
     if len(token) >= _SEARCHED_TOKEN_LENGTH_MIN:
         text = text.replace(token, HIDDEN)
     # A client that joins or escapes a URL wrongly moves its token into the path or a value.
-    shown = valid_text(redact_urls(text[:_TEXT_BYTES_MAX], HIDDEN))
-    is_cut = len(text) > _TEXT_BYTES_MAX
+    # Redact more than is shown, because only the `@` after a password identifies it.
+    redacted = redact_urls(text[: QUOTED.maximum], HIDDEN)
+    shown = valid_text(redacted[:_TEXT_BYTES_MAX])
+    is_cut = len(text) > QUOTED.maximum or len(redacted) > _TEXT_BYTES_MAX
     while (size := len(_encoded(shown)) - len('""')) > _TEXT_BYTES_MAX:
         shown, is_cut = shown[: len(shown) * _TEXT_BYTES_MAX // size], True
     return f"{shown}…({len(text)} characters)" if is_cut else shown

@@ -173,6 +173,14 @@ async def test_a_line_says_what_was_cut_and_an_ordinary_one_is_whole(tmp_path: P
     assert "recurse" in padded["query_params"]
 
 
+async def test_a_cut_inside_a_password_does_not_show_its_start(tmp_path: Path) -> None:
+    path, reason = tmp_path / "log", "x" * 230 + " https://bob:hunter2hunter2@example.com/a/b/c"
+    async with guarded_agent(audit=section(path)) as agent:
+        await agent.http.put("/v1/kv/a", params={"reason": reason}, headers=AS_ROOT)
+    assert events(path)[0]["request"]["reason"].endswith("…(275 characters)")
+    assert "hunter2" not in path.read_text()
+
+
 @pytest.mark.parametrize(
     ("token", "guarantee", "logged"),
     [
