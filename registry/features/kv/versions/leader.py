@@ -13,13 +13,14 @@ from registry.features.kv.versions.recording import (
     TidyVersions,
     next_work_ms,
 )
-from registry.features.kv.versions.storage import Limits, status_of
+from registry.features.kv.versions.storage import HEADS, Limits, rows_from, status_of
 from registry.runtime.tasks import is_set_within
 from registry.runtime.wall_clock import now_ms
 from registry.server.host import ReplicatedState, try_write
 from registry.storage.store import Reader
 from registry.values.durations import MILLISECOND
 from registry.values.kv_versions import KvVersions
+from registry.values.quote import quote
 
 logger = logging.getLogger("registry.kv")
 
@@ -69,9 +70,38 @@ async def tidy(state: ReplicatedState, setting: KvVersions) -> None:
             elif is_in_force and wait_s:
                 await is_set_within(changed.event, wait_s + _GATHER_S)
             else:
+                if not is_in_force:
+                    _warn_of_losses(reader, wanted)
                 command = TidyVersions() if is_in_force else wanted
                 if not await try_write(state.propose(command), logger, _ACTION):
                     await is_set_within(changed.event, _RETRY_S)
+
+
+def _warn_of_losses(reader: Reader, wanted: SetVersioning) -> None:
+    """Log what the setting is about to delete, because it may be mistyped or forgotten."""
+    status = status_of(reader)
+    if status.removed:  # the command only continues an earlier deletion
+        return
+    for each in status.prefixes:
+        is_kept = each.name.startswith(wanted.prefixes)
+        if not is_kept and any(rows_from(reader, HEADS, each.name, b"", limit=1)):
+            logger.warning(
+                "deleting versions of keys, because kv_versions.prefixes on this leader lacks "
+                "their prefix: prefix=%s",
+                quote(each.name),
+            )
+    old, new = status.limits, wanted.limits
+    for name, is_lower in (
+        ("versions_max", new.versions_max < old.versions_max),
+        ("age_max", new.age_ms_max < old.age_ms_max),
+        ("bytes_max", new.bytes_max < old.bytes_max),
+    ):
+        if is_lower and status.replaced_bytes:
+            logger.warning(
+                "this leader lowers a limit, and deletes the versions of keys beyond it: "
+                "setting=kv_versions.%s",
+                name,
+            )
 
 
 def _command_of(setting: KvVersions) -> SetVersioning:

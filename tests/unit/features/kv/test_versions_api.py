@@ -110,6 +110,33 @@ async def test_the_setting_of_the_leader_applies_also_to_a_restored_snapshot(
         assert (removed["Kept"], removed["Versions"]) == (False, [])
 
 
+@pytest.mark.parametrize(
+    ("setting", "warning"),
+    [
+        ({"prefixes": ["features/"]}, 'prefix="config/"'),
+        ({"prefixes": ["config/web/"]}, 'prefix="config/"'),
+        ({"age_max": "90m"}, "setting=kv_versions.age_max"),
+        ({"prefixes": [""], "versions_max": 200}, ""),
+    ],
+)
+async def test_a_leader_warns_if_its_setting_deletes_versions(
+    agent: Guarded, caplog: pytest.LogCaptureFixture, setting: dict[str, Any], warning: str
+) -> None:
+    def warnings() -> list[str]:
+        return [each.getMessage() for each in caplog.records if each.name == "registry.kv"]
+
+    await put(agent, "a", 1)
+    await put(agent, "a", 2)
+    snapshot = (await agent.send("GET /v1/snapshot")).content
+    prefixes = [*setting.get("prefixes", ["config/"]), "new/"]
+    async with guarded_agent(kv_versions=setting | {"prefixes": prefixes}) as other:
+        await other.until("/v1/history/new/a", lambda it: it["Kept"])
+        assert not warnings()  # a new cluster has nothing to lose
+        assert (await other.http.put("/v1/snapshot", content=snapshot, headers=AS_ROOT)).is_success
+        await other.until("/v1/history/new/a", lambda it: it["Kept"])
+        assert [warning in each for each in warnings()] == ([True] if warning else [])
+
+
 async def test_the_leader_deletes_the_versions_that_are_older_than_its_setting() -> None:
     async with guarded_agent(kv_versions={"age_max": "1s"}) as agent:
         for value in (1, 2):
@@ -129,6 +156,7 @@ async def test_the_setting_limits_the_size_of_all_versions() -> None:
     [
         ("prefixes", ["a" * 257]),
         ("prefixes", [str(at) for at in range(65)]),
+        ("prefixes", ["/config/"]),
         ("versions_max", 1),
         ("age_max", "0s"),
         ("bytes_max", 1),
