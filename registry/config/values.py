@@ -769,7 +769,7 @@ class AgentConfig(Struct, frozen=True):
     #: On servers: which keys have versions, and their limits. The leader's values apply, so give
     #: all servers the same.
     kv_versions: KvVersions = KvVersions()
-    #: Values of the KV store that the servers encrypt.
+    #: On servers: the keys that encrypt the secrets of releases.
     secrets: Annotated[SecretsConfig, RELOADS] = SecretsConfig()
 
     @property

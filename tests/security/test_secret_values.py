@@ -26,6 +26,8 @@ from registry.hooks import (
 )
 from registry.server.secrets.encryption import Encryptor
 from registry.server.writing import reencryption
+from registry.state.machine import SCHEMA
+from registry.state.secret_rows import SecretsQuery
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 from support.access.guarded import ACL, ROOT, GuardedThread, guarded_thread
@@ -85,6 +87,14 @@ def test_appconfig_needs_read_secret(world: World) -> None:
             assert agent.ok(line, world.reader) == {"password": "a${b}$${"}
             reply = agent.send(line, world.writer)
             assert (reply.status, "lacks read-secret" in reply.text) == (403, True)
+            as_key = f"GET /v1/kv/_appconfig/shop/default/-/keys/password?raw&{mode}"
+            assert agent.send(as_key, world.reader).text == "a${b}$${"
+            assert agent.send(as_key, world.writer).status == 403
+
+
+def test_no_cache_or_view_may_keep_the_result_of_a_query_that_decrypts() -> None:
+    decrypting = [each for each in SCHEMA.queries if issubclass(each, SecretsQuery)]
+    assert {each.kept for each in decrypting} == {None}
 
 
 def test_the_secret_of_a_release_is_in_no_file_log_or_snapshot(
@@ -121,7 +131,7 @@ def test_after_reencrypt_no_release_needs_the_old_key(tmp_path: Path) -> None:
             write_keys(path, *keys)
             agent.ok("PUT /v1/agent/reload")
 
-        wait_until(lambda: agent.send("GET /v1/release/list").status == 200, "the feature level")
+        wait_until(lambda: agent.send("GET /v1/release/list").status == 200, "a leader")
         for secrets in (first, {"s0": "second"}):
             agent.ok("PUT /v1/release/apply", body=with_secrets("pay", **secrets))
         use(new)
@@ -158,7 +168,7 @@ def test_a_release_that_a_rotation_overtakes_gets_the_new_key(
     monkeypatch.setattr(Encryptor, "encrypt", overtaken)
     settings = {"key_file": write_keys(path, new_key())}
     with guarded_thread(tmp_path, "a", *SERVER, secrets=settings) as agent:
-        wait_until(lambda: agent.send("GET /v1/release/list").status == 200, "the feature level")
+        wait_until(lambda: agent.send("GET /v1/release/list").status == 200, "a leader")
         agent.ok("PUT /v1/release/apply", body=with_secrets("pay", password=TEXT))
         assert agent.ok("GET /v1/appconfig/pay") == {"password": TEXT}
 
