@@ -36,7 +36,7 @@ R = TypeVar("R")
 FEATURES: list[str] = [
     "acl",
     "kv",
-    "overrides",  # it changes the catalog, which the next ones follow
+    "steering",  # it changes the catalog, which the next ones follow
     "appconfig",
     "audit",
     "console",

@@ -59,8 +59,8 @@ from registry.errors import Unavailable
 from registry.runtime.backoff import retry_pause_s
 from registry.values.catalog import Check, InstanceHealth, Node, Service
 from registry.values.leases import Lease
-from registry.values.overrides import Override, Target
 from registry.values.session import Session
+from registry.values.steering import Drain, Target
 
 T = TypeVar("T")
 
@@ -381,27 +381,26 @@ class Health(Protocol):
     def checks(self, status: Status | Literal["any"] = "any") -> Read[Sequence[Check]]: ...
 
 
-class Overrides(Protocol):
-    """Drains, weights, tags and metadata that outlive registrations (`registry.values.overrides`).
+class Drains(Protocol):
+    """Drains keep instances out of discovery, whatever is registered (`registry.values.steering`).
 
     A write needs "write" on the target's service, else on its node; for a zone, on all nodes.
-    New tags or metadata for a node or a zone also need it on all services.
     """
 
-    def get(self, target: Target) -> Read[Override | None]: ...
-    def list(self, service: str = "") -> Read[Sequence[Override]]:
-        """All overrides, or all but those of other services."""
+    def get(self, target: Target) -> Read[Drain | None]: ...
+    def list(self, service: str = "") -> Read[Sequence[Drain]]:
+        """All drains, or all but those of other services."""
         ...
 
-    async def put(self, override: Override, *, force: bool = False, cas: int | None = None) -> bool:
-        """Replace the override of a target. Returns False if `cas` is not its index (0: none).
+    async def put(self, drain: Drain, *, force: bool = False) -> None:
+        """Set the drain of a target. A drain with a label never replaces an operator's.
 
         Without `force`, raises `CommandRefused` if a service would lose its last healthy instance.
         """
         ...
 
-    async def delete(self, target: Target, *, cas: int | None = None) -> bool:
-        """Remove an override if it exists. This is `put` of an empty one, without `force`."""
+    async def delete(self, target: Target, *, label: str = "") -> None:
+        """End the drain of a target. With a `label`, only if the drain has that label."""
         ...
 
 
@@ -608,7 +607,7 @@ class Api(Protocol):
     @property
     def health(self) -> Health: ...
     @property
-    def overrides(self) -> Overrides: ...
+    def drains(self) -> Drains: ...
     @property
     def agent(self) -> LocalServices: ...
     @property

@@ -37,7 +37,7 @@ def spread_s(nodes: int) -> float:
 
 
 class Epoch(msgspec.Struct, frozen=True, array_like=True):
-    """Changes whenever the catalog may have lost records of a node, or overrides change them."""
+    """Changes whenever the catalog may have lost records of a node, or an adjustment changes."""
 
     #: New for each leadership, after each restore, and when lost tokens are back.
     id: str = ""
@@ -47,7 +47,7 @@ class Epoch(msgspec.Struct, frozen=True, array_like=True):
     adjusted_index: int = 0
 
     def needs_sync_after(self, synced: Epoch) -> bool:
-        """A change of overrides needs none."""
+        """A change of adjustments needs none."""
         return (self.id, self.node_index) != (synced.id, synced.node_index)
 
 
@@ -110,7 +110,7 @@ class OwnRecords(msgspec.Struct, frozen=True, array_like=True):
     services: dict[str, str] = msgspec.field(default_factory=dict)
     #: Only the checks that an agent has written, each with the id of its service.
     checks: dict[str, str] = msgspec.field(default_factory=dict)
-    #: Of the services that have overrides.
+    #: Of the services that are drained or have a set weight.
     adjustments: dict[str, Adjustment] = msgspec.field(default_factory=dict)
 
 

@@ -2,9 +2,8 @@
 
 The web UI and the command line share these rules. An instance is healthy if no check of it or of
 its node is critical, as in DNS by default. An instance in maintenance, which includes a drained
-one, is not healthy, but it is no failure, whatever its other checks say. The weight 0 counts as
-maintenance unless a check is critical. A service without a healthy instance is critical, whatever
-the cause.
+one, is not healthy, but it is no failure, whatever its other checks say. A service without a
+healthy instance is critical, whatever the cause.
 """
 
 from __future__ import annotations
@@ -106,8 +105,6 @@ class Triage(Fact, frozen=True):
     failing_nodes: list[CheckState]
     recovered_services: list[ServiceState]
     recovered_nodes: list[CheckState]
-    services_in_maintenance: list[ServiceState]
-    nodes_in_maintenance: list[CheckState]
 
 
 def check_state(check: Check, past: CheckPast) -> CheckState:
@@ -147,23 +144,9 @@ def instance_state(
     node: str,
     address: str,
     checks: Iterable[CheckState],
-    *,
-    is_weightless: bool,
 ) -> InstanceState:
-    """`checks` are those of the instance and of its node. A check without an id is the weight."""
+    """`checks` are those of the instance and of its node."""
     checks = deciding_first(checks)
-    if is_weightless and all(each.status in (PASSING, WARNING) for each in checks):
-        checks.insert(
-            0,
-            CheckState(
-                node=node,
-                check_id="",
-                name="Weight",
-                is_of_node=False,
-                status=MAINTENANCE,
-                output="weight 0",
-            ),
-        )
     status, since = (checks[0].status, checks[0].since) if checks else (PASSING, None)
     if status == PASSING:  # it passes since its last check does, but its node may be older
         is_known = any(each.recovered or not each.is_of_node for each in checks)
@@ -233,8 +216,6 @@ def triage(services: Iterable[ServiceState], nodes: Iterable[CheckState]) -> Tri
             (each for each in nodes if each.recovered and not each.is_notable),
             key=lambda each: -seconds_of(each.since),
         ),
-        services_in_maintenance=[each for each in others if each.maintenance],
-        nodes_in_maintenance=[each for each in nodes if each.status == MAINTENANCE],
     )
 
 

@@ -96,21 +96,17 @@ def usual_port(ports: Sequence[ServicePort], port: int) -> int:
 
 
 class Adjustment(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """What the overrides of an instance do to it (`registry.values.overrides`)."""
+    """What drains and weights do to an instance (`registry.values.steering`)."""
 
     drain: str = ""  # why it is drained; "" if it is not
-    weight: int | None = None
-    add_tags: tuple[str, ...] = ()
-    remove_tags: tuple[str, ...] = ()
-    meta: dict[str, str] = {}
     drain_label: str = ""
+    weight: int | None = None
 
 
-class Overridden(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+class Adjusted(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The adjustment of an instance, and the values with which it was registered."""
 
     by: Adjustment
-    tags: tuple[str, ...] | None = None
     meta: dict[str, str] | None = None
     weights: Weights | None = None
 
@@ -139,7 +135,7 @@ class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
     enable_tag_override: bool = False
     proxy: dict[str, Any] | None = None
     connect: dict[str, Any] | None = None
-    overridden: Overridden | None = None  # set by the catalog
+    adjusted: Adjusted | None = None  # set by the catalog
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
 

@@ -28,7 +28,7 @@ from registry.values.capacity import (
     seconds_of,
 )
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Locality, fold
-from registry.values.overrides import is_drain_id
+from registry.values.steering import is_drain_id
 
 #: A change is a hint for this long. The nodes of a zone fail together within it.
 WINDOW_MS: Final = 5 * 60_000

@@ -18,7 +18,7 @@ REMOVE_AFTER_MS: Final = 60_000
 
 
 class Lease(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """`service` is as it was registered, without overrides."""
+    """`service` is as it was registered, without a drain or a set weight."""
 
     service: Service
     ttl_ms: Unsigned

@@ -38,12 +38,12 @@ def stated_locality(locality: Locality | None, meta: Mapping[str, str] | None) -
 def locality_of(node: Node, service: Service | None = None) -> Locality:
     """Where a node or an instance runs. The node supplies what an instance does not state.
 
-    Any `locality` goes before metadata. No override moves an instance, since zones select them.
+    Any `locality` goes before metadata.
     """
     host = stated_locality(node.locality, node.meta)
     if service is None:
         return host
-    own, meta = service.locality or _NOWHERE, (service.overridden or service).meta
+    own, meta = service.locality or _NOWHERE, service.meta
     if _regions_differ(own, host):
         return stated_locality(own, meta)
     if not (node.locality and node.locality.zone):
@@ -51,21 +51,11 @@ def locality_of(node: Node, service: Service | None = None) -> Locality:
     return Locality(own.region or host.region, own.zone or host.zone) if own else host
 
 
-def is_weightless(service: Service) -> bool:
-    """Whether an override has set the weight 0. A registration cannot."""
-    return service.weights is not None and service.weights.passing == 0
-
-
 def is_healthy(instance: InstanceHealth, *, only_passing: bool = False) -> bool:
     for check in instance.checks:
         if check.status == CRITICAL or (only_passing and check.status != PASSING):
             return instance.fails_open
     return True
-
-
-def is_usable(instance: InstanceHealth, *, only_passing: bool = False) -> bool:
-    """Whether an instance may get traffic."""
-    return is_healthy(instance, only_passing=only_passing) and not is_weightless(instance.service)
 
 
 def weight_of(instance: InstanceHealth) -> int:
@@ -105,7 +95,7 @@ def preferred(
     """The instances that a client should use, of all that it has asked for, healthy or not."""
     usable, others = list[InstanceHealth](), list[InstanceHealth]()
     for each in instances:
-        (usable if is_usable(each, only_passing=only_passing) else others).append(each)
+        (usable if is_healthy(each, only_passing=only_passing) else others).append(each)
     return nearest(usable, (locality_of(each.node, each.service) for each in others), client)
 
 

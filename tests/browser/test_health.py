@@ -172,7 +172,8 @@ def test_the_overview_ranks_causes_by_harm_and_keeps_maintenance_apart(
         ]
     )
     expect(rows(page, "Most urgent first")).to_have_count(8)
-    expect(rows(page, "Planned maintenance")).to_contain_text(["wiki 1 of 2", "new kernel"])
+    out_of_service = page.get_by_role("region", name="Out of service").get_by_role("listitem")
+    expect(out_of_service).to_contain_text(["Node planned Maintenance new kernel"])
     for scheme, size in ("light", WIDE), ("dark", PHONE):
         page.emulate_media(color_scheme=scheme)
         page.set_viewport_size(size)

@@ -33,7 +33,7 @@ CHANGES = {
     "release": r"release {0}\b",
     "deployment": r"instance {0} ",
     "key": r"key {0} ",
-    "override": r"^{0} was drained",
+    "drain": r"^{0} was drained",
 }
 
 
@@ -80,7 +80,7 @@ def test_the_cause_is_first_and_no_innocent_change_is_named(
     if kind == "node":
         take_picture(page, "cause-node")
     timeline = read_timeline(page, incident.victim)
-    if incident.kind != "override":  # no check fails there
+    if incident.kind != "drain":  # no check fails there
         seen["timeline"] = timeline
 
     title = f"{kind.title()} {name}" if kind in ("zone", "release") else name

@@ -75,8 +75,8 @@ class Site:
     port: int
     zone_a: subprocess.Popen[bytes]
 
-    def override(self, **body: Any) -> None:
-        self.agent.client.put("/v1/overrides", json_body=body)
+    def put(self, path: str, **body: Any) -> None:
+        self.agent.client.put(f"/v1/{path}", json_body=body)
 
 
 @pytest.fixture
@@ -93,7 +93,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
             "address": address,
             "port": port,
             "locality": {"zone": name[0]},
-            "meta": {"registry-prefer-zone": "50%"},
+            "meta": {"registry-prefer-zone": "50%", "zone": name[0]},
             "check": {"tcp": f"{address}:{port}", "interval": "1s"},
         }
         for service in ("web", "api")
@@ -137,9 +137,9 @@ def test_proxies_by_dns(site: Site, tmp_path: Path) -> None:
         running(need("haproxy"), "-db", "-f", tmp_path / "haproxy.cfg"),
     ):
         both_use("a1", "a2")
-        site.override(Service="web", ServiceID="web-a1", Weight=60_000)
+        site.put("weights", Service="web", ServiceID="web-a1", Weight=60_000)
         both_use("a1")
-        site.override(Service="web", ServiceID="web-a1", Drained=True)
+        site.put("drains", Service="web", ServiceID="web-a1")
         both_use("a2")
         site.zone_a.kill()
         both_use("b1")
@@ -163,13 +163,12 @@ def test_spring_cloud_load_balancer(site: Site, spring_application: Path) -> Non
     options += ["--server.address=127.0.0.1", f"--server.port={port}"]
     java = need("java"), "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"
     web, api = (f"http://127.0.0.1:{port}/call/{name}" for name in ("web", "api"))
-    site.override(Zone="a", Meta={"zone": "a"})
     with running(*java, "-jar", spring_application, *options):
         wait_for_traffic(api, "a1", "a2", "b1")
-        site.override(Service="api", ServiceID="api-b1", Weight=1000)
+        site.put("weights", Service="api", ServiceID="api-b1", Weight=1000)
         wait_for_traffic(api, "b1")
         wait_for_traffic(web, "a1", "a2")
-        site.override(Service="web", ServiceID="web-a1", Drained=True)
+        site.put("drains", Service="web", ServiceID="web-a1")
         wait_for_traffic(web, "a2")
         site.zone_a.kill()
         wait_for_traffic(web, "b1")

@@ -288,14 +288,15 @@ def test_anti_entropy_reaches_a_fixed_point(pair: Pair) -> None:
     assert set(node["Services"]) == set(consul.get("/v1/agent/services").json())
     assert set(checks) == set(consul.get("/v1/agent/checks").json())
 
-    # Consul's agent tries to undo an override in each sync, or takes its tags for its own.
-    override = {"Drained": True, "Weight": 0, "AddTags": ["new"], "RemoveTags": ["a"]}
-    server.put("/v1/overrides", {"force": True}, json_body={"Node": NODE, **override})
-    overridden = catalog()
+    # Consul's agent tries to undo a drain and a weight in each sync.
+    server.put("/v1/drains", {"force": True}, json_body={"Node": NODE})
+    server.put("/v1/weights", json_body={"Node": NODE, "Weight": 9})
+    adjusted = catalog()
     sync_fully()
     assert writes() != written
-    assert catalog() == overridden
+    assert catalog() == adjusted
     assert not consul.get("/v1/health/service/plain", {"passing": True}).json()
-    server.delete("/v1/overrides", {"node": NODE})
+    for path in "/v1/drains", "/v1/weights":
+        server.delete(path, {"node": NODE})
     sync_fully()
-    assert catalog()[0]["Services"]["override"]["Tags"] == ["a"]
+    assert catalog()[0]["Services"]["plain"]["Weights"] == node["Services"]["plain"]["Weights"]

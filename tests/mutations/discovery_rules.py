@@ -291,9 +291,9 @@ DISCOVERY_RULES = {
         "::test_a_few_agents_introduce_themselves_to_a_leader_that_does_not_know_them",
     ),
     "adjusted-sync": Rule(
-        "discovery waits for an agent that has synced, because its overrides change",
+        "discovery waits for an agent that has synced, because its drains change",
         [(AgentSyncs.report, "not epoch.needs_sync_after(call.synced)", "epoch == call.synced")],
-        "server/cluster/test_agent_syncs.py::test_a_sync_counts_although_an_override_has_changed_since",
+        "server/cluster/test_agent_syncs.py::test_a_sync_counts_although_a_drain_has_changed_since",
     ),
     "stored-warmth": Rule(
         "a server that crashes just after a restore misjudges its state",

@@ -1,4 +1,4 @@
-"""The guards of overrides, weights, zones, leases and external checks."""
+"""The guards of drains, weights, zones, leases and external checks."""
 
 from mutations.discovery_rules import with_fault
 from mutations.rule import Rule
@@ -11,12 +11,12 @@ from registry.features.external_checks.esm import completed
 from registry.features.leases.leader import LeaseKeeper
 from registry.features.leases.relay import LeaseRelay, RestoreLeases, _Entry
 from registry.features.leases.timers import LeaseTimers
-from registry.features.overrides.leader import expire
-from registry.features.overrides.state import _make_room, _moved
+from registry.features.steering.leader import expire
+from registry.features.steering.state import _make_room, _moved
 from registry.state.catalog.credentials import may_be_esm
 from registry.state.recent_queries import _readable
-from registry.values.overrides import is_drain_id
-from registry.values.traffic import is_weightless, nearest
+from registry.values.steering import is_drain_id
+from registry.values.traffic import nearest
 
 _KEEPER = "features/leases/test_lease_keeper.py"
 _WHOLE_TTL = f"{_KEEPER}::test_a_leader_that_may_have_missed_renewals_gives_a_whole_ttl"
@@ -25,34 +25,34 @@ _RESTORE = (
     "::test_after_a_restore_holders_register_again_and_removed_leases_stay_away"
 )
 _DISPATCHER = "features/external_checks/test_dispatcher.py"
-_OVERRIDES = "features/overrides/test_overrides_state.py"
+_STEERING = "features/steering/test_steering_state.py"
 
 TRAFFIC_RULES = {
-    "override-outlives": Rule(
+    "drain-outlives": Rule(
         "a drained program gets traffic when it registers again",
         [(_moved, "yield new", "pass")],
         with_fault("redeployed"),
     ),
-    "override-in-outage": Rule(
+    "drain-in-outage": Rule(
         "in an outage, an agent lists its own drained instance",
         [(OwnNode._updated, "self.local.adjustments.get(each.service.id)", "None")],
-        "agent/views/test_own_node.py::test_overrides_stay",
+        "agent/views/test_own_node.py::test_drains_stay",
     ),
     "weight-in-outage": Rule(
         "in an outage, an agent gives its own instance the registered weight",
         [(OwnNode._updated, "adjustment_of(row.service)", "None")],
-        "agent/views/test_own_node.py::test_overrides_stay",
+        "agent/views/test_own_node.py::test_drains_stay",
     ),
     "drain-before-stop": Rule(
         "a program that stops right after its drain gets traffic if it returns in an outage",
         [(AntiEntropy._write_marked, "self._local.may_lack_adjustments", "False")],
-        "features/overrides/test_overrides_api.py"
+        "features/steering/test_steering_api.py"
         "::test_an_agent_learns_a_drain_before_it_removes_the_instance",
     ),
     "drain-pushed-out": Rule(
         "the drains that programs leave behind push out that of an operator",
-        [(_make_room, "not it.drain_label", "0")],
-        f"{_OVERRIDES}::test_the_drains_of_programs_do_not_push_out_that_of_an_operator",
+        [(_make_room, "not it.drain.label", "0")],
+        f"{_STEERING}::test_the_drains_of_programs_do_not_push_out_that_of_an_operator",
     ),
     "hidden-removal": Rule(
         "a stream names a hidden service when that ends",
@@ -60,25 +60,20 @@ TRAFFIC_RULES = {
         "state/test_recent.py::test_a_removal_resets_nothing_and_is_shown_by_its_spelling",
     ),
     "rebuild-notice": Rule(
-        "status is green although blank servers have lost all overrides",
+        "status is green although blank servers have lost all drains",
         [(lost_data, "last_indexes(server.machine.reader).rebuilt_ms", "0")],
         "agent/test_self_checks.py::test_lost_data_is_reported_for_an_hour",
     ),
-    "override-expiry": Rule(
-        "an override never expires",
+    "drain-expiry": Rule(
+        "a drain never expires",
         [(expire, "due.at_ms - now_ms()", "60_000")],
-        "features/overrides/test_overrides_api.py"
+        "features/steering/test_steering_api.py"
         "::test_a_drain_outlives_its_program_until_it_expires",
     ),
     "drain-reserved": Rule(
         "the sync of a Consul agent lifts a drain",
         [(is_drain_id, "return ", "return False and ")],
-        f"{_OVERRIDES}::test_other_writes_lift_nothing_and_raise_no_index",
-    ),
-    "no-weight": Rule(
-        "an instance with the weight 0 gets traffic",
-        [(is_weightless, "return ", "return False and ")],
-        "values/test_traffic.py::test_preferred",
+        f"{_STEERING}::test_other_writes_lift_nothing_and_raise_no_index",
     ),
     "zone-spill": Rule(
         "the loss of a zone empties the answers in it",

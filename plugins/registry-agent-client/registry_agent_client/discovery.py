@@ -74,10 +74,6 @@ class _Row(msgspec.Struct, rename="pascal"):
     checks: list[_Check] | None = None
     fail_open: bool = False
 
-    @property
-    def has_weight(self) -> bool:
-        return self.service.weights is None or self.service.weights.passing > 0
-
     def instance(self) -> Instance:
         service, weights = self.service, self.service.weights or _Weights()
         statuses = {check.status for check in self.checks or ()}
@@ -99,7 +95,7 @@ def _instances_of(response: httpx.Response) -> tuple[Instance, ...]:
     """An agent of Consul ignores `?prefer`, so it also lists instances that get no traffic."""
     return tuple(
         each
-        for each in (row.instance() for row in decode(response, list[_Row]) if row.has_weight)
+        for each in (row.instance() for row in decode(response, list[_Row]))
         if each.status != "critical" or each.fails_open
     )
 

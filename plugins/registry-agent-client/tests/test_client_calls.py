@@ -252,7 +252,7 @@ def test_discovery_prefers_the_zone_of_the_agent(agent: Client, name: str) -> No
         assert registry.discover(name, tag="b").pick().id == "b"
         found = registry.discover(name)
         assert [each.id for each in found.instances()] == ["a"]
-        agent.put("/v1/overrides", json_body={"Service": name, "ServiceID": "a", "Weight": 0})
+        agent.put("/v1/drains", json_body={"Service": name, "ServiceID": "a"})
         wait_until(lambda: [each.id for each in found.instances()] == ["b"], "the other zone")
 
 

@@ -1,6 +1,6 @@
 """Serves Eureka's REST API on the catalog, below `/eureka/`.
 
-`writes.py` turns requests into leases and overrides. `reads.py` answers from the agent's views.
+`writes.py` turns requests into leases and drains. `reads.py` answers from the agent's views.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ import msgspec
 
 from registry.values.catalog import CRITICAL, PORT_MAX, InstanceHealth, is_maintenance_id
 from registry.values.leases import LAPSED, lease_check_id, lease_node
-from registry.values.overrides import adjustment_of
+from registry.values.steering import adjustment_of
 from registry.values.traffic import locality_of
 
 from . import drains
@@ -90,7 +90,7 @@ def _statuses(row: InstanceHealth, instance: Instance) -> tuple[str, str]:
     failing = [each for each in row.checks if each.status == CRITICAL]
     is_out = any(is_maintenance_id(each.check_id) for each in failing)
     override: str = instance.overridden_status
-    if is_out or _weight(row) == 0:  # Spring takes the weight 0 for 1
+    if is_out:
         by = adjustment_of(row.service)
         override = drains.STATUSES.get(by.drain_label if by else "", "OUT_OF_SERVICE")
     if instance.status != "UP":

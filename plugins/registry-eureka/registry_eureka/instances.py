@@ -26,8 +26,8 @@ Status = Literal["UP", "DOWN", "STARTING", "OUT_OF_SERVICE", "UNKNOWN"]
 PREFIX = "eureka-"
 #: The catalog requires write on the names in these two, so they are never taken from the notes.
 _VIP, _SECURE_VIP = PREFIX + "vipAddress", PREFIX + "secureVipAddress"
-#: The remaining pairs are for those two, and for overrides.
-_META_PAIRS_MAX = META_PAIRS_MAX - 16
+#: The remaining pairs are for those two, and for the weight that an operator may set.
+_META_PAIRS_MAX = META_PAIRS_MAX - 3
 
 #: Eureka's defaults.
 RENEWAL_S, LEASE_S = 30, 90

@@ -16,7 +16,7 @@ from starlette.responses import Response
 
 from registry.errors import PermissionDenied, Rejected, Unavailable
 from registry.plugin_api import Api
-from registry.values.overrides import Target
+from registry.values.steering import Target
 
 from . import drains, formats
 from .documents import is_leased, registration_of

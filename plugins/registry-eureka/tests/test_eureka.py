@@ -114,7 +114,7 @@ async def test_an_instance_that_fails_open_is_up(agent: InProcessAgent) -> None:
     assert (await get(agent, "/eureka/apps/"))["apps__hashcode"] == "UP_1_"
 
 
-async def test_an_override_outlasts_a_registration(agent: InProcessAgent) -> None:
+async def test_a_status_outlasts_a_registration(agent: InProcessAgent) -> None:
     async def status() -> tuple[str, int]:
         return (await get(agent, ONE))["status"], len(await passing(agent))
 
@@ -134,8 +134,10 @@ async def test_a_cancellation_ends_only_a_drain_by_eureka(
     agent: InProcessAgent, by_operator: bool
 ) -> None:
     await register(agent)
-    record = {"Service": "shop", "ServiceID": SERVICE_ID, "Weight": 7, "Drained": by_operator}
-    await agent.http.put("/v1/overrides?force", json=record | {"Reason": "slow"})
+    target = {"Service": "shop", "ServiceID": SERVICE_ID}
+    await agent.http.put("/v1/weights", json=target | {"Weight": 7})
+    if by_operator:
+        await agent.http.put("/v1/drains?force", json=target)
     await agent.http.put(f"{ONE}/status?value=DOWN")
     assert (await get(agent, ONE))["status"] == ("OUT_OF_SERVICE" if by_operator else "DOWN")
     await agent.http.delete(ONE)
@@ -143,7 +145,6 @@ async def test_a_cancellation_ends_only_a_drain_by_eureka(
     shown = await get(agent, ONE)
     assert shown["status"] == ("OUT_OF_SERVICE" if by_operator else "UP")
     assert shown["metadata"]["weight"] == "7"
-    assert [each["Reason"] for each in (await agent.http.get("/v1/overrides")).json()] == ["slow"]
 
 
 async def test_a_program_ends_its_own_drain_and_no_other(agent: InProcessAgent) -> None:
@@ -152,13 +153,12 @@ async def test_a_program_ends_its_own_drain_and_no_other(agent: InProcessAgent) 
         for by_operator in (False, True):
             await register(agent)
             await agent.http.put(f"{ONE}/status?value=DOWN")
-            (own,) = (await agent.http.get("/v1/overrides")).json()
-            edit = target | {"Drained": True} if by_operator else own | {"Weight": 5}
-            await agent.http.put("/v1/overrides?force", json=edit | {"Reason": "canary"})
+            if by_operator:
+                await agent.http.put("/v1/drains?force", json=target)
             (await agent.http.request(method, ONE + path)).raise_for_status()
             await register(agent)
             assert (await get(agent, ONE))["status"] == (OUT if by_operator else "UP"), path
-            await agent.http.put("/v1/overrides", json=target)
+            await agent.http.delete(f"/v1/drains?service=shop&service-id={SERVICE_ID}")
 
 
 async def test_a_weight_that_does_not_count_gets_one_warning(
@@ -177,28 +177,13 @@ async def test_a_status_ends_with_its_lease(agent: InProcessAgent) -> None:
     assert (await get(agent, ONE))["status"] == "UP"
 
 
-async def test_a_status_does_not_share_an_expiry(agent: InProcessAgent) -> None:
-    async def overrides() -> list[tuple[bool, bool]]:
-        found = (await agent.http.get("/v1/overrides")).json()
-        return sorted((each["Drained"], bool(each["ExpiresAt"])) for each in found)
-
-    await register(agent)
-    record = {"Service": "shop", "ServiceID": SERVICE_ID, "Weight": 7, "TTL": "1h"}
-    await agent.http.put("/v1/overrides", json=record)
-    for end in (f"{ONE}/status", ONE):
-        await agent.http.put(f"{ONE}/status?value={OUT}")
-        assert await overrides() == [(False, True), (True, False)]
-        assert not await passing(agent)
-        await agent.http.delete(end)
-        assert await overrides() == [(False, True)]
-
-
 async def test_zones_and_weights_count(agent: InProcessAgent) -> None:
     await register(agent, metadata={"zone": "a", "weight": "5"})
     assert [each["Weights"]["Passing"] for each in await passing(agent)] == [5]
-    for fields, status in (({"Drained": True}, OUT), ({"Weight": 0}, OUT), ({}, "UP")):
-        await agent.http.put("/v1/overrides?force", json={"Zone": "a", **fields})
-        assert (await get(agent, ONE))["status"] == status
+    await agent.http.put("/v1/drains?force", json={"Zone": "a"})
+    assert (await get(agent, ONE))["status"] == OUT
+    await agent.http.delete("/v1/drains?zone=a")
+    assert (await get(agent, ONE))["status"] == "UP"
     service = {"Name": "db", "Locality": {"Zone": "b"}, "Weights": {"Passing": 3, "Warning": 1}}
     await agent.http.put("/v1/agent/service/register", json=service)
     (shown,) = (await get(agent, "/eureka/apps/DB/"))["instance"]

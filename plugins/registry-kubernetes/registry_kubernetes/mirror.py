@@ -22,7 +22,7 @@ from registry.hooks import PluginContext
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.tasks import task_group
 from registry.values.catalog import Check, Node, Service, fold
-from registry.values.overrides import as_registered
+from registry.values.steering import as_registered
 
 from .instances import Instance, Instances, Key
 from .settings import ALL_NAMESPACES, Settings
@@ -204,7 +204,7 @@ class Mirror:
             if fold(node.node) == fold(self._node.node):
                 continue
             services = await catalog.node_services(node.node)
-            own = [each.id for each in services if _is_own(as_registered(each))]
+            own = [each.id for each in services if _is_own(each)]
             # Not together with the node: thousands in one command would stall the servers.
             for start in range(0, len(own), WRITES_MAX):
                 async with task_group() as group:

@@ -27,8 +27,8 @@ from registry.plugin_api import (
     Api,
     Configurations,
     Consistency,
+    Drains,
     Leases,
-    Overrides,
     PluginStore,
     Timeline,
 )
@@ -58,8 +58,8 @@ class AgentApi:
         return self._of_feature(lambda each: each.timeline, "has no timeline")
 
     @cached_property
-    def overrides(self) -> Overrides:
-        return self._of_feature(lambda each: each.overrides, "does not support overrides")
+    def drains(self) -> Drains:
+        return self._of_feature(lambda each: each.drains, "does not support drains")
 
     @cached_property
     def leases(self) -> Leases:

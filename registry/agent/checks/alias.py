@@ -27,7 +27,7 @@ from registry.runtime.backoff import retry_pause_s
 from registry.state.base import ReadOptions
 from registry.state.catalog.health import NodeHealth
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, fold
-from registry.values.overrides import is_drain
+from registry.values.steering import is_drain
 
 #: Time limit of one blocking read; a change ends it earlier.
 WAIT_MS = 60_000

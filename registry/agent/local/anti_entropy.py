@@ -9,7 +9,7 @@ A record that changes while it is written keeps its mark, so that no change is l
 
 For a service with EnableTagOverride the tags in the catalog win. Records that only the catalog has
 are removed, except the gossip check and the servers' own service, which the leader maintains.
-The comparison ignores the effects of overrides.
+The comparison ignores the effects of drains and weights.
 
 After a reboot or a partition, the catalog may show checks as passing that have failed. Until they
 are written, a gossip tag keeps the leader from marking this node healthy again.
@@ -78,7 +78,7 @@ from registry.values.catalog import (
 )
 from registry.values.durations import SECOND
 from registry.values.limits import LIST
-from registry.values.overrides import as_registered, is_drain
+from registry.values.steering import as_registered, is_drain
 
 logger = logging.getLogger("registry.agent")
 

@@ -73,7 +73,7 @@ from registry.values.quote import quote
 
 logger = logging.getLogger("registry.agent")
 
-#: The overrides of this many deregistered services are remembered.
+#: The adjustments of this many deregistered services are remembered.
 _ABSENT_ADJUSTMENTS_MAX = 128
 
 #: Bytes that a check may add to an output that is already limited, for its own text.
@@ -153,7 +153,7 @@ class LocalState:
         self.removal_origins: dict[tuple[str, str], WriteOrigin | None] = {}
         #: Without access control, the agent token sees all that is left in the catalog.
         self.former_services = FormerServices(data_dir if config.acl.enabled else None)
-        #: What overrides do to the services, by id, as the leader has last said.
+        #: What drains and weights do to the services, by id, as the leader has last said.
         self.adjustments: dict[str, Adjustment] = {}
         #: Set while this agent would not hear at once that they have changed.
         self.may_lack_adjustments = False

@@ -1,6 +1,6 @@
 """Starts a full sync whenever the catalog may have lost records of this node, and reports its end.
 
-It also follows the overrides of this node's instances, for answers in an outage.
+It also follows the drains and weights of this node's instances, for answers in an outage.
 `registry.server.cluster.agent_syncs` is the leader's side.
 """
 
@@ -123,7 +123,7 @@ class SyncReports:
     async def _read_adjustments(self, epoch: Epoch) -> None:
         if not epoch.adjusted_index:
             for name in sorted(self.local.adjustments.keys() & self.local.services.keys()):
-                text = "the servers may have lost an override: service=%s was=%s"
+                text = "the servers may have lost a drain or a weight: service=%s was=%s"
                 logger.warning(text, name, self.local.adjustments[name])
             return self.local.take_adjustments({}, list(self.local.adjustments))
         found = await self.backend.ask(OwnRecordsCall(proof=self.proof))

@@ -157,10 +157,10 @@ async def lost_data(server: Server, agent: AgentFacade) -> list[Finding]:
     finding = Finding(
         severity="warning",
         text=f"Blank servers replaced a former cluster at {time_text(at_ms)}. Its keys, tokens, "
-        "external instances and overrides are gone, so all drains have ended. "
+        "external instances and weights are gone, and all drains have ended. "
         "This notice lasts for an hour.",
         remedy="Run `registry snapshot restore`, or write them again. Agents log each lost "
-        "override. If discovery waits for lost tokens, create them again. To end the wait without "
+        "drain. If discovery waits for lost tokens, create them again. To end the wait without "
         "them, run `registry snapshot save now.snap` and `registry snapshot restore now.snap`.",
         is_public=True,
     )

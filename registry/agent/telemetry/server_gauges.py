@@ -26,7 +26,6 @@ from registry.storage.store import Reader
 from registry.values.capacity import URGENCY, CheckPast, check_state, instance_state
 from registry.values.catalog import PASSING, WARNING, fold
 from registry.values.members import MemberStatus
-from registry.values.traffic import is_weightless
 
 #: The services with series of their own: those with the smallest healthy share.
 SERVICES_MAX = 500
@@ -162,7 +161,7 @@ def _count_instances(reader: Reader) -> Iterator[StateGauge]:
     for each in health_of(reader, INSTANCES.scan(reader)):
         name = spellings.setdefault(fold(each.service.name), each.service.name)
         failing = (check_state(it, CheckPast()) for it in each.checks if it.status != PASSING)
-        state = instance_state(name, "", "", "", failing, is_weightless=is_weightless(each.service))
+        state = instance_state(name, "", "", "", failing)
         counts[name][state.status] += 1
     healthy = {name: (it[PASSING] + it[WARNING]) / it.total() for name, it in counts.items()}
     yield StateGauge("catalog.services_down", sum(not share for share in healthy.values()))

@@ -166,7 +166,7 @@ class LocalViews(ViewCache[LocalView]):
         """After a restart, no leader has told them."""
         if self._adjustments_index != (machine := self.server.machine).index:
             self._adjustments_index = machine.index
-            own = {it.id: it.overridden for it in services_of_node(machine.reader, local.node_name)}
+            own = {it.id: it.adjusted for it in services_of_node(machine.reader, local.node_name)}
             local.take_adjustments({key: it.by for key, it in own.items() if it}, own)
 
     def _allowed(self, token: str) -> Permissions:

@@ -38,7 +38,7 @@ from registry.values.catalog import (
     fail_open_percent,
     fold,
 )
-from registry.values.overrides import adjusted, adjustment_of, drain_check
+from registry.values.steering import adjusted, adjustment_of, drain_check
 
 
 def select(query: ServiceHealth | ServiceNodes, rows: Iterable[InstanceHealth]) -> list[Any]:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from registry.cli.command import FORMAT, CommandError, Invocation, UsageError, command, fails_as
 from registry.cli.on_call.leases import validate_not_leased
-from registry.cli.on_call.overrides import read_for_hint
+from registry.cli.on_call.out_of_service import read_for_hint
 from registry.cli.on_call.screen import plain
 from registry.cli.output import print_json, warn
 from registry.client import ApiError, key_path
 from registry.values.catalog import fold, is_maintenance_id
 from registry.values.goflags import Flag, switch
-from registry.values.overrides import is_drain_id
+from registry.values.steering import is_drain_id
 
 
 @command(
@@ -24,7 +24,8 @@ from registry.values.overrides import is_drain_id
 )
 def maint(call: Invocation) -> None:
     """Switches the maintenance mode of a node, or of one of its services, on or off.
-    Without flags, lists the node and services in maintenance mode.
+    Without flags, lists the node and services in maintenance mode. `registry drain` lists
+    all that is out of service in the datacenter.
     """
     enable, disable, service = call["enable"], call["disable"], call["service"]
     if enable and disable:

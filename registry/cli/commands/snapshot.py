@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from registry.cli.command import CommandError, Invocation, command, fails_as, file_fails_as
-from registry.cli.on_call import overrides
+from registry.cli.on_call.out_of_service import DRAINS_PATH, read_for_hint, summary
 from registry.cli.output import warn
 from registry.errors import Corrupt
 from registry.runtime.private_files import open_private
@@ -119,7 +119,7 @@ def _download(call: Invocation, partial: Path) -> None:
 )
 def restore(call: Invocation) -> None:
     """Replaces the replicated state with that of a snapshot file. All changes since the file
-    was saved are lost. It names the drains and other overrides that end or return.
+    was saved are lost. It names the drains that end or return.
 
     The file may be a snapshot of Consul. `snapshot inspect` shows what is imported.
     """
@@ -130,20 +130,20 @@ def restore(call: Invocation) -> None:
         open(path, "rb") as file,
         _progress(file),
     ):
-        before = overrides.read_for_hint(call, overrides.PATH, stale=True)
+        before = read_for_hint(call, DRAINS_PATH, stale=True)
         parameters = {"allow-missing-keys": call["allow-missing-keys"]}
         call.client.put("/v1/snapshot", parameters, body=file)
     print("Restored snapshot")
-    _warn_of_overrides(before or [], overrides.read_for_hint(call, overrides.PATH, stale=False))
+    _warn_of_drains(before or [], read_for_hint(call, DRAINS_PATH, stale=False))
 
 
-def _warn_of_overrides(before: list[Any], after: list[Any] | None) -> None:
+def _warn_of_drains(before: list[Any], after: list[Any] | None) -> None:
     """Agents repair their registrations after a restore, but nothing repairs a drain."""
-    old, new = ({overrides.summary(each) for each in it} for it in (before, after or ()))
+    old, new = ({summary(each) for each in it} for it in (before, after or ()))
     ended = "may have ended" if after is None else "has ended"  # the token may be gone
     for verb, changed in (ended, old - new), ("has brought back", new - old):
         for text in sorted(changed):
-            warn(f"Warning! The restore {verb} the override of {text}")
+            warn(f"Warning! The restore {verb} the drain of {text}")
 
 
 @contextmanager

@@ -21,7 +21,7 @@ from registry.values.capacity import (
     ServiceState,
 )
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check
-from registry.values.overrides import is_drain_id
+from registry.values.steering import is_drain_id
 
 #: The color of each status.
 STYLES = {CRITICAL: screen.RED, WARNING: screen.YELLOW, MAINTENANCE: screen.CYAN, PASSING: ""}
@@ -38,7 +38,7 @@ def check_title(check: CheckState) -> str:
 
 
 def check_text(check: CheckState) -> str:
-    if is_drain_id(check.check_id) or not check.check_id:  # the output names the override
+    if is_drain_id(check.check_id):  # the output names the drain
         return screen.excerpt(check.output)
     flapping = " (flapping)" if check.flapping else ""
     output = screen.excerpt(check.output) or ("" if check.status == MAINTENANCE else check.status)
@@ -101,11 +101,6 @@ def check_state(row: Any, histories: Histories) -> CheckState:
     return capacity.check_state(check, past)
 
 
-def is_weightless(entry: Any) -> bool:
-    """Whether an entry of the health API has the weight 0."""
-    return (entry["Service"].get("Weights") or {}).get("Passing") == 0
-
-
 def instance_state(entry: Any, histories: Histories) -> InstanceState:
     node, service = entry["Node"], entry["Service"]
     address = service["Address"] or node["Address"]
@@ -118,7 +113,6 @@ def instance_state(entry: Any, histories: Histories) -> InstanceState:
         node["Node"],
         address,
         checks,
-        is_weightless=is_weightless(entry),
     )
 
 

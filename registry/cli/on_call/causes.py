@@ -19,11 +19,11 @@ _NAMES_MAX = 3
 
 _SUBJECTS = {
     "service": "instance {}",
-    "override": "the override of {}",
+    "weight": "the weight of {}",
     "rollback": "release {}",
     "maintenance": "maintenance of {}",
 }
-_ACTIONS = {"aborted": "rolled back", "expired": "removed"}
+_ACTIONS = {"aborted": "rolled back"}
 _RELEASE_STATES = {
     "running": " (still rolling out)",
     "aborted": " (now rolled back)",

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from registry.cli.command import FORMAT, Invocation, command, fails_as
-from registry.cli.on_call import absences, blocked, capacity, overrides, screen
+from registry.cli.on_call import absences, blocked, capacity, out_of_service, screen
 from registry.cli.on_call.capacity import Histories, check_text, check_title, service_row
 from registry.cli.on_call.causes import print_causes, read_diagnosis
 from registry.cli.on_call.comparison import has_difference, print_comparison, read_comparison
@@ -49,7 +49,7 @@ class Report(Diagnosis, frozen=True):
     findings: list[Finding]
     absent_nodes: list[absences.Absence]
     not_synced: list[blocked.Blocked]
-    overrides: list[Any]
+    out_of_service: list[Any]
     comparison: Any
     comparison_error: str
 
@@ -79,7 +79,7 @@ class Report(Diagnosis, frozen=True):
 def status(call: Invocation) -> int:
     """Shows the agent's datacenter on one screen: the leader, the servers and whether their states
     are equal, the findings of the self-checks with their remedies, the causes of failures by their
-    harm to services, overrides, maintenance, and what has recovered in the last hour.
+    harm to services, what is out of service, and what has recovered in the last hour.
     Without a leader, it shows stale data and says so. It judges only what the token may read, and
     names what it cannot check.
 
@@ -120,7 +120,7 @@ def _read_report(reader: Reader) -> Report:
         findings=_read_findings(reader),
         absent_nodes=absent,
         not_synced=blocked.read_blocked(reader),
-        overrides=overrides.read_overrides(reader),
+        out_of_service=[] if reader.failure else out_of_service.read_all(reader, histories),
         comparison=comparison,
         comparison_error=comparison_error,
     )
@@ -208,9 +208,7 @@ def _print_report(report: Report, rows_max: int | None) -> None:
     for title, rows in (
         (absences.TITLE, [(screen.YELLOW, each.cells()) for each in report.absent_nodes]),
         (blocked.TITLE, [(screen.YELLOW, each.cells()) for each in report.not_synced]),
-        (overrides.TITLE, list(map(overrides.row, report.overrides))),
-        ("Nodes in maintenance", list(map(_node_row, report.nodes_in_maintenance))),
-        ("Services in maintenance", list(map(service_row, report.services_in_maintenance))),
+        (out_of_service.TITLE, list(map(out_of_service.row, report.out_of_service))),
         ("Recently recovered", recovered),
     ):
         screen.say_section(title, rows, rows_max)

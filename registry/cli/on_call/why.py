@@ -15,7 +15,7 @@ from registry.cli.on_call import (
     capacity,
     external_checks,
     leases,
-    overrides,
+    out_of_service,
     screen,
 )
 from registry.cli.on_call.capacity import Histories, check_text
@@ -26,7 +26,7 @@ from registry.client import ApiError, key_path
 from registry.values.capacity import MAINTENANCE, Fact, InstanceState
 from registry.values.catalog import PASSING
 from registry.values.goflags import Flag
-from registry.values.overrides import is_drain_id
+from registry.values.steering import is_drain_id
 from registry.values.traffic import NOT_PREFERRED
 
 
@@ -71,7 +71,7 @@ def why(call: Invocation) -> int:
     token. It also names the causes of failures, and a related change that came shortly before.
 
     The exit status is 2 if DNS returns no instance, 3 if it leaves out some, and 1 for an error. A
-    drain, maintenance, the weight 0 and a preferred zone are no cause for 3. If the agent serves no
+    drain, maintenance and a preferred zone are no cause for 3. If the agent serves no
     DNS, the health query decides.
 
     $ registry why payments
@@ -101,7 +101,9 @@ def why(call: Invocation) -> int:
         external = external_checks.read_checks(reader, service)
         rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
         overdue = leases.doubts_of(reader, service, entries)
-        steered = overrides.concerning(overrides.read_overrides(reader, service), entries)
+        drains = out_of_service.concerning(out_of_service.read_drains(reader, service), entries)
+        weights = reader.part("weights", out_of_service.WEIGHTS_PATH, {"service": service})
+        weights = out_of_service.concerning(weights or (), entries)
         nodes = {each.instance.node.lower() for each in rows}
         absent = [each for each in absences.read_absences(reader) if each.node.lower() in nodes]
         is_troubled = any(check.is_notable for each in rows for check in each.instance.checks)
@@ -122,7 +124,8 @@ def why(call: Invocation) -> int:
                 "Query": query,
                 "Instances": rows,
                 "Causes": causes,
-                "Overrides": steered,
+                "Drains": drains,
+                "Weights": weights,
                 "AbsentNodes": absent,
                 "NotSynced": not_synced,
                 "OverdueLeases": overdue,
@@ -132,7 +135,8 @@ def why(call: Invocation) -> int:
     else:
         _print(rows, dns, query)
         print_causes(causes)
-        screen.say_section(overrides.TITLE, list(map(overrides.row, steered)))
+        screen.say_section("Drains", list(map(out_of_service.row, drains)))
+        screen.say_section("Weights", list(map(out_of_service.row, weights)))
         _print_section(absences.TITLE, [each.cells() for each in absent])
         _print_section(blocked.TITLE, [each.cells() for each in not_synced])
         _print_section(leases.TITLE, [each.cells() for each in overdue])
@@ -177,15 +181,13 @@ def _rows(entries: Sequence[Any], histories: Histories, tag: str, dns: Any) -> l
 
 def _query_verdict(entry: Any, instance: InstanceState, tag: str) -> Verdict:
     reasons, fails_open = [], entry.get("FailOpen")
-    statuses = {each.check_id: each.status for each in instance.checks if each.check_id}
+    statuses = {each.check_id: each.status for each in instance.checks}
     if MAINTENANCE in statuses.values():
         reasons.append(
             f"it is {'drained' if any(map(is_drain_id, statuses)) else 'in maintenance'}"
         )
     elif set(statuses.values()) - {PASSING} and not fails_open:
         reasons.append("a check is not passing")
-    if capacity.is_weightless(entry):
-        reasons.append("it has the weight 0")
     if tag and tag.lower() not in map(str.lower, entry["Service"]["Tags"] or ()):
         reasons.append(f'it lacks the tag "{tag}"')
     if reasons:

@@ -17,7 +17,7 @@ from registry.features.dns.rules import Rules
 from registry.state.catalog.lookup import has_tags
 from registry.values import traffic
 from registry.values.catalog import CRITICAL, InstanceHealth, is_maintenance_id
-from registry.values.overrides import is_drain
+from registry.values.steering import is_drain
 
 _HOST_LABEL = re.compile(r"[A-Za-z0-9.-]+")
 
@@ -82,8 +82,6 @@ class Judge:
         lookup, found = self.lookup, []
         if not traffic.is_healthy(instance, only_passing=self.rules.only_passing):
             found.append(_health_reason(instance))
-        if traffic.is_weightless(instance.service):
-            found.append("its weight is 0")
         if lookup.tag and not has_tags(instance.service.tags, (lookup.tag,)):
             found.append(f'it lacks the tag "{lookup.tag}"')
         if lookup.port and not records.port_named(instance, lookup.port):

@@ -374,7 +374,7 @@ class _Search:
         asked = selected(lookup, found)
         wanted = traffic.preferred(asked, self.rules.locality, only_passing=strict)
         if not wanted:
-            healthy = [each for each in found if traffic.is_usable(each, only_passing=strict)]
+            healthy = [each for each in found if traffic.is_healthy(each, only_passing=strict)]
             dotted = yield from _dotted(lookup, is_optional=True)
             below = has_services_below(dotted, ".".join(lookup.labels))
             return self._no_such_name(has_names_below=below or _has_names_below(lookup, healthy))

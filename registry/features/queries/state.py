@@ -457,8 +457,6 @@ def _fits(wanted: ServiceQuery, service: Service) -> bool:
 
 
 def _is_usable(each: InstanceHealth, wanted: ServiceQuery) -> bool:
-    if traffic.is_weightless(each.service):
-        return False
     # A query with a failover has asked for healthy instances elsewhere.
     if each.fails_open and not (wanted.failover.nearest_n or wanted.failover.named_datacenters()):
         return True

@@ -39,7 +39,7 @@ from registry.values.times import time_text
 routes = Routes(is_namespaced=True)
 
 KINDS: Final = (
-    *("check", "service", "node", "maintenance", "override", "key", "lock", "release"),
+    *("check", "service", "node", "maintenance", "drain", "weight", "key", "lock", "release"),
     *("member", "leader", "acl", "restore", "versions", "note"),
 )
 LIMIT: Final = 100

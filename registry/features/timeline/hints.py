@@ -1,4 +1,4 @@
-"""The entries that concern a failure: its keys, its registration, maintenance and overrides."""
+"""The entries that concern a failure: its keys, registration, maintenance, drains and weights."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from itertools import product, takewhile
 from typing import Final, NamedTuple
 
 from registry.acl.permissions import Permissions
-from registry.features.timeline.queries import FIRST, LAST, may_list, shown_entry
+from registry.features.timeline.queries import FIRST, LAST, STEERING_KINDS, may_list, shown_entry
 from registry.features.timeline.restarts import backdate
 from registry.features.timeline.storage import Entry, runs
 from registry.state.catalog.records import fold, get_node, get_service
@@ -21,7 +21,7 @@ from registry.values.causes import WINDOW_MS, Failure, Hint
 from registry.values.times import time_of
 from registry.values.traffic import locality_of
 
-_KINDS: Final = ("key", "service", "maintenance", "override")
+_KINDS: Final = ("key", "service", "maintenance", *STEERING_KINDS)
 
 #: The service of a key, as in `web/…`, `config/web/…`, `config/web,prod/…` and `config/web.yml`.
 _OWNER: Final = re.compile(
@@ -114,8 +114,8 @@ def _verdicts(entries: list[Entry]) -> Iterator[_Verdict]:
 
 
 def _zone_of(entry: Entry) -> str:
-    """Such as "zone a", for an override that is limited to it."""
-    is_limited = entry.kind == "override" and entry.name.startswith("zone ")
+    """Such as "zone a", for a drain or a weight that is limited to it."""
+    is_limited = entry.kind in STEERING_KINDS and entry.name.startswith("zone ")
     return entry.name.partition(", ")[0] if is_limited else ""
 
 

@@ -42,7 +42,9 @@ LIMIT_MAX: Final = 1000
 
 KEY_KINDS: Final = ("key", "lock", "release")
 #: Entries of these kinds about a node concern each service on it.
-_HEALTH_KINDS: Final = ("check", "member", "maintenance", "override")
+#: The kinds whose entries have a target, which may be a zone.
+STEERING_KINDS: Final = ("drain", "weight")
+_HEALTH_KINDS: Final = ("check", "member", "maintenance", *STEERING_KINDS)
 
 
 class TimelinePage(msgspec.Struct, frozen=True):
@@ -162,7 +164,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
 
 
 def _is_of_zone(entry: Entry) -> bool:
-    return entry.kind == "override" and not (entry.node or entry.service)
+    return entry.kind in STEERING_KINDS and not (entry.node or entry.service)
 
 
 def _hosted_since(permissions: Permissions, reader: Reader, name: str, node: str) -> int:

@@ -19,8 +19,8 @@ from registry.state.sessions import find_session
 from registry.storage.store import Reader
 from registry.values.bounds import Bound
 from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service, is_maintenance_id
-from registry.values.overrides import adjustment_of, is_drain
 from registry.values.session import Session
+from registry.values.steering import adjustment_of, is_drain
 
 #: Longer outputs and keys are cut, in characters and bytes. Other texts are cut at half of this.
 OUTPUT_MAX: Final = 512
@@ -165,7 +165,7 @@ def _catalog_entries(tx: Transaction) -> Iterator[Entry]:
     for old, new in tx.catalog_changes:
         record = new or old
         if _is_adjustment(old, new):
-            continue  # one entry of the override stands for all of its instances
+            continue  # one entry of the drain or weight stands for all of its instances
         if type(record) is Service:
             if old and new and fold(old.name) != fold(new.name):  # it moves to another service
                 yield _service_entry(old, "deregistered")

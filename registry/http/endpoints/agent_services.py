@@ -67,7 +67,7 @@ from registry.http.targets import blocking_ms, origin_of
 from registry.state.base import WriteOrigin
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold, is_maintenance_id
 from registry.values.limits import printable
-from registry.values.overrides import adjusted, drain_check
+from registry.values.steering import adjusted, drain_check
 from registry.values.watch_types import NO_DEFINITION
 
 #: The logger of `registry.agent`, which also logs warnings about definitions from files.

@@ -44,7 +44,7 @@ routes = Routes(is_namespaced=True)
 
 PASSING = Parsed(
     "passing",
-    "Return only instances whose checks all pass, and those with `FailOpen`; none with weight 0.",
+    "Return only instances whose checks all pass, and those with `FailOpen`.",
     FLAG,
     parse=lambda text: parse_bool(text or "true"),
     parses_empty=True,
@@ -53,7 +53,7 @@ PASSING = Parsed(
 PREFER = Parameter(
     "prefer",
     "Return only the instances that DNS would give a client in `ZONE`, in `REGION/ZONE`, or at "
-    "this agent (`_agent`, or no value): none that is critical or has the weight 0, and only the "
+    "this agent (`_agent`, or no value): none that is critical, and only the "
     "nearest if the service has `registry-prefer-zone`.",
 )
 _INSTANCES = (SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, PASSING, PREFER, FILTER)

@@ -29,7 +29,7 @@ _SERVICE_FIELDS = {
         Service,
         "node",
         "name",
-        "overridden",
+        "adjusted",
         ports=unless_empty(tuple[ServicePort, ...]),
         locality=_LOCALITY_KIND,
         proxy=PROXY_KIND,

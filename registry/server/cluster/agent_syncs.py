@@ -63,7 +63,7 @@ from registry.state.recent import LEADERSHIP
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL, SERF_CHECK_ID, SERVERS_SERVICE_ID, Check, Service
 from registry.values.members import Member, MemberStatus
-from registry.values.overrides import is_drain
+from registry.values.steering import is_drain
 
 #: How long a report waits until the leader has registered a missing node.
 NODE_WAIT_S = 1.0
@@ -253,7 +253,7 @@ def _must_report(member: Member) -> bool:
 
 
 def _own_records(services: list[Service], checks: dict[str, str]) -> OwnRecords:
-    adjustments = {each.id: each.overridden.by for each in services if each.overridden}
+    adjustments = {each.id: each.adjusted.by for each in services if each.adjusted}
     return OwnRecords({each.id: each.name for each in services}, checks, adjustments)
 
 

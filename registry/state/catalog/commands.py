@@ -16,8 +16,8 @@ Most reads send the index of their subject instead (`registry.state.subjects`).
 
 Writing a record that is already there changes no index and touches no topic.
 
-Only `adjust_service` changes the effect of overrides. A registration keeps it, and a write or a
-removal of the check of a drain does nothing: agents of Consul try that in each full sync.
+Only `adjust_service` changes the adjustment of an instance. A registration keeps it, and a write or
+a removal of the check of a drain does nothing: agents of Consul try that in each full sync.
 """
 
 from __future__ import annotations
@@ -99,15 +99,14 @@ from registry.values.catalog import (
     usual_port,
     weights_error,
 )
-from registry.values.overrides import (
+from registry.values.proxy_rules import mesh_error
+from registry.values.steering import (
     DRAIN_PREFIX,
     adjusted,
     adjustment_of,
     drain_check,
     is_drain_id,
-    without_echo,
 )
-from registry.values.proxy_rules import mesh_error
 from registry.values.uuids import strict_uuid_error
 
 
@@ -398,8 +397,6 @@ def set_service(tx: Transaction, service: Service, *, has_node: bool = False) ->
     """Create or replace an instance on a registered node. `has_node` saves the node's lookup."""
     node = service.node
     existing = get_service(tx, node, service.id)
-    if existing is not None:
-        service = without_echo(service, existing)
     if service.meta and (error := _service_meta_error(service.meta)):
         return Refused(f"Invalid Service Meta for node {node} and serviceID {service.id}: {error}")
     if not has_node and get_node(tx, node) is None:
@@ -408,7 +405,7 @@ def set_service(tx: Transaction, service: Service, *, has_node: bool = False) ->
         return Refused("failed inserting service: object missing primary index")
     # The agent rejects weights that are out of range; the catalog replaces them with the default.
     weights = None if weights_error(service.weights) else service.weights
-    service = msgspec.structs.replace(service, weights=weights or Weights(), overridden=None)
+    service = msgspec.structs.replace(service, weights=weights or Weights(), adjusted=None)
     service = adjusted(service, adjustment_of(existing))
     if not _is_same(service, existing):
         store_service(tx, tx.with_indexes(service, existing), existing)
@@ -440,7 +437,7 @@ def store_service(tx: Transaction, service: Service, existing: Service | None) -
     if existing and (existing.name, existing.tags) != (service.name, service.tags):
         for check in list(checks_of_instance(tx, service)):
             set_check(tx, check, has_node=True)  # copies the name and tags
-    if service.overridden or adjustment_of(existing):
+    if service.adjusted or adjustment_of(existing):
         _store_drain(tx, service)
     # The agent may remember the adjustment of an earlier instance with this id.
     may_return = existing is None and max_index(tx, adjusted_index(service.node))

@@ -4,9 +4,9 @@ If most instances fail together, the cause is usually something that they all ch
 answer makes the outage complete. An instance asks for this rule with `FAIL_OPEN_KEY` in its
 metadata. The rule depends only on the state, so all servers and front ends agree on it.
 
-Only instances that have worked count: not one that never passed, is in maintenance, has the weight
-0, or whose node or lease has failed. But the catalog forgets what has passed when it loses a
-record. So if no instance is known to have worked, those count whose checks have run.
+Only instances that have worked count: not one that never passed, is in maintenance, or whose node
+or lease has failed. But the catalog forgets what has passed when it loses a record. So if no
+instance is known to have worked, those count whose checks have run.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ from registry.values.catalog import (
     is_maintenance_id,
 )
 from registry.values.leases import LEASE_TYPE
-from registry.values.traffic import is_weightless
 
 #: Checks run at different times. So a failure up to this long before the one that broke the share
 #: has the same cause. An earlier one means what it says.
@@ -93,7 +92,7 @@ def _is_final(check: Check) -> bool:
 def is_counted(row: InstanceHealth) -> bool:
     """Whether an instance is part of its service's share, and so may fail open."""
     failing = (each for each in row.checks if each.status == CRITICAL)
-    return not (is_weightless(row.service) or any(map(_is_final, failing)))
+    return not any(map(_is_final, failing))
 
 
 def _may_have_worked(row: InstanceHealth) -> bool:

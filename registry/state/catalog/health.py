@@ -67,7 +67,6 @@ from registry.state.subjects import topic_index
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING, Check, InstanceHealth, Node, Service
-from registry.values.traffic import is_weightless
 
 #: The tables (and indexes) of queries over the whole catalog.
 _TABLES = ("nodes", "services", "checks")
@@ -81,8 +80,6 @@ ANY_STATE = "any"
 
 def is_passing(instance: InstanceHealth) -> bool:
     """Whether `?passing` returns the instance."""
-    if is_weightless(instance.service):
-        return False
     for check in instance.checks:
         if check.status != PASSING:
             return instance.fails_open

@@ -51,7 +51,7 @@ def test_a_token_that_only_reads_can_take_no_action(
         ("kv/missing", "key:write for “missing”", "Create it"),
         (f"kv/{CART}?edit=1", "key:write", "Review and save"),
         ("nodes/fra-app-01", "node:write for “fra-app-01”", "Drain"),
-        ("services/cart", "service:write for “cart”", "Drain", "Override"),
+        ("services/cart", "service:write for “cart”", "Drain", "Weight"),
         (f"sessions?session={session}", "session:write", "End session"),
         ("events", "event:write", "Fire an event"),
         ("access/policies", "acl:write", "New policy"),

@@ -225,12 +225,12 @@ async def lost_database(site: Site) -> None:
 
 
 async def redeployed(site: Site) -> None:
-    """The programs with an override deregister and register again, perhaps in an outage."""
+    """The programs with a drain deregister and register again, perhaps in an outage."""
     away = site.rng.choice(([], site.servers))
     for server in away:
         server.crash(loses_power=False)
     await site.linger()
-    for program in site.operator.overrides:
+    for program in site.operator.drained:
         if isinstance(program, Local):
             await site.http(program.agent, "PUT", f"/v1/agent/service/deregister/{program.id}")
             await asyncio.sleep(1)
@@ -263,7 +263,7 @@ async def lost_holders(site: Site) -> None:
         site.set_killed(program, True)
 
 
-#: These set the state back, or read the overrides. The operator does not work during them.
+#: These set the state back, or read the drains. The operator does not work during them.
 EXCLUSIVE = emptied_servers, emptied_in_restart, missed_emptying, older_snapshot, redeployed
 
 #: Each fault with its relative frequency. One with 0 must be named in `--faults`.

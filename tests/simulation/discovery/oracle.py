@@ -66,7 +66,7 @@ class State(Enum):
     DEAD = "does not work"
     LOST = "is lost with its agent"
     UNSEEN = "has an agent that is down or cut off"
-    STEERED = "is drained or has no weight"
+    STEERED = "is drained"
     CHANGING = "is being changed by the operator"
 
 

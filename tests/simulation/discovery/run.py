@@ -107,13 +107,13 @@ class DiscoveryRun:
         site.scheduler.has_ended = True
 
     async def _with_operator(self, fault: SiteFault) -> None:
-        """Run a fault. In half of them the operator sets or ends an override."""
+        """Run a fault. In half of them the operator sets or ends a drain."""
         site, rng = self.site, self._rng
 
         async def steer() -> None:
             if rng.random() < 0.5:
                 await asyncio.sleep(rng.uniform(0, 2))
-                await site.operator.change_an_override()
+                await site.operator.change_a_drain()
 
         if fault is wall_clock_jump:
             site.operator.distrust_expiries()

@@ -15,7 +15,7 @@ from typing import Any
 from registry.client import Client
 from support.inputs import shop
 
-KINDS = ("node", "zone", "release", "deployment", "key", "override", "service")
+KINDS = ("node", "zone", "release", "deployment", "key", "drain", "service")
 
 ZONES = ("north", "south", "west")
 NODES = {f"host-{number:02}": ZONES[number % 3] for number in range(30)}
@@ -75,8 +75,8 @@ def stage(seed: int, client: Client, go_back: Callable[[int], None]) -> Incident
         partial(fleet.release, rng.choice(similar)),
         partial(fleet.release, victim, "staging"),
         partial(fleet.deploy, other, own),
-        partial(fleet.override, rng.choice(similar), Weight=5),
-        partial(fleet.override, victim, ServiceID="another", Weight=5),
+        partial(fleet.steer, "weights", rng.choice(similar), Weight=5),
+        partial(fleet.steer, "weights", victim, ServiceID="another", Weight=5),
         partial(fleet.write, "config/application/pool"),  # no service here uses Spring
         *[partial(fleet.write, f"service/{victim}/heartbeat")] * 6,
     ]
@@ -97,17 +97,17 @@ def stage(seed: int, client: Client, go_back: Callable[[int], None]) -> Incident
         "release": partial(fleet.release, victim),
         "deployment": partial(fleet.deploy, victim, failing),
         "key": partial(fleet.write, f"config/{victim}/pool"),
-        "override": partial(fleet.override, victim, Drained=True),
+        "drain": partial(fleet.steer, "drains?force", victim),
     }
     if kind in guilty:
-        delay_s = 0 if kind == "override" else rng.randint(20, 80)
+        delay_s = 0 if kind == "drain" else rng.randint(20, 80)
         steps.append((failure_s + delay_s, lambda: subjects.update({kind: guilty[kind]()})))
     if kind in ("node", "zone"):
         dead = [node for node, zone in NODES.items() if subjects[kind] in (node, zone)]
         # The check of an instance may notice it before that of its node.
         steps.append((failure_s, partial(fleet.fail, victim, own[:1])))
         steps += [(failure_s - rng.randint(1, 9), partial(fleet.kill, each)) for each in dead]
-    elif kind != "override":
+    elif kind != "drain":
         for node in failing:
             steps.append((failure_s - rng.randint(0, 9), partial(fleet.fail, victim, [node])))
         # What happens during the outage does not change its cause.
@@ -122,7 +122,7 @@ def stage(seed: int, client: Client, go_back: Callable[[int], None]) -> Incident
         go_back(ago_s)
         step()
     go_back(0)
-    is_outage = kind == "override" or (kind not in ("node", "zone") and failing == own)
+    is_outage = kind == "drain" or (kind not in ("node", "zone") and failing == own)
     return Incident(kind, subjects.get(kind, victim), victim, bystander, is_outage)
 
 
@@ -178,8 +178,8 @@ class _Fleet:
         self._set("Service", (self._instance(service, node) for node in nodes))
         return service
 
-    def override(self, service: str, **fields: Any) -> str:
-        self._client.put("/v1/overrides", {"force": True}, json_body={"Service": service, **fields})
+    def steer(self, path: str, service: str, **fields: Any) -> str:
+        self._client.put(f"/v1/{path}", json_body={"Service": service, **fields})
         return service
 
     def fail(self, service: str, nodes: Iterable[str], output: str = "connection refused") -> None:

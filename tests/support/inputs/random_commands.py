@@ -31,7 +31,6 @@ from registry.features.kv.versions.restoring import RestoreKeys
 from registry.features.kv.versions.storage import Limits
 from registry.features.leases.state import DeregisterLease, ExpireLeases, RegisterLease, RenewLease
 from registry.features.mesh.entries import DeleteConfigEntry, SetConfigEntry
-from registry.features.overrides.state import ExpireOverride, SetOverride
 from registry.features.queries.definitions import (
     PREFIX_TEMPLATE,
     PreparedQuery,
@@ -39,6 +38,7 @@ from registry.features.queries.definitions import (
     Template,
 )
 from registry.features.queries.state import CreateQuery, DeleteQuery, UpdateQuery
+from registry.features.steering.state import EndDrain, ExpireDrain, SetDrain, SetWeight
 from registry.features.timeline.recording import AddNote, RecordEvent
 from registry.state.acl.rechecked import Rechecked
 from registry.state.authority import AgentAuthority, CreateAuthority
@@ -71,7 +71,7 @@ from registry.state.txn import (
     Txn,
     TxnOperation,
 )
-from registry.values import overrides as steering
+from registry.values import steering
 from registry.values.catalog import Check, CheckSpec, Node, Service
 from registry.values.coordinates import Coordinate
 from registry.values.leases import Lease
@@ -212,13 +212,15 @@ class RandomCommands:
     def deregister_member(self) -> Command:
         return DeregisterMember(node=self._one(*NODES))
 
-    def set_override(self) -> Command:
-        if self._one(False, False, True):
-            return ExpireOverride()
-        names = self._one(("web",), ("web", "s1"), ("", "", "n1"))
-        wanted = self._one({}, {"drained": True}, {"weight": 0, "remove_tags": ("v1",)})
-        override = steering.Override(target=steering.Target(*names), **wanted)
-        return SetOverride(override=override, force=self._one(False, True), ttl_ms=self._one(0, 1))
+    def steer(self) -> Command:
+        target = steering.Target(*self._one(("web",), ("web", "s1"), ("", "", "n1")))
+        command: Command = self._one(
+            SetDrain(target=target, force=self._one(False, True), ttl_ms=self._one(0, 1)),
+            EndDrain(target=target),
+            ExpireDrain(),
+            SetWeight(target=target, weight=self._one(None, 5)),
+        )
+        return command
 
     def set_key(self) -> Command:
         return KvSet(key=self._one(*KEYS), value=self._one(b"", b"1", b"2"))
@@ -435,7 +437,7 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.register: 30,
     RandomCommands.deregister: 14,
     RandomCommands.deregister_member: 2,
-    RandomCommands.set_override: 5,
+    RandomCommands.steer: 5,
     RandomCommands.set_key: 6,
     RandomCommands.cas_key: 2,
     RandomCommands.delete_key: 3,

@@ -109,7 +109,8 @@ _TOKEN = {"AccessorID": "<accessor>", "SecretID": "<token>", "Description": "<de
 #: Request, body, and the name that takes the `ID` of the answer.
 _PLANTING: tuple[tuple[str, Any, str], ...] = (
     ("PUT /v1/catalog/register", _REGISTRATION, ""),
-    ("PUT /v1/overrides", {"Service": "<service>", "Node": "<node>", "Weight": 2}, ""),
+    ("PUT /v1/weights", {"Service": "<service>", "Node": "<node>", "Weight": 2}, ""),
+    ("PUT /v1/drains", {"Service": "<service>", "Node": "<node>", "ServiceID": "absent"}, ""),
     ("PUT /v1/catalog/register", {**ON_NODE, "Service": {"Service": "<proxy>", **_PROXY}}, ""),
     ("PUT /v1/catalog/register", {**ON_NODE, "Service": _GATEWAY}, ""),
     (

@@ -255,7 +255,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "watch": ("filter key name passingonly prefix service shell state stream tag topic type",
               SERVER_FLAGS),
     "why": ("format tag", SERVER_FLAGS),
-    "drain": ("id node zone reason ttl force", SERVER_FLAGS),
+    "drain": ("id node zone reason ttl force format", SERVER_FLAGS),
     "to-consul client": ("accept check consul-version format start-command undo", CLIENT_FLAGS),
     "to-consul abort": ("force", CLIENT_FLAGS),
     "to-consul check": (f"format {TO_CONSUL_FLAGS}", CLIENT_FLAGS),
@@ -265,11 +265,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     ),
     "to-consul status": ("format", CLIENT_FLAGS),
     "undrain": ("id node zone reason", SERVER_FLAGS),
-    "override list": ("format", SERVER_FLAGS),
-    "override remove": ("id node zone reason force", SERVER_FLAGS),
-    "override set": (
-        "id node zone reason ttl force weight add-tag remove-tag meta replace", SERVER_FLAGS
-    ),
+    "weight": ("id node zone reason set reset format", SERVER_FLAGS),
 }  # fmt: skip
 
 

@@ -111,7 +111,7 @@ def running_site(**more: Any) -> Iterator[Site]:
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
-    with running_site() as running:
+    with running_site(services=[{"name": "tokenless"}]) as running:
         wait_until(lambda: running.root.get("/v1/internal/ui/blocked-records").json(), "a report")
         yield running
 
@@ -141,12 +141,10 @@ def test_status_ranks_causes_by_harm_and_keeps_maintenance_apart(run: RunCommand
         ["service api", "2 of 3 healthy"],
         ["service web", "3 of 6 healthy"],
         ["service cache", "1 of 1 healthy"],
-        ["Not synced to the catalog:"],  # it has no agent token
-        ["test-node", "node test-node"],
-        ["Nodes in maintenance:"],
-        ["planned", "maintenance"],
-        ["Services in maintenance:"],
-        ["mail", "1 of 2 healthy, 1 in maintenance"],
+        ["Not synced to the catalog:"],
+        ["test-node", "service tokenless"],
+        ["Out of service:"],
+        ["node planned", 'in maintenance, reason "new kernel"'],
     ]
     assert "node maintenance: new kernel" in done.out
     assert "refused; 1 in maintenance" in done.out
@@ -260,11 +258,12 @@ def test_status_names_the_leader_that_was_elected_while_it_waited(
 
 #: The paths that `status` can do without, and how it names them.
 PARTS = {
+    "drains": "drains",
+    "health/state/critical": "maintenance",
     "internal/ui/absent-nodes": "absent nodes",
     "internal/ui/blocked-records": "records that are not synced",
     "operator/autopilot/state": "autopilot",
     "operator/findings": "self-checks",
-    "overrides": "overrides",
     "status/peers": "servers",
     "timeline/checks": "times and flapping",
 }

@@ -1,4 +1,4 @@
-"""`drain`, `undrain` and `override`, and how `status` and `why` show their effect."""
+"""`drain`, `undrain` and `weight`, and how `status` and `why` show their effect."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from registry.cli.main import main
-from registry.cli.on_call.overrides import PATH, TARGET_FIELDS
+from registry.cli.on_call.out_of_service import DRAINS_PATH, WEIGHTS_PATH
 from registry.client import Client
 from registry.testing.agent_thread import agent_thread
-from registry.testing.command_line import RunCommand, Stub
+from registry.testing.command_line import RunCommand
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES, wait_until
 
@@ -31,7 +31,7 @@ def client() -> Iterator[Client]:
                 "Node": f"node-{zone}",
                 "Address": f"10.0.0.{ord(zone)}",
                 "Locality": {"Region": "r", "Zone": zone},
-                "Service": {"Service": service, "ID": f"{service}-{zone}", "Tags": ["old"]},
+                "Service": {"Service": service, "ID": f"{service}-{zone}"},
             }
             agent.client.put("/v1/catalog/register", json_body=body)
         health = partial(agent.client.get, "/v1/operator/autopilot/health", accept=(200, 429))
@@ -41,10 +41,12 @@ def client() -> Iterator[Client]:
 
 @pytest.fixture
 def run(cli: RunCommand, client: Client, monkeypatch: pytest.MonkeyPatch) -> RunCommand:
-    """Runs a command line. Each test starts without overrides."""
+    """Runs a command line. Each test starts without drains and weights."""
     monkeypatch.setenv("REGISTRY_HTTP_ADDR", client.settings.address)
-    for each in client.get(PATH).json():
-        client.put(PATH, {"force": True}, json_body={name: each[name] for name in TARGET_FIELDS})
+    names = {"service": "Service", "service-id": "ServiceID", "node": "Node", "zone": "Zone"}
+    for path in DRAINS_PATH, WEIGHTS_PATH:
+        for each in client.get(path).json():
+            client.delete(path, {key: each[name] or None for key, name in names.items()})
     return lambda line: cli(*line.split())
 
 
@@ -70,33 +72,25 @@ def test_a_drain_is_shown_and_is_no_failure(run: RunCommand, client: Client, tar
         "(1 instance): drained for 1h\n"
     )
     assert list(passing(client)) == ["web-b"]
-    for line in ("status", "why web", "override list web"):
+    for line in ("status", "why web", "drain"):
         done = run(line)
         assert (done.status, "drained, until " in done.out, '"dump"' in done.out) == (0, True, True)
     assert run("why web").out.count("no: it is drained") == 2
-    assert run("override list db").out == ""
-    assert run(f"undrain {target}").status == 0
-    assert (len(passing(client)), client.get(PATH).json()) == (2, [])
+    assert "Drains:" not in run("why db").out
+    done = run(f"undrain {target}")
+    assert (done.status, done.out.endswith("(1 instance): undrained\n"), done.err) == (0, True, "")
+    assert (len(passing(client)), client.get(DRAINS_PATH).json()) == (2, [])
 
 
-@pytest.mark.parametrize("line", ["drain web", "override set web -weight=0"])
-def test_the_last_instance_needs_force_and_is_an_outage(
-    run: RunCommand, client: Client, line: str
-) -> None:
-    assert run(f"{line} -zone=a").status == 0
+def test_the_last_instance_needs_force_and_is_an_outage(run: RunCommand, client: Client) -> None:
+    assert run("drain web -zone=a").status == 0
     assert (failing(run, client), run("why web").status) == ([], 0)
-    done = run(line)
+    done = run("drain web")
     assert (done.status, "no healthy instance of: web. Nothing was" in done.err) == (1, True)
-    assert run(f"{line} -force").status == 0
+    assert run("drain web -force").status == 0
     assert (failing(run, client), run("status").status) == (["web"], 2)
     done = run("why web")
     assert (done.status, f"?passing returns {len(passing(client))} of" in done.out) == (2, True)
-
-
-def test_a_weight_warns_of_older_agents(run: RunCommand, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert run("override set web -zone=a -weight=0").err == ""
-    monkeypatch.setattr("registry.cli.on_call.steering._WEIGHTS_LEVEL", 1000)
-    assert "On 1 agent of" in run("override set web -zone=a -weight=0").err
 
 
 @pytest.mark.usefixtures("run")
@@ -109,40 +103,79 @@ def test_a_terminal_is_asked(
     assert (main(["drain", "web"]), len(passing(client))) == (status, left)
 
 
-def test_a_drain_does_not_inherit_a_reason(run: RunCommand, client: Client) -> None:
-    for line, reason in ("drain -reason=x", "x"), ("override set -weight=2", "x"), ("drain", ""):
-        run(f"{line} -zone=a")
-        assert client.get(PATH).json()[0]["Reason"] == reason
-
-
-def test_a_preferred_zone_is_no_failure(run: RunCommand) -> None:
-    run("override set web -meta=registry-prefer-zone=50%")
-    done = run("why web")
+def test_a_preferred_zone_is_no_failure(run: RunCommand, client: Client) -> None:
+    for zone in "ab":
+        service = {"Service": "near", "Meta": {"registry-prefer-zone": "50%"}}
+        body = {"Node": f"node-{zone}", "SkipNodeUpdate": True, "Service": service}
+        client.put("/v1/catalog/register", json_body=body)
+    done = run("why near")
+    for zone in "ab":
+        body = {"Node": f"node-{zone}", "ServiceID": "near"}
+        client.put("/v1/catalog/deregister", json_body=body)
     assert (done.status, "DNS returns 1 of 2" in done.out) == (0, True)
 
 
-def test_each_command_keeps_what_the_others_have_set(run: RunCommand, client: Client) -> None:
-    for line, effect in (
-        ("override set -weight=5 -add-tag=x -meta=a=1", "weight 5, +x, a=1"),
-        ("drain", "drained, weight 5, +x, a=1"),
-        ("override set -remove-tag=X -meta=b=2", "drained, weight 5, -X, a=1, b=2"),
-        ("override set -replace -add-tag=new", "drained, +new"),
-        ("undrain", "+new"),
-    ):
-        assert run(f"{line} -zone=a") == (0, f"zone a (1 instance): {effect}\n", "")
-    assert passing(client)["web-a"]["Tags"] == ["old", "new"]
-    assert run("override remove -zone=a").status == 0
-    assert passing(client)["web-a"]["Tags"] == ["old"]
+@pytest.fixture
+def own(client: Client) -> Iterator[str]:
+    """Registers the service `own` at the agent. Returns the name of the agent's node."""
+    client.put("/v1/agent/service/register", json_body={"Name": "own"})
+    yield client.get("/v1/agent/self").json()["Config"]["NodeName"]
+    client.put("/v1/agent/service/deregister/own")
+    client.put("/v1/agent/maintenance", {"enable": "false"})
 
 
-@pytest.mark.parametrize("order", [1, -1])
-def test_a_drain_does_not_take_the_expiry_of_a_weight_unasked(
-    run: RunCommand, client: Client, order: int
+@pytest.mark.usefixtures("own")
+def test_one_list_has_drains_and_maintenance(run: RunCommand) -> None:
+    assert run("drain") == (0, "", "")
+    run("drain -zone=b -reason=power")
+    run("maint -enable -service=own -reason=disk")
+    run("weight web -set=2")
+    listed = run("drain").out.splitlines()
+    assert [line.rpartition("  ")[2] for line in listed] == [
+        'drained, by 127.0.0.1 via test-node, reason "power"',
+        'in maintenance, reason "disk"',
+    ]
+    for line in "drain", "status":
+        found = json.loads(run(f"{line} -format=json").out)["OutOfService"]
+        assert [(it["Kind"], it["Zone"], it["ServiceID"]) for it in found] == [
+            ("drain", "b", ""),
+            ("maintenance", "", "own"),
+        ]
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        "maint -enable",
+        "maint -enable -service=own",
+        "drain own -force",
+        "drain -zone=a -force",
+        "drain own -id=own -node={node} -force",
+    ],
+)
+def test_undrain_names_the_command_that_brings_an_instance_back(
+    run: RunCommand, client: Client, own: str, other: str
 ) -> None:
-    first, second = ["drain -zone=a", "override set -zone=a -weight=5 -ttl=1h"][::order]
-    assert (run(first).status, "all of it would last only" in run(second).err) == (0, True)
-    assert run(f"{second} -ttl=0").status == 0
-    assert [(it["Weight"], it["ExpiresAt"]) for it in client.get(PATH).json()] == [(5, "")]
+    assert run("drain own -id=own -force").status == 0
+    assert run(f"{other.format(node=own)} -reason=disk").status == 0
+    done = run("undrain own -id=own")
+    assert (done.status, done.out) == (3, "")
+    summary, obstacle = done.err.splitlines()
+    assert summary.endswith("has ended. Still out of service: 1 of 1 instance.")
+    assert '("disk")' in obstacle
+    assert not client.get("/v1/health/service/own?passing").json()
+
+    assert run(obstacle.partition(": registry ")[2]).status == 0
+    assert client.get("/v1/health/service/own?passing").json()
+    assert run("undrain own -id=own").status == 0
+
+
+def test_a_weight_is_set_shown_and_reset(run: RunCommand, client: Client) -> None:
+    assert run("weight -zone=a -set=5") == (0, "zone a (1 instance): weight 5\n", "")
+    assert passing(client)["web-a"]["Weights"]["Passing"] == 5
+    assert ["weight 5" in run(it).out for it in ("weight", "why web", "why db")] == [1, 1, 0]
+    assert run("weight -zone=a -reset") == (0, "zone a (1 instance): weight reset\n", "")
+    assert (passing(client)["web-a"]["Weights"]["Passing"], run("weight").out) == (1, "")
 
 
 def test_a_short_drain_does_not_end_a_long_one_unasked(run: RunCommand) -> None:
@@ -153,19 +186,14 @@ def test_a_short_drain_does_not_end_a_long_one_unasked(run: RunCommand) -> None:
         assert [run(f"drain -zone=a -ttl=1h {it}").status for it in ("-force", "")] == [0, 0]
 
 
-def test_a_weight_that_wins_is_named_and_is_not_removed_unasked(run: RunCommand) -> None:
-    run("override set web -id=web-a -weight=5")
-    done = run("override set web -weight=0")
-    assert (done.status, "set the weight of 1" in done.err) == (3, True)
-    assert "no healthy instance of: web" in run("override remove web -id=web-a").err
-    assert run("override remove web -id=web-a -force").status == 0
-
-
 def test_a_command_without_effect_is_no_success(run: RunCommand) -> None:
     run("drain -zone=a")
+    run("weight web -id=web-a -set=5")
     for line, text in (
-        ("undrain web -id=web-a", "still drain 1"),
-        ("undrain wbe", "no override and no instance"),
+        ("undrain web -id=web-a", "has no drain. Still out of service"),
+        ("weight web -set=2", "set the weight of 1"),
+        ("weight wbe -set=2", "No instance matches"),
+        ("undrain wbe", "no drain and no instance"),
         ("drain wbe", "No instance matches"),
     ):
         done = run(line)
@@ -175,34 +203,23 @@ def test_a_command_without_effect_is_no_success(run: RunCommand) -> None:
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        ("drain", "Give SERVICE"),
+        ("drain -ttl=1h", "Give SERVICE"),
+        ("undrain", "Give SERVICE"),
+        ("drain web -format=json", "for the list"),
         ("drain web -id= -force", "-id is empty"),
         ("drain -id=web-a -node=node-a", "-id needs SERVICE"),
         ("drain -node=a -node=b", "node"),
         ("drain -zone=a -ttl=-1s", "negative"),
-        ("override set web", "Nothing to set"),
-        ("override set web -weight=70000", "Invalid override"),
+        ("weight web", "either -set or -reset"),
+        ("weight web -set=2 -reset", "either -set or -reset"),
+        ("weight web -set=0", "a drain stops traffic"),
+        ("weight web -set=70000", "Invalid weight"),
     ],
 )
 def test_bad_input_gets_one_line(run: RunCommand, client: Client, line: str, text: str) -> None:
     done = run(line)
     assert (done.status, done.err.count("\n"), text in done.err) == (1, 1, True)
-    assert not client.get(PATH).json()
-
-
-def test_a_write_that_came_first_is_kept(cli: RunCommand, stub: Stub) -> None:
-    def answer(values: list[Any], request: object) -> tuple[int, bytes]:
-        return 200, json.dumps(values.pop(0)).encode()
-
-    assert "the feature is turned off" in cli("drain", "web").err
-    other = dict.fromkeys(TARGET_FIELDS, "") | {"Service": "web", "Weight": 5, "ModifyIndex": 7}
-    stub.answers[f"GET {PATH}"] = partial(answer, [[], [other]])
-    stub.answers[f"PUT {PATH}"] = partial(
-        answer, [{"Written": False}, {"Written": True, "Instances": 1}]
-    )
-    assert cli("drain", "web").status == 0
-    sent = [(it.path, json.loads(it.body).get("Weight")) for it in stub.requests if it.body]
-    assert sent == [(f"{PATH}?cas=0", None), (f"{PATH}?cas=7", 5)]
+    assert client.get(DRAINS_PATH).json() == client.get(WEIGHTS_PATH).json() == []
 
 
 def test_the_agent_shows_a_drain_as_maintenance(run: RunCommand, client: Client) -> None:
@@ -224,19 +241,12 @@ def test_a_restore_names_the_drains_that_it_changes(cli: RunCommand, tmp_path: P
         cli("undrain", address, "old")
         cli("drain", address, "new")
         ended, back = cli("snapshot", "restore", address, file).err.splitlines()
-    assert "has ended the override of service new: drained" in ended
-    assert "brought back the override of service old: drained" in back
+    assert "has ended the drain of service new: drained" in ended
+    assert "brought back the drain of service old: drained" in back
 
 
-def test_only_drain_takes_over_the_drain_of_a_program(run: RunCommand, client: Client) -> None:
-    own = {
-        "Service": "web",
-        "ServiceID": "web-a",
-        "Drained": True,
-        "DrainLabel": "job",
-        "Weight": 2,
-    }
-    for line, label in {"override set -weight=5": "job", "drain": "", "undrain": ""}.items():
-        client.put(PATH, json_body=own)
-        assert ("drained as job" in run(f"{line} web -id=web-a -reason=why").out) == bool(label)
-        assert [each["DrainLabel"] for each in client.get(PATH).json()] == [label]
+def test_drain_takes_over_the_drain_of_a_program(run: RunCommand, client: Client) -> None:
+    client.put(DRAINS_PATH, json_body={"Service": "web", "ServiceID": "web-a", "Label": "job"})
+    assert "drained as job" in run("drain").out
+    run("drain web -id=web-a")
+    assert [each["Label"] for each in client.get(DRAINS_PATH).json()] == [""]

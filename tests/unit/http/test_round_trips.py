@@ -152,7 +152,7 @@ async def assert_on_agent(http: httpx.AsyncClient) -> None:
     [
         (catalog.Node, NODE, ()),
         # A proxy cannot be `Connect.Native`.
-        (catalog.Service, OF_AGENT, ("node", "overridden", "connect")),
+        (catalog.Service, OF_AGENT, ("node", "adjusted", "connect")),
         (catalog.Check, CHECK, ("shows_credentials",)),
         (catalog.CheckSpec, DEFINITION, ()),
     ],

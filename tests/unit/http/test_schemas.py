@@ -98,7 +98,7 @@ def test_a_derived_object_has_the_fields_of_its_record_in_their_order() -> None:
         (
             catalog.Service,
             catalog_objects.NodeServiceObject,
-            {"name", "service", "node", "overridden"},
+            {"name", "service", "node", "adjusted"},
         ),
         (catalog.ServiceAddress, catalog_objects.AddressObject, set()),
         (catalog.ServicePort, catalog_objects.PortObject, set()),

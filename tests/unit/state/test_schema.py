@@ -21,11 +21,11 @@ def test_the_listeners_run_in_a_fixed_order() -> None:
     assert [each.__module__.removeprefix("registry.") for each in SCHEMA.listeners] == [
         "state.catalog.history",
         "features.kv.versions.recording",
-        "features.overrides.state",
+        "features.steering.state",
         "features.appconfig.store.reports",
         "features.appconfig.rollouts.evidence",
         "features.appconfig.serving.instances",
-        "features.console.state.availability",  # it must see what overrides did
+        "features.console.state.availability",  # it must see what drains did
         "features.console.state.times",
         "features.queries.state",
         "features.timeline.recording",

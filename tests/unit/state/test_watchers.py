@@ -43,7 +43,6 @@ from registry.features.mesh.entries import (
     GetConfigEntry,
     ListConfigEntries,
 )
-from registry.features.overrides.state import ReadOverrides
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.features.queries.state import (
     ExecuteQuery,
@@ -53,6 +52,7 @@ from registry.features.queries.state import (
     ListQueries,
     RunQuery,
 )
+from registry.features.steering.state import ReadDrains, ReadWeights
 from registry.features.timeline.queries import CheckRecords, ReadTimeline
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
@@ -135,7 +135,8 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     KvGet: asked(KvGet, key=KEYS),
     KvList: asked(KvList, prefix=(*PREFIXES, b"a/b/c/d")),
     KvKeys: asked(KvKeys, prefix=PREFIXES, separator=(b"", b"/")),
-    ReadOverrides: asked(ReadOverrides, service=("", "db")),
+    ReadDrains: asked(ReadDrains, service=("", "db")),
+    ReadWeights: asked(ReadWeights, service=("", "db")),
     KvCount: asked(KvCount),
     # Without keys: the readers of a busy one wake only once a second.
     ReadTimeline: asked(ReadTimeline, kinds=(("check", "lock"), ("service", "leader"))),

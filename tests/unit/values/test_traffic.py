@@ -13,13 +13,13 @@ PLACES = {
     "u": Locality("us", "a"),
     "n": None,
 }
-#: `!` fails open, `0` has the weight 0, and `_` has it only because of its warning.
+#: `!` fails open, and `_` has the weight 0 because of its warning.
 STATUSES = {"-": "critical", "!": "critical", "~": "warning", "_": "warning"}
 
 
 def instance(word: str, share: str) -> InstanceHealth:
     place, state = word[0], word[1:]
-    weights = Weights(int(state != "0"), int(state != "_"))
+    weights = Weights(1, int(state != "_"))
     meta = {"registry-prefer-zone": share} if share else None
     return InstanceHealth(
         Node(node="n", locality=PLACES[place]),
@@ -34,7 +34,7 @@ def instance(word: str, share: str) -> InstanceHealth:
     [
         pytest.param("a b u n", "50%", "eu/a", "a", id="own-zone"),
         pytest.param("a b u n", "50%", "EU/A", "a", id="any-case"),
-        pytest.param("a b- u0 n", "", "eu/a", "a n", id="not-asked"),
+        pytest.param("a b- u- n", "", "eu/a", "a n", id="not-asked"),
         pytest.param("a b", "yes", "eu/a", "a b", id="invalid-share"),
         pytest.param("a b n", "50%", "/", "a b n", id="client-nowhere"),
         pytest.param("a a- b", "50%", "eu/a", "a", id="at-the-share"),
@@ -47,8 +47,6 @@ def instance(word: str, share: str) -> InstanceHealth:
         pytest.param("a b- u", "50%", "/b", "a", id="region-of-the-zone"),
         pytest.param("a~ b", "50%", "eu/a", "a~", id="warning"),
         pytest.param("a_ b", "50%", "eu/a", "a_ b", id="warning-without-weight"),
-        pytest.param("a a0 a0 b", "50%", "eu/a", "a b", id="weight-0-is-no-capacity"),
-        pytest.param("a0", "50%", "eu/a", "", id="weight-0-is-no-last-resort"),
         pytest.param("a! b! u", "50%", "eu/a", "a! b! u", id="failing-open-is-not-healthy"),
     ],
 )

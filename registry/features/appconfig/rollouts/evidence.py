@@ -105,7 +105,7 @@ def _health_now(reader: Reader, instance: Instance) -> tuple[str, str]:
     checks = [*node_level_checks(reader, service.node), *checks_of_instance(reader, service)]
     failing = (each for each in checks if each.status != PASSING)
     texts = (f"{_title(it)} was {it.status}: {it.output}" for it in failing)
-    return health_of(service, checks), next(texts, "").rstrip(": \n")[:_PROBLEM_MAX]
+    return health_of(checks), next(texts, "").rstrip(": \n")[:_PROBLEM_MAX]
 
 
 def _title(check: Check) -> str:

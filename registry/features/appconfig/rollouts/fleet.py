@@ -26,13 +26,12 @@ from registry.values.catalog import (
     WARNING,
     Check,
     InstanceHealth,
-    Service,
     fold,
     is_maintenance_id,
 )
 from registry.values.leases import lease_node
 from registry.values.members import Member
-from registry.values.traffic import is_weightless, locality_of
+from registry.values.traffic import locality_of
 
 #: An instance that has been down for less time than this is expected back.
 _RECENT_MS: Final = 10 * 60 * 1000
@@ -50,10 +49,8 @@ class Candidate(NamedTuple):
     create_index: int = 0  # of its registration
 
 
-def health_of(service: Service, checks: Iterable[Check]) -> str:
+def health_of(checks: Iterable[Check]) -> str:
     """The health of an instance with these checks, its own and those of its node."""
-    if is_weightless(service):  # like a drained one, it gets no traffic that could show a fault
-        return MAINTENANCE
     found = {MAINTENANCE if is_maintenance_id(each.check_id) else each.status for each in checks}
     found.discard(PASSING)
     worst = next((each for each in (MAINTENANCE, CRITICAL) if each in found), WARNING)
@@ -62,9 +59,7 @@ def health_of(service: Service, checks: Iterable[Check]) -> str:
 
 def health_by_place(reader: Reader, service: str) -> dict[Place, str]:
     """The health of each instance of a service."""
-    return {
-        _place(each): health_of(each.service, each.checks) for each in _instances(reader, service)
-    }
+    return {_place(each): health_of(each.checks) for each in _instances(reader, service)}
 
 
 def _instances(reader: Reader, service: str) -> Sequence[InstanceHealth]:
@@ -139,7 +134,7 @@ def _candidate(
     failing = (past for each, past in histories if each.service_id and each.status != PASSING)
     failed_ms = min((past.since_ms if past.changes_ms else 0 for past in failing), default=0)
     changes = sum(len(past.changes_within(HOUR_MS, now_ms)) for _, past in histories)
-    health, labels = health_of(service, found.checks), frozenset(_labels(found, report))
+    health, labels = health_of(found.checks), frozenset(_labels(found, report))
     # One that has only ever failed is broken, but one without any result may be about to pass.
     down = ((past, each.output) for each, past in histories if each.status != PASSING)
     down_ms = min((it.since_ms if it.changes_ms or not said else 0 for it, said in down), default=0)

@@ -69,7 +69,7 @@ def _is_passing(reader: Reader, report: Report) -> bool:
     if (service := get_service(reader, report.node, report.instance)) is None:
         return False
     checks = *node_level_checks(reader, service.node), *checks_of_instance(reader, service)
-    return health_of(service, checks) == PASSING
+    return health_of(checks) == PASSING
 
 
 async def outdated_instances(agent: AgentFacade) -> list[Finding]:

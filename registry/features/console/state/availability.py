@@ -30,7 +30,6 @@ from registry.state.catalog.records import (
 from registry.state.tables import Table
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import CRITICAL, PASSING, Check, Service
-from registry.values.traffic import is_weightless
 
 #: The history of a service without instances is deleted after this many further such removals.
 REMOVALS_MAX: Final = 1000
@@ -109,7 +108,6 @@ def _failed_owner(check: Check | None) -> tuple[str, str] | None:
 def _is_healthy(reader: Reader, instance: Service | None) -> bool:
     return not (
         instance is None
-        or is_weightless(instance)
         or any(each.status == CRITICAL for each in node_level_checks(reader, instance.node))
         or any(each.status == CRITICAL for each in checks_of_instance(reader, instance))
     )

@@ -26,7 +26,7 @@ from registry.values import capacity
 from registry.values.capacity import CheckState, InstanceState
 from registry.values.catalog import Check, InstanceHealth, Locality
 from registry.values.causes import ExaminedService, Symptom, explaining_check, failure_of
-from registry.values.traffic import is_weightless, locality_of
+from registry.values.traffic import locality_of
 
 #: Outputs are cut to this many characters. The pages of a service and a node have all of them.
 OUTPUT_MAX: Final = 512
@@ -60,9 +60,7 @@ class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
         def state(found: InstanceHealth) -> InstanceState:
             service, node = found.service, found.node.node
             checks = of_node(node) + judge(each for each in found.checks if each.service_id)
-            return capacity.instance_state(
-                service.name, service.id, node, "", checks, is_weightless=is_weightless(service)
-            )
+            return capacity.instance_state(service.name, service.id, node, "", checks)
 
         instances: Iterable[InstanceHealth]
         if self.name:

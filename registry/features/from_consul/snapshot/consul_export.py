@@ -120,7 +120,7 @@ def _catalog(exporter: Exporter) -> None:
 
 
 def _service(exporter: Exporter, service: Service) -> dict[str, Any]:
-    fields = exporter.fields(service, "name", "node", "meta", "proxy", "connect", "overridden")
+    fields = exporter.fields(service, "name", "node", "meta", "proxy", "connect", "adjusted")
     for name, given in ("Proxy", service.proxy), ("Connect", service.connect):
         if given:
             fields[name] = exporter.settings(name, PROXY_SETTINGS[name], given)

@@ -18,10 +18,8 @@ READ: Final = _names(
 
 #: Data of users for which Consul has no place: table -> the kind of its records, and the effect.
 LOST: Final = {
-    "overrides": (
-        "overrides",
-        "a drain or another change lasts only until the agent of its instance syncs",
-    ),
+    "drains": ("drains", "a drain lasts only until the agent of its instance syncs"),
+    "weights": ("weights", "a weight lasts only until the agent of its instance syncs"),
     "leases": ("leases", "their instances stay as they are, until you deregister them"),
     "config-current": (
         "releases",
@@ -50,7 +48,7 @@ BOOKKEEPING: Final = _names(
     catalog.checks-service catalog.checks-state
     acl-secrets acl-expiry acl-logins acl-policies-names acl-roles-names acl-binding-ids
     kv-tombstones kv-trees kv-expiry kv-locks session-nodes session-checks session-renewals
-    query-names query-templates query-sessions plugin-usage overrides.expiries lease-changes
+    query-names query-templates query-sessions plugin-usage drains.expiries lease-changes
     appconfig-releases appconfig-trees appconfig-canaries appconfig-canary-changes
     appconfig-reports appconfig-reporters
     config-objects config-uses config-releases config-reports config-reporters config-rollouts

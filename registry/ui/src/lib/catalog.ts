@@ -25,12 +25,6 @@ export const isMaintenance = ({ CheckID, Status }: Check): boolean =>
 export const healthOf = (checks: readonly Check[]): Health =>
   checks.some(isMaintenance) ? "maintenance" : worst(checks.map((each) => each.Status));
 
-/** The weight 0 counts as maintenance unless a check is critical. */
-export function healthOfInstance(service: Service, checks: readonly Check[]): Health {
-  const health = healthOf(checks);
-  return service.Weights.Passing === 0 && health !== "critical" ? "maintenance" : health;
-}
-
 /** Returns the node's gossip check, or undefined if the node has no agent. */
 export const gossip = (checks: readonly Check[]): Check | undefined =>
   checks.find((each) => each.CheckID === GOSSIP_CHECK);

@@ -13,14 +13,14 @@ from registry.agent.local.anti_entropy import AntiEntropy, scale_factor
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
 from registry.errors import NoLeader, OutcomeUnknown, RegistryError, ServerTooOld
-from registry.features.overrides.state import SetOverride
+from registry.features.steering.state import SetDrain, SetWeight
 from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.testing.consensus import InstantBackend
 from registry.values.catalog import Check, Node, Service, ServiceAddress, Weights
-from registry.values.overrides import Override, Target
+from registry.values.steering import Target
 from support.agents.local_agent import (
     NODE,
     SECOND,
@@ -582,18 +582,17 @@ async def test_an_alias_of_another_node_follows_the_catalog(
         assert state_of(local, "al") == ("critical", "Service db could not be found on node n2")
 
 
-@pytest.mark.parametrize("adopts_tags", [False, True])
-async def test_an_override_causes_no_write_and_fails_no_alias(
-    local: LocalState, sync: AntiEntropy, catalog: Catalog, clock: ManualClock, adopts_tags: bool
+async def test_a_drain_and_a_weight_cause_no_write_and_fail_no_alias(
+    local: LocalState, sync: AntiEntropy, catalog: Catalog, clock: ManualClock
 ) -> None:
-    await local.add_service(service("web", tags=("a",), enable_tag_override=adopts_tags))
+    await local.add_service(service("web"))
     await sync.sync_full()
-    override = Override(target=Target("web"), drained=True, weight=0, remove_tags=("a",))
-    await catalog.write(SetOverride(override=override, force=True))
-    assert (await catalog.services())["web"].tags == ()
+    await catalog.write(SetDrain(target=Target("web"), force=True))
+    await catalog.write(SetWeight(target=Target("web"), weight=5))
+    assert (await catalog.services())["web"].meta == {"weight": "5"}
     catalog.taken()
     await sync.sync_full()
-    assert (catalog.taken(), local.services["web"].definition.tags) == ([], ("a",))
+    assert catalog.taken() == []
 
     await local.add_check(CheckDefinition(id="al", name="al", alias_node="n1", alias_service="web"))
     async with running(local):

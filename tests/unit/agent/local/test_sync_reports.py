@@ -73,7 +73,7 @@ async def test_only_a_large_fleet_spreads_its_syncs(
     assert max(Counter(map(int, waits_s)).values()) < 250  # in any one second
 
 
-async def test_an_override_that_blank_servers_lack_is_logged(
+async def test_a_drain_that_blank_servers_lack_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     sync = Mock(blocked=(), blocked_changed=asyncio.Event(), next_full=Mock(side_effect=EOFError))

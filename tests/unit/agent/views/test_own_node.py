@@ -12,7 +12,7 @@ from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.state.catalog.health import AllHealth, ServiceHealth
 from registry.values.catalog import FAIL_OPEN_KEY, Adjustment, Check, InstanceHealth, Node, Service
-from registry.values.overrides import adjusted, is_drain
+from registry.values.steering import adjusted, is_drain
 
 
 def own_node(share: str = "0%", *, is_blocked: bool = False) -> OwnNode:
@@ -66,16 +66,16 @@ def test_the_service_of_the_servers_stays() -> None:
 
 
 @pytest.mark.parametrize("is_listed", [False, True])
-def test_overrides_stay(is_listed: bool) -> None:
-    own, by, here = own_node("100%"), Adjustment("drained", add_tags=("new",)), row("here")
+def test_drains_stay(is_listed: bool) -> None:
+    own, by, here = own_node("100%"), Adjustment("drained"), row("here")
     rows = [InstanceHealth(here.node, adjusted(here.service, by), [])] if is_listed else []
     own.local.take_adjustments({} if is_listed else {"web": by})
-    (found,) = own.corrected(ServiceHealth(name="web", tags=("new",)), rows, ALL_PERMISSIONS)
+    (found,) = own.corrected(ServiceHealth(name="web"), rows, ALL_PERMISSIONS)
     assert any(map(is_drain, found.checks))
     assert not found.fails_open
 
 
-def test_the_override_of_an_absent_program_stays_until_it_is_listed_again() -> None:
+def test_the_drain_of_an_absent_program_stays_until_it_is_listed_again() -> None:
     local = own_node().local
     local.take_adjustments({"web": Adjustment("drained")})
     local.take_adjustments({}, ["db"])

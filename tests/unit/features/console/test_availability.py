@@ -11,13 +11,13 @@ from registry.acl.permissions import Permissions
 from registry.acl.rules import parse_rules
 from registry.features.console.state import availability
 from registry.features.console.state.health import ServiceStates
-from registry.features.overrides.state import SetOverride
+from registry.features.steering.state import EndDrain, SetDrain
 from registry.state.base import Command, Transaction
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.history import HOUR_MS, START_MS_MAX
 from registry.state.machine import SCHEMA
 from registry.values.catalog import Check, Service
-from registry.values.overrides import Override, Target
+from registry.values.steering import Target
 from support.agents.state import Replica, RowCounter, newest_replica
 
 MINUTE = 60_000
@@ -68,7 +68,6 @@ def random_command(rng: random.Random) -> Command:
     status = pick(list(STATUSES.values()))
     checks = (Check(check_id=check_id, service_id=pick(("", service_id)), status=status),)
     service, target = Service(id=service_id, name=name), pick((Target("db"), Target("web", "s")))
-    override = Override(target=target, drained=rng.random() < 0.2, weight=pick((0, 1, 2, 3)))
     return pick(
         (
             Register(node=node, address="10.0.0.1", service=service),
@@ -76,7 +75,7 @@ def random_command(rng: random.Random) -> Command:
             Register(node=node, address="10.0.0.1", checks=checks),
             Deregister(node=node, check_id=check_id),
             Deregister(node=node, service_id=pick(("", service_id))),
-            SetOverride(override=override, force=True),
+            SetDrain(target=target, force=True) if rng.random() < 0.4 else EndDrain(target=target),
         )
     )
 

@@ -1,4 +1,4 @@
-"""Releases and overrides as causes, on a real agent."""
+"""Releases and drains as causes, on a real agent."""
 
 from __future__ import annotations
 
@@ -56,12 +56,12 @@ async def test_a_drained_node_or_zone_is_one_cause() -> None:
         for name in "ab":
             await agent.ok("PUT catalog/register", body=node | {"Service": {"Service": name}})
         for kind, name in ("node", "n1"), ("zone", "north"):
-            await agent.ok("PUT overrides?force", body={kind.title(): name, "Drained": True})
+            await agent.ok("PUT drains?force", body={kind.title(): name})
             cause = await only_cause(agent)
             assert (cause["Kind"], cause["Name"], len(cause["Services"])) == (kind, name, 2)
             (cause,) = (await agent.ok("GET internal/ui/health/triage?service=b"))["Causes"]
             assert cause["Services"][0]["Name"] == "b"
-            await agent.ok("PUT overrides", body={kind.title(): name, "Drained": False})
+            await agent.ok(f"DELETE drains?{kind}={name}")
 
 
 @pytest.mark.parametrize(
@@ -78,7 +78,7 @@ async def test_a_drained_node_or_zone_is_one_cause() -> None:
         ("runs-2 fail rollback", ("release", "release 2")),
         ("key runs-2 fail rollback runs-3", None),
         ("runs-2 fail rollback back-to-2 runs-4", ("release", "release 2")),
-        ("drain", ("override", "web")),
+        ("drain", ("drain", "web")),
     ],
 )
 async def test_what_follows_a_bad_release(
@@ -100,7 +100,7 @@ async def test_what_follows_a_bad_release(
         "next": ("release/apply", {"Files": {"web/default.yaml": "a: 2\nb: 1"}, "Now": True}),
         "back-to-2": ("release/apply", {"Rollback": 2, "AllowDeletes": True}),
         "stop": ("catalog/deregister", {"Node": "n1", "ServiceID": "web"}),
-        "drain": ("overrides?force", {"Service": "web", "Drained": True}),
+        "drain": ("drains?force", {"Service": "web"}),
         "fail": ("catalog/register", instance | {"Check": check}),
     }
     async with guarded_agent() as agent:

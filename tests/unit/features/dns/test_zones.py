@@ -79,28 +79,14 @@ async def test_traffic_spills_over_and_returns(agent: InProcessAgent) -> None:
     assert await answers(agent) == {"a1"}
 
 
-async def test_an_instance_with_the_weight_0_gets_nothing(agent: InProcessAgent) -> None:
-    await put(agent, "/v1/overrides", Node="a1", Weight=0)
-    assert await answers(agent) == {"a2 b1"}
-    assert await by_http(agent, f"{HEALTH}?passing") == "a2 b1 u1"
-    # Nor does its health keep the others from failing open.
-    await put(agent, "/v1/overrides", Service="web", Meta={"registry-fail-open": "1%"})
-    for node in ("a2", "b1", "u1"):
-        await register(agent, node, "critical")
-    assert await answers(agent) == {"a2 b1 u1"}
-    await put(agent, "/v1/overrides?force", Service="web", Weight=0)
-    assert await answers(agent) == {""}
-
-
 async def test_drains_and_preference_agree_on_the_zone(agent: InProcessAgent) -> None:
     service = {"Service": "web", "Meta": {"zone": "b"}}
     await put(agent, "/v1/catalog/register", Node="a1", SkipNodeUpdate=True, Service=service)
     await put(
         agent, "/v1/catalog/register", Node="u1", Address=ADDRESSES["u1"], Locality={"Region": "eu"}
     )
-    await put(agent, "/v1/overrides", Node="u1", Meta={"zone": "a"})
     assert await answers(agent) == {"a1 a2"}
-    await put(agent, "/v1/overrides", Zone="a", Drained=True)
+    await put(agent, "/v1/drains", Zone="a")
     assert await answers(agent) == {"b1 u1"}
 
 

@@ -95,15 +95,15 @@ async def test_the_report_depends_on_the_version() -> None:
         failed = {"CheckID": "serfHealth", "Status": "critical"}
         node = {"Node": "n", "Address": "a", "Service": service, "Check": failed}
         await put(agent, "catalog/register", node)
-        await put(agent, "overrides", {"Service": "s", "Weight": 2})
+        await put(agent, "weights", {"Service": "s", "Weight": 2})
         method = (await agent.http.get("/v1/acl/auth-method/jwt")).json()
         await put(agent, "acl/auth-method/jwt", method | {"MaxTokenTTL": "1h"})
         _, old = await saved_for(agent, "version=1.7.3")
         _, new = await saved_for(agent, "version=v1.23.0-dev&omit-serf-health")
         passing = (await agent.http.get("/v1/health/state/passing")).text.count('"serfHealth"')
     assert old.taken["checks"] - new.taken["checks"] == passing > 0
-    assert [each.kind for each in old.skipped] == ["overrides", "auth methods"]
-    assert [each.kind for each in new.skipped] == ["overrides"]
+    assert [each.kind for each in old.skipped] == ["weights", "auth methods"]
+    assert [each.kind for each in new.skipped] == ["weights"]
     dotted = 'written without the metadata "a.b", which Consul rejects'
     assert {each.reason for each in new.warnings} == {dotted, "their legacy rules become a policy"}
     assert {each.reason for each in old.warnings} == {

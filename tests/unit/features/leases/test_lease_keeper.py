@@ -16,7 +16,7 @@ from registry.features.leases.calls import Doubt, DoubtsCall
 from registry.features.leases.leader import LeaseKeeper
 from registry.features.leases.state import LEASES, RegisterLease, RenewLease
 from registry.features.leases.timers import DOUBT_S, LeaseTimers
-from registry.features.overrides.state import SetOverride
+from registry.features.steering.state import SetDrain, SetWeight
 from registry.server.host import ReplicatedState
 from registry.server.writing.steps import Write
 from registry.state.base import Command
@@ -25,7 +25,7 @@ from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.queries import ListNodes
 from registry.values.catalog import Check, Service
 from registry.values.leases import Lease
-from registry.values.overrides import Override, Target
+from registry.values.steering import Target
 from support.agents.state import newest_replica
 from support.timing.manual_clock import ManualClock
 
@@ -250,8 +250,9 @@ async def test_writes_through_the_catalog_leave_nothing_behind() -> None:
 async def test_a_drain_outlasts_renewals_and_the_removal() -> None:
     async with Leader().leading() as leader:
         await leader.register("web")
-        drain = Override(target=Target(service="web", service_id="0"), drained=True, weight=5)
-        leader.replica.apply(SetOverride(override=drain, force=True))
+        target = Target(service="web", service_id="0")
+        leader.replica.apply(SetDrain(target=target, force=True))
+        leader.replica.apply(SetWeight(target=target, weight=5))
         index = leader.replica.index
         await leader.register("web")
         assert (leader.replica.index, leader.passing()) == (index, 0)

@@ -160,7 +160,7 @@ async def test_an_agent_that_cannot_report_is_named(syncs: AgentSyncs) -> None:
     assert (record.node, record.cause) == ("of-1.0", "unchecked")
 
 
-async def test_a_sync_counts_although_an_override_has_changed_since(syncs: AgentSyncs) -> None:
+async def test_a_sync_counts_although_a_drain_has_changed_since(syncs: AgentSyncs) -> None:
     syncs.warm_up = warm_up = Mock()
     epoch = await syncs.report(SyncReportCall(proof=OWN))
     call = SyncReportCall(proof=OWN, synced=replace(epoch, adjusted_index=7))

@@ -20,9 +20,9 @@ from registry.features.kv.versions.recording import PIECE, SetVersioning, TidyVe
 from registry.features.kv.versions.storage import Limits
 from registry.features.leases.state import RegisterLease
 from registry.features.mesh.entries import SetConfigEntry
-from registry.features.overrides.state import SetOverride
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery, Template
 from registry.features.queries.state import CreateQuery, ExecuteQuery, ListQueries
+from registry.features.steering.state import SetDrain, SetWeight
 from registry.raft.messages import Entry, EntryKind
 from registry.state.acl.replicas import Replicas, StoreReplicas
 from registry.state.acl.setup import SetUpAcl
@@ -61,7 +61,7 @@ from registry.values.catalog import Check, CheckSpec, Service
 from registry.values.coordinates import Coordinate
 from registry.values.leases import Lease
 from registry.values.levels import NO_NEED, Need, Since
-from registry.values.overrides import Override, Target
+from registry.values.steering import Target
 from support.agents.state import Replica
 from support.inputs.random_commands import RandomCommands
 from support.inputs.releases import release_of, report_of
@@ -140,7 +140,8 @@ def full() -> Replica:
         ),
         UpdateCoordinates(updates=(NodeCoordinate(node="n", coord=Coordinate()),)),
         CreateAuthority(authority=AgentAuthority(certificate="c", key="k")),
-        SetOverride(override=Override(target=Target("web"), drained=True), force=True, ttl_ms=1),
+        SetDrain(target=Target("web"), force=True, ttl_ms=1),
+        SetWeight(target=Target("web"), weight=5),
         SetUpAcl(),
         StoreReplicas(replicas=Replicas(tokens=(Token(accessor_id="a", auth_method="m"),))),
         SetRole(role=AclRole(name="r")),

@@ -6,7 +6,7 @@
   import Pairs from "../../parts/catalog/Pairs.svelte";
   import Since from "../../parts/catalog/Since.svelte";
   import Copy from "../../parts/Copy.svelte";
-  import { t as overrideText } from "../../parts/overrides/words";
+  import { t as steeringText } from "../../parts/steering/words";
   import { tripsToServers } from "./trips";
   import { t } from "./words";
 
@@ -24,7 +24,7 @@
   <div class="inside stack">
     <dl>
       {#if node.Address}<dt>{t("address")}</dt><dd><Copy text={node.Address} label={node.Address} /></dd>{/if}
-      {#if node.Locality?.Zone}<dt>{overrideText("Zone")}</dt><dd>{node.Locality.Zone}</dd>{/if}
+      {#if node.Locality?.Zone}<dt>{steeringText("Zone")}</dt><dd>{node.Locality.Zone}</dd>{/if}
       <dt>{t("agent")}</dt>
       <dd><AgentState node={name} {agent} /> {#if agent === "silent"}<span class="faint small"><Since past={histories.ofCheck(gossip(node.Checks))} /></span>{/if}</dd>
       {#if node.ID}<dt>{t("id")}</dt><dd><Copy text={node.ID} label={node.ID} /></dd>{/if}

@@ -9,9 +9,9 @@
   import Favourite from "../../parts/Favourite.svelte";
   import HealthBadge from "../../parts/HealthBadge.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import OverrideButtons from "../../parts/overrides/OverrideButtons.svelte";
-  import OverrideList from "../../parts/overrides/OverrideList.svelte";
-  import { covering, Overrides, zoneOf } from "../../parts/overrides/overrides.svelte";
+  import SteeringButtons from "../../parts/steering/SteeringButtons.svelte";
+  import SteeringLists from "../../parts/steering/SteeringLists.svelte";
+  import { covering, Steering, zoneOf } from "../../parts/steering/steering.svelte";
   import Panels from "../../parts/Panels.svelte";
   import type { Locks, Session } from "../sessions/session";
   import { followWithTimeline } from "../timeline/feed.svelte";
@@ -26,7 +26,7 @@
   // The component is created again for each node.
   const topic = untrack(() => `node:${name}`);
   const histories = new Histories({ node: untrack(() => name) });
-  const overrides = new Overrides();
+  const steering = new Steering();
   const { found, sessions, locks } = followWithTimeline<{ found: Node; sessions: Session[]; locks: Locks }>(
     { found: topic, sessions: "sessions", locks: "locks" },
     { onConnect: reload, onChange: (changed) => changed === topic && reload() },
@@ -40,7 +40,7 @@
 
   function reload(): void {
     histories.reload();
-    overrides.reload();
+    steering.reload();
   }
 </script>
 
@@ -54,7 +54,7 @@
     {#if isServer(node)}<span class="faint">{t("server")}</span>{/if}
   {/if}
   <Favourite address={router.to("nodes", name)} title={name} />
-  {#if node}<div class="row push"><OverrideButtons {overrides} target={{ Node: node.Node }} /></div>{/if}
+  {#if node}<div class="row push"><SteeringButtons {steering} target={{ Node: node.Node }} /></div>{/if}
 </div>
 {#if node}
   <div class="page">
@@ -63,7 +63,7 @@
         <header><h2>{t("checks")}</h2></header>
         <div class="inside"><CheckList checks={ownChecks(node)} {histories} /></div>
       </section>
-      <OverrideList {overrides} fits={covers} />
+      <SteeringLists {steering} fits={covers} />
       <ServicesHere {node} {histories} />
       <Section feed={timeline} />
     </div>

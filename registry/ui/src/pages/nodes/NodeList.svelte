@@ -16,9 +16,9 @@
   import HealthFilter from "../../parts/HealthFilter.svelte";
   import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import OverrideButtons from "../../parts/overrides/OverrideButtons.svelte";
-  import OverrideList from "../../parts/overrides/OverrideList.svelte";
-  import { Overrides } from "../../parts/overrides/overrides.svelte";
+  import SteeringButtons from "../../parts/steering/SteeringButtons.svelte";
+  import SteeringLists from "../../parts/steering/SteeringLists.svelte";
+  import { Steering } from "../../parts/steering/steering.svelte";
   import SortButton from "../../parts/SortButton.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
   import { t } from "./words";
@@ -77,17 +77,17 @@
   const health = $derived(router.place.query.get("health"));
   const shown = $derived(fitting.filter((row) => !health || row.health === health));
 
-  const overrides = new Overrides();
+  const steering = new Steering();
 </script>
 
 <div class="head">
   <h1>{t("title")}</h1>
   <span class="faint">{nodes.ready ? t("count", { n: rows.length }) : ""}</span>
-  <OverrideButtons {overrides} target={{}} />
+  <SteeringButtons {steering} target={{}} />
   <TextFilter label={t("search")} />
 </div>
 <div class="stack">
-  <OverrideList {overrides} fits={(each) => !each.Service} />
+  <SteeringLists {steering} fits={(each) => !each.Service} />
   <HealthFilter healths={fitting.map((row) => row.health)} />
   {#if shown.length}
     <div class="card">

@@ -4,14 +4,14 @@
   import { router } from "../../lib/router.svelte";
   import Panels from "../../parts/Panels.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import OverrideList from "../../parts/overrides/OverrideList.svelte";
+  import SteeringLists from "../../parts/steering/SteeringLists.svelte";
   import Recent from "../timeline/Recent.svelte";
   import Counts from "./Counts.svelte";
   import Headline from "./Headline.svelte";
   import Servers from "./Servers.svelte";
   import { Now } from "./state.svelte";
   import TroubleList from "./TroubleList.svelte";
-  import { planned, recovered, troubles } from "./troubles";
+  import { recovered, troubles } from "./troubles";
   import { t } from "./words";
 
   /** Current problems and totals. */
@@ -22,7 +22,6 @@
     [
       { title: t("troubles"), found, step: 25 },
       { title: t("recovered"), found: triage ? recovered(triage) : [], step: 5 },
-      { title: t("planned"), found: triage ? planned(triage) : [], step: 5 },
     ].filter((each) => each.found.length),
   );
   const isFiltered = $derived(["service", "node", "key"].some((each) => readable(each) !== "all"));
@@ -40,7 +39,7 @@
       <div class="stack">{#each lists as list (list.title)}<TroubleList {...list} />{/each}</div>
     {/if}
     <div class="side">
-      <OverrideList overrides={now.overrides} />
+      <SteeringLists steering={now.steering} />
       {#if !isEmpty}<Recent />{/if}
       {#if now.servers}<Servers servers={now.servers} log={now.log} differing={now.differing} />{/if}
     </div>

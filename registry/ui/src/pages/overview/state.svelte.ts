@@ -8,7 +8,7 @@ import { leader } from "../../lib/leader.svelte";
 import { askEngine, type LogStatus } from "../../lib/log";
 import { Reloaded } from "../../lib/reloaded.svelte";
 import type { Api } from "../../lib/schema";
-import { Overrides } from "../../parts/overrides/overrides.svelte";
+import { Steering } from "../../parts/steering/steering.svelte";
 import { followWithTimeline } from "../timeline/feed.svelte";
 
 export type Summary = Api["TotalsObject"];
@@ -29,7 +29,7 @@ const COMPARISON_MS = 60_000;
 
 export class Now {
   readonly triage = new Reloaded(() => get<Triage>("/v1/internal/ui/health/triage"));
-  readonly overrides = new Overrides();
+  readonly steering = new Steering();
   readonly findings = new Reloaded(() => get<Api["FindingObject"][]>("/v1/operator/findings"));
   areServersHidden = $state(false);
   summary = $state.raw<Summary | null>(null);
@@ -90,7 +90,7 @@ export class Now {
   }
 
   async #count(): Promise<void> {
-    for (const each of [this.overrides, this.findings]) each.reload();
+    for (const each of [this.steering, this.findings]) each.reload();
     const [summary, servers, noticed] = await Promise.allSettled([
       get<Summary>("/v1/internal/ui/summary"),
       get<Servers>("/v1/operator/autopilot/state"),

@@ -1,4 +1,4 @@
-/** Lists problems, most urgent first, recoveries and maintenance, each with a link to its page. */
+/** Lists problems, most urgent first, and recoveries, each with a link to its page. */
 
 import type { Cause, CheckState, Hint, ServiceState, Triage } from "../../lib/capacity";
 import { GOSSIP_CHECK } from "../../lib/catalog";
@@ -92,8 +92,6 @@ const notesOf = (service: ServiceState): string[] => [
   ...(service.Maintenance ? [t("inMaintenance", { n: service.Maintenance })] : []),
   ...(service.Flapping ? [catalogText("flapping")] : []),
 ];
-
-export const planned = (triage: Triage): Trouble[] => [...triage.ServicesInMaintenance.map(ofService), ...triage.NodesInMaintenance.map(ofNode)];
 
 /** The id of a check usually names its instance. */
 const placeOf = ({ CheckID, Node, IsOfNode }: CheckState) => (IsOfNode ? Node : `${CheckID.replace(/^(service|lease):/, "")} · ${Node}`);

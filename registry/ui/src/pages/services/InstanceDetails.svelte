@@ -6,22 +6,22 @@
   import Origin from "../../parts/catalog/Origin.svelte";
   import Pairs from "../../parts/catalog/Pairs.svelte";
   import Copy from "../../parts/Copy.svelte";
-  import OverrideButtons from "../../parts/overrides/OverrideButtons.svelte";
-  import type { Overrides } from "../../parts/overrides/overrides.svelte";
+  import SteeringButtons from "../../parts/steering/SteeringButtons.svelte";
+  import type { Steering } from "../../parts/steering/steering.svelte";
   import type { Row } from "./instance";
   import { t } from "./words";
 
   /** The checks, properties, origin and actions of an instance. */
-  const { row, histories, overrides }: { row: Row; histories: Histories; overrides: Overrides } = $props();
+  const { row, histories, steering }: { row: Row; histories: Histories; steering: Steering } = $props();
 
   const { Node, Service, Checks } = $derived(row.instance);
   const own = $derived(Checks.filter((each) => each.ServiceID));
   const ofNode = $derived(Checks.filter((each) => !each.ServiceID));
   const node = $derived(Node.Node);
   const weights = $derived(Service.Weights);
-  /** An id may be on several nodes, so a new override also names the node. */
+  /** An id may be on several nodes, so a new drain or weight also names the node. */
   const byId = $derived({ Service: Service.Service, ServiceID: Service.ID });
-  const target = $derived(overrides.of({ ...byId, Node: node }) ?? overrides.of(byId) ?? { ...byId, Node: node });
+  const target = $derived(steering.of(byId).length && !steering.drainOf({ ...byId, Node: node }) ? byId : { ...byId, Node: node });
 </script>
 
 <div class="details">
@@ -48,7 +48,7 @@
       <h2>{t("why")}</h2>
       <Origin {node} checks={Checks} {histories} />
     </section>
-    {#if !isOfServers(Service)}<div class="row"><OverrideButtons {overrides} {target} /></div>{/if}
+    {#if !isOfServers(Service)}<div class="row"><SteeringButtons {steering} {target} /></div>{/if}
   </div>
 </div>
 

@@ -26,9 +26,9 @@
   import Icon from "../../parts/Icon.svelte";
   import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import OverrideButtons from "../../parts/overrides/OverrideButtons.svelte";
-  import OverrideList from "../../parts/overrides/OverrideList.svelte";
-  import { covering, Overrides, zoneOf } from "../../parts/overrides/overrides.svelte";
+  import SteeringButtons from "../../parts/steering/SteeringButtons.svelte";
+  import SteeringLists from "../../parts/steering/SteeringLists.svelte";
+  import { covering, Steering, zoneOf } from "../../parts/steering/steering.svelte";
   import Panels from "../../parts/Panels.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
   import TroubleList from "../overview/TroubleList.svelte";
@@ -50,7 +50,7 @@
   const histories = new Histories(subject);
   const judged = new Reloaded(() => get<ServiceState[]>("/v1/internal/ui/health/services", subject));
   const triage = new Reloaded(() => get<Triage>("/v1/internal/ui/health/triage", subject));
-  const overrides = new Overrides(untrack(() => name));
+  const steering = new Steering(untrack(() => name));
   const { service } = followWithTimeline<{ service: Instance[] }>({ service: topic }, { onConnect: reload, onChange: mark });
   const timeline = catalogFeed(() => ({ service: name }));
 
@@ -85,7 +85,7 @@
   ]);
 
   function reload(): void {
-    for (const each of [histories, judged, triage, overrides]) each.reload();
+    for (const each of [histories, judged, triage, steering]) each.reload();
   }
 
   function mark(_topic: string, _key: string, value: unknown): void {
@@ -105,12 +105,12 @@
   <Kind kind={first?.Kind} proxied={first?.Proxy?.DestinationServiceName as string | undefined} />
   <Favourite address={router.to("services", name)} title={name} />
   {#if hasApplication}<a class="button bare" href={router.to("applications", name)}><Icon name="applications" size={16} />{t("configuration")}</a>{/if}
-  {#if first && !isOfServers(first)}<OverrideButtons {overrides} target={{ Service: first.Service }} />{/if}
+  {#if first && !isOfServers(first)}<SteeringButtons {steering} target={{ Service: first.Service }} />{/if}
   <Reach service={name} />
 </div>
 <div class="stack">
   <Denied />
-  <OverrideList {overrides} fits={(each) => each.Service !== "" || covers(each)} />
+  <SteeringLists {steering} fits={(each) => each.Service !== "" || covers(each)} />
   {#if rows.length}
     <p class="row facts">
       <strong>{catalogText("capacity", { healthy, n: rows.length })}</strong>
@@ -133,7 +133,7 @@
           {#snippet row(row)}
             <InstanceLine {row} past={histories.ofInstance(row.instance.Checks)} isOpen={open.includes(row.id)} isChanged={marks.has(row.id)} toggle={() => toggle(row.id)} />
           {/snippet}
-          {#snippet inside(row)}<InstanceDetails {row} {histories} {overrides} />{/snippet}
+          {#snippet inside(row)}<InstanceDetails {row} {histories} {steering} />{/snippet}
         </LongList>
       </div>
     {:else}

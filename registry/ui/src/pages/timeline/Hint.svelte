@@ -1,16 +1,15 @@
 <script lang="ts">
   import type { Hint } from "../../lib/capacity";
   import { duration } from "./durations";
-  import { isDrain } from "./entries";
   import { t, translated } from "./words";
 
   /** Names the change that the server suspects of a failure, which began at `since`. */
   const { hint, since }: { hint: Hint; since: string | null | undefined } = $props();
 
-  const KINDS = ["release", "rollback", "key", "service", "override", "maintenance"] as const;
+  const KINDS = ["release", "rollback", "key", "service", "weight", "maintenance"] as const;
 
-  const kind = $derived(KINDS.find((each) => each === hint.Kind && !isDrain(hint)) ?? "other");
-  const action = $derived(translated(hint.Action === "expired" ? "removed" : hint.Action));
+  const kind = $derived(KINDS.find((each) => each === hint.Kind) ?? "other");
+  const action = $derived(translated(hint.Action));
   const change = $derived(t(`${kind}Change`, { name: hint.Name, action, app: hint.App ?? "", release: String(hint.Release) }));
   const delayMs = $derived(since ? Date.parse(since) - Date.parse(hint.Time) : 0);
 </script>

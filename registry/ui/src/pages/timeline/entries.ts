@@ -17,7 +17,7 @@ export const GROUPS = {
   keys: ["key"],
   releases: ["release", "note"],
   catalog: ["service", "node"],
-  maintenance: ["maintenance", "override"],
+  maintenance: ["maintenance", "drain", "weight"],
   locks: ["lock"],
   cluster: ["leader", "restore"],
   access: ["acl"],
@@ -35,7 +35,8 @@ const ICONS = new Map<string, IconName>([
   ["service", "services"],
   ["node", "nodes"],
   ["maintenance", "pause"],
-  ["override", "edit"],
+  ["drain", "download"],
+  ["weight", "edit"],
   ["lock", "sessions"],
   ["leader", "cluster"],
   ["restore", "restart"],
@@ -65,11 +66,9 @@ export function toneOf(entry: Entry): Tone {
 
 export const strongest = (tones: Tone[]): Tone => TONES.find((tone) => tones.includes(tone)) ?? "plain";
 
-export const isDrain = ({ Action }: { Action: string }): boolean => Action === "drained" || Action === "undrained";
-
 /** "Key written". */
 export const actionOf = (entry: Entry): string =>
-  isDrain(entry) ? translated(entry.Action) : t("action", { kind: translated(entry.Kind), action: translated(isNewCheck(entry) ? "registered" : entry.Action) });
+  entry.Kind === "drain" ? translated(entry.Action) : t("action", { kind: translated(entry.Kind), action: translated(isNewCheck(entry) ? "registered" : entry.Action) });
 
 /** The name of what has changed, and the address of its page if it has one. */
 export function subjectOf(entry: Entry): { name: string; address?: string } {

@@ -1,0 +1,245 @@
+"""`/v1/drains` and `/v1/weights`: lists, sets and ends drains and weights."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from msgspec.structs import asdict
+
+from registry.features.steering.state import (
+    DrainOutcome,
+    EndDrain,
+    ReadDrains,
+    ReadWeights,
+    SetDrain,
+    SetWeight,
+    UndrainOutcome,
+)
+from registry.features.steering.storage import StoredDrain, StoredWeight
+from registry.http.api import ApiRequest, ReadResponse, Routes
+from registry.http.bodies import json_body
+from registry.http.errors import to_error
+from registry.http.operations import ErrorResponse, Parameter, QueryFlag
+from registry.http.params import CACHED, DATACENTER, FILTER, READ, REASON, parse_time
+from registry.http.reads import JsonList, respond
+from registry.http.schemas.authors import AuthorObject
+from registry.http.schemas.body_readers import (
+    duration,
+    fields,
+    fields_of,
+    integer,
+    object_schema,
+    read_body,
+    text,
+)
+from registry.http.schemas.objects import ApiObject
+from registry.http.targets import with_origin, write
+from registry.values.durations import SECOND
+from registry.values.steering import Target
+from registry.values.times import time_text
+
+routes = Routes(is_namespaced=True)
+
+DRAINS_PATH: Final = "/v1/drains"
+_WEIGHTS_PATH: Final = "/v1/weights"
+
+
+class _TargetObject(ApiObject, frozen=True):
+    service: str
+    service_id: str
+    node: str
+    zone: str
+
+
+class DrainObject(_TargetObject, frozen=True):
+    """The first four fields are its target. `ExpiresAt` is "" for never. A drain with a `Label` was
+    set by a program, which may end it."""
+
+    label: str
+    reason: str
+    expires_at: str
+    author: AuthorObject | None
+    time: str
+
+
+class DrainOutcomeObject(ApiObject, frozen=True):
+    """The target has so many `Instances` now."""
+
+    instances: int
+
+
+class ObstacleObject(_TargetObject, frozen=True):
+    """What keeps an instance out of service. `Kind` is `drain` or `maintenance`."""
+
+    kind: str
+    reason: str
+
+
+class UndrainOutcomeObject(ApiObject, frozen=True):
+    """`StillOut` of the target's `Instances` stay out of service. `Obstacles` has up to 20 of the
+    reasons, if the token may read them."""
+
+    was_drained: bool
+    instances: int
+    still_out: int
+    obstacles: list[ObstacleObject]
+
+
+class TargetWeightObject(_TargetObject, frozen=True):
+    """The first four fields are its target."""
+
+    weight: int
+    reason: str
+    author: AuthorObject | None
+    time: str
+
+
+class WeightOutcomeObject(ApiObject, frozen=True):
+    """`Shadowed` of the target's `Instances` get another weight, from another target."""
+
+    had_weight: bool
+    instances: int
+    shadowed: int
+
+
+_DRAIN_FIELDS: Final = fields_of(Target) | fields(
+    label=text, reason=text, expires_at=text, ttl=duration
+)
+_WEIGHT_FIELDS: Final = fields_of(Target) | fields(weight=integer, reason=text)
+_INVALID_DRAIN: Final = ErrorResponse(400, "Invalid drain: …")
+_INVALID_WEIGHT: Final = ErrorResponse(400, "Invalid weight: …")
+_FORCE: Final = QueryFlag(
+    "force",
+    "Drain even if a service loses its last healthy instance.",
+    errors=(ErrorResponse(409, "this would leave no healthy instance of: …"),),
+    is_strict=True,
+)
+_OF_SERVICE: Final = Parameter("service", "Leave out the targets of other services.")
+_LABEL: Final = Parameter("label", "End the drain only if it has this label.")
+_TARGET: Final = (
+    Parameter("service", "The `Service` of the target."),
+    Parameter("service-id", "Its `ServiceID`."),
+    Parameter("node", "Its `Node`."),
+    Parameter("zone", "Its `Zone`."),
+)
+#: The parameters that a request to any endpoint may have.
+_COMMON_NAMES: Final = {DATACENTER.name, REASON.name, "token", "pretty", "ns", "partition"}
+
+
+@routes.get(DRAINS_PATH, *READ, CACHED, FILTER, _OF_SERVICE)
+async def list_drains(request: ApiRequest) -> ReadResponse[list[DrainObject]]:
+    """List the drains."""
+    query = ReadDrains(service=_OF_SERVICE.text_of(request))
+    return await respond(request, query, JsonList(_drain_object, DrainObject))
+
+
+def _drain_object(stored: StoredDrain) -> DrainObject:
+    drain = stored.drain
+    expires_at = time_text(drain.expires_ms) if drain.expires_ms else ""
+    return DrainObject.of(drain, **_shared_fields(stored), expires_at=expires_at)
+
+
+def _shared_fields(stored: StoredDrain | StoredWeight) -> dict[str, Any]:
+    author = AuthorObject.of(stored.author) if stored.author else None
+    return {**asdict(stored.target), "author": author, "time": time_text(stored.time_ms)}
+
+
+@routes.put(
+    DRAINS_PATH, DATACENTER, REASON, _FORCE, _INVALID_DRAIN, json_body(object_schema(_DRAIN_FIELDS))
+)
+async def drain(request: ApiRequest) -> DrainOutcomeObject:
+    """Take instances out of service, whatever their agents register.
+
+    The target is a `Node`, a `Zone` or a `Service`; a service may be narrowed by `Zone`, or by
+    `Node` and `ServiceID`. This replaces the drain of that target, but a drain with a `Label` never
+    replaces one without. The drain ends after `TTL`, or else at `ExpiresAt`.
+    """
+    given = await read_body(request, _DRAIN_FIELDS, "Drain")
+    if (ttl_ns := given.get("ttl", 0)) and ttl_ns < SECOND:  # a bare number is nanoseconds
+        raise _INVALID_DRAIN.error('TTL is negative or below a second; write it like "60s"')
+    command = SetDrain(
+        target=_target_in_body(given),
+        reason=given.get("reason") or REASON.text_of(request),
+        label=given.get("label", ""),
+        expires_ms=_expiry_ms(given.get("expires_at", "")),
+        ttl_ms=-(-ttl_ns // 1_000_000),
+        force=_FORCE.of(request),
+    )
+    outcome: DrainOutcome = await write(request, with_origin(request, command))
+    if refused := outcome.refusal:
+        raise to_error(refused)
+    return DrainOutcomeObject.of(outcome)
+
+
+def _expiry_ms(expires_at: str) -> int:
+    if not expires_at:
+        return 0
+    with suppress(ValueError, OverflowError):
+        if ":" in expires_at:  # else it would be read as a duration before now
+            return max(1, parse_time(expires_at))
+    raise _INVALID_DRAIN.error("ExpiresAt must be a time such as 2030-01-31T12:00:00Z")
+
+
+@routes.delete(DRAINS_PATH, DATACENTER, REASON, _INVALID_DRAIN, *_TARGET, _LABEL)
+async def undrain(request: ApiRequest) -> UndrainOutcomeObject:
+    """End the drain of exactly this target, and report the instances that stay out of service."""
+    command = EndDrain(
+        target=_target_in_query(request, _INVALID_DRAIN, _LABEL),
+        reason=REASON.text_of(request),
+        label=_LABEL.text_of(request),
+    )
+    outcome: UndrainOutcome = await write(request, with_origin(request, command))
+    obstacles = [ObstacleObject.of(each, **asdict(each.target)) for each in outcome.obstacles]
+    return UndrainOutcomeObject.of(outcome, obstacles=obstacles)
+
+
+@routes.get(_WEIGHTS_PATH, *READ, CACHED, FILTER, _OF_SERVICE)
+async def list_weights(request: ApiRequest) -> ReadResponse[list[TargetWeightObject]]:
+    """List the weights that are set in place of the registered ones."""
+    query = ReadWeights(service=_OF_SERVICE.text_of(request))
+    return await respond(request, query, JsonList(_weight_object, TargetWeightObject))
+
+
+def _weight_object(stored: StoredWeight) -> TargetWeightObject:
+    return TargetWeightObject.of(stored, **_shared_fields(stored))
+
+
+@routes.put(
+    _WEIGHTS_PATH, DATACENTER, REASON, _INVALID_WEIGHT, json_body(object_schema(_WEIGHT_FIELDS))
+)
+async def set_weight(request: ApiRequest) -> WeightOutcomeObject:
+    """Set the `Weight` of instances, whatever their agents register. Targets are as for drains."""
+    given = await read_body(request, _WEIGHT_FIELDS, "Weight")
+    command = SetWeight(
+        target=_target_in_body(given),
+        reason=given.get("reason") or REASON.text_of(request),
+        weight=given.get("weight", 0),
+    )
+    return WeightOutcomeObject.of(await write(request, with_origin(request, command)))
+
+
+@routes.delete(_WEIGHTS_PATH, DATACENTER, REASON, _INVALID_WEIGHT, *_TARGET)
+async def reset_weight(request: ApiRequest) -> WeightOutcomeObject:
+    """Remove the weight of exactly this target."""
+    target = _target_in_query(request, _INVALID_WEIGHT)
+    command = SetWeight(target=target, reason=REASON.text_of(request), weight=None)
+    return WeightOutcomeObject.of(await write(request, with_origin(request, command)))
+
+
+def _target_in_body(given: Mapping[str, Any]) -> Target:
+    return Target(*(given.get(name, "") for name in Target.__struct_fields__))
+
+
+def _target_in_query(request: ApiRequest, invalid: ErrorResponse, *others: Parameter) -> Target:
+    """Refuses a name that is misspelled, empty or in a body. To ignore it would widen a target."""
+    parameters = *_TARGET, *others
+    known = _COMMON_NAMES | {each.name for each in parameters}
+    if any(name not in known for name, _ in request.query.pairs()):
+        raise invalid.error("unknown parameter; a target has service, service-id, node and zone")
+    if any(each.is_in(request) and not each.text_of(request) for each in parameters):
+        raise invalid.error("a parameter is empty; leave it out for the wider target")
+    if request.headers.get("content-length", "0") != "0":
+        raise invalid.error("name the target by parameters, not in a body")
+    return Target(*(each.text_of(request) for each in _TARGET))

@@ -1,0 +1,31 @@
+"""The leader's task that ends drains when they expire."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from registry.features.steering.state import ExpireDrain
+from registry.features.steering.storage import TOPIC, next_expiry
+from registry.runtime.tasks import is_set_within
+from registry.runtime.wall_clock import now_ms
+from registry.server.host import ReplicatedState, try_write
+
+logger = logging.getLogger("registry.steering")
+
+_ACTION: Final = "end an expired drain"
+_RETRY_S: Final = 5.0
+#: The wall clock may be corrected during a wait.
+_WAIT_S_MAX: Final = 60.0
+
+
+async def expire(state: ReplicatedState) -> None:
+    """Run until cancelled."""
+    while True:
+        with state.machine.topics.waiting((TOPIC,)) as changed:
+            if (due := next_expiry(state.machine.reader)) is None:
+                await changed.event.wait()
+            elif (left_ms := due.at_ms - now_ms()) > 0:
+                await is_set_within(changed.event, min(left_ms / 1000, _WAIT_S_MAX))
+            elif not await try_write(state.propose(ExpireDrain()), logger, _ACTION):
+                await is_set_within(changed.event, _RETRY_S)

@@ -1,0 +1,65 @@
+"""Finds the instances of a target, and the drains and the weight of an instance."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import cache, partial
+
+from registry.features.steering.storage import get_drain, get_weight, targets_of
+from registry.state.catalog.records import SERVICES, get_node, instances_of, services_of_node
+from registry.storage.store import Reader
+from registry.values.catalog import SERVERS_SERVICE_ID, Adjustment, Node, Service, fold
+from registry.values.steering import Drain, Target
+from registry.values.traffic import locality_of
+
+
+class Matcher:
+    """It reads each node, drain and weight once, so they must not change while it is used."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+        self._node = cache(partial(get_node, reader))
+        self._drain = cache(partial(get_drain, reader))
+        self._weight = cache(partial(get_weight, reader))
+
+    def instances(self, target: Target) -> Iterator[Service]:
+        found: Iterable[Service]
+        if target.node:
+            found = services_of_node(self._reader, target.node)
+        elif target.service:
+            found = instances_of(self._reader, target.service)
+        else:
+            found = SERVICES.scan(self._reader)
+        if target.service_id:  # saves the lookup of most nodes
+            found = (each for each in found if fold(each.id) == fold(target.service_id))
+        return (it for it in found if not _is_server(it) and target.covers(*self._names(it)))
+
+    def targets(self, service: Service) -> list[Target]:
+        return [] if _is_server(service) else targets_of(*self._names(service))
+
+    def drains(self, service: Service) -> list[Drain]:
+        """The drains that cover an instance, the most specific last."""
+        return list(filter(None, map(self._drain, self.targets(service))))
+
+    def weight(self, service: Service) -> int | None:
+        """The weight of the most specific target that has one."""
+        found = filter(None, map(self._weight, reversed(self.targets(service))))
+        return next((each.weight for each in found), None)
+
+    def adjustment(self, service: Service) -> Adjustment | None:
+        drains, weight = self.drains(service), self.weight(service)
+        if not drains:
+            return None if weight is None else Adjustment(weight=weight)
+        last = drains[-1]
+        text = ": ".join(filter(None, (f"drained ({last.target})", last.label or last.reason)))
+        return Adjustment(text, last.label, weight)
+
+    def _names(self, service: Service) -> tuple[str, str, str, str]:
+        node = self._node(service.node) or Node(node=service.node)
+        zone = locality_of(node, service).zone
+        return service.name, service.id, service.node, zone
+
+
+def _is_server(service: Service) -> bool:
+    """Agents find the servers by this service, also those in a drained zone."""
+    return service.id == service.name == SERVERS_SERVICE_ID

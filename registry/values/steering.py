@@ -1,0 +1,110 @@
+"""Drains and weights: what an operator wants for instances, whatever their agents register.
+
+`registry.features.steering` stores them, and combines those of an instance into one `Adjustment`.
+The functions here apply it to the instance's record, and take it off again.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from msgspec.structs import astuple, replace
+
+from registry.values.bounds import TimeMs
+from registry.values.catalog import (
+    CRITICAL,
+    SERVICE_MAINTENANCE_PREFIX,
+    Adjusted,
+    Adjustment,
+    Check,
+    Service,
+    Weights,
+    fold,
+)
+
+#: The id of a drain's check is this and the id of the instance. Clients take it for maintenance.
+DRAIN_PREFIX: Final = SERVICE_MAINTENANCE_PREFIX + "_drain:"
+
+#: The end of the refusal after which the command line and the web UI ask a person.
+FORCE_HINT: Final = "; repeat it with force"
+
+#: Spring's load balancer reads the weight only from this key of the metadata.
+_WEIGHT_KEY: Final = "weight"
+
+
+class Target(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The instances that have all of these names, in any case. An empty name matches each."""
+
+    service: str = ""
+    service_id: str = ""
+    node: str = ""
+    zone: str = ""
+
+    def covers(self, service: str, service_id: str, node: str, zone: str) -> bool:
+        pairs = zip(astuple(self), (service, service_id, node, zone), strict=True)
+        return all(not wanted or fold(wanted) == fold(name) for wanted, name in pairs)
+
+    def __str__(self) -> str:
+        pairs = zip(("service", "instance", "node", "zone"), astuple(self), strict=True)
+        return ", ".join(f"{kind} {name}" for kind, name in pairs if name)
+
+
+class Drain(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """Keeps a target out of discovery until `expires_ms` since 1970; 0 = for ever."""
+
+    target: Target
+    #: A program labels its drain, as in "eureka:DOWN", and ends no other. An operator's has none.
+    label: str = ""
+    reason: str = ""
+    expires_ms: TimeMs = 0
+
+
+def is_drain_id(check_id: str) -> bool:
+    return fold(check_id).startswith(DRAIN_PREFIX)
+
+
+def is_drain(check: Check) -> bool:
+    return is_drain_id(check.check_id)
+
+
+def adjustment_of(service: Service | None) -> Adjustment | None:
+    """Return what drains and weights do to this instance, or None."""
+    return service.adjusted.by if service and service.adjusted else None
+
+
+def drain_check(service: Service) -> Check | None:
+    """The check that takes a drained instance out of discovery; None for other instances."""
+    if (by := adjustment_of(service)) is None or not by.drain:
+        return None
+    return Check(
+        check_id=DRAIN_PREFIX + service.id,
+        name="Drained",
+        node=service.node,
+        status=CRITICAL,
+        notes=by.drain,
+        service_id=service.id,
+        service_name=service.name,
+        service_tags=service.tags,
+        type="maintenance",
+    )
+
+
+def as_registered(service: Service) -> Service:
+    """The record without its adjustment."""
+    if (was := service.adjusted) is None:
+        return service
+    return replace(service, meta=was.meta, weights=was.weights, adjusted=None)
+
+
+def adjusted(service: Service, by: Adjustment | None) -> Service:
+    """The record with this adjustment in place of its present one."""
+    service = as_registered(service)
+    if by is None:
+        return service
+    meta, weights = service.meta, service.weights
+    if by.weight is not None:
+        meta = (meta or {}) | {_WEIGHT_KEY: str(by.weight)}
+        weights = Weights(by.weight, min(by.weight, (weights or Weights()).warning))
+    registered = Adjusted(by, service.meta, service.weights)
+    return replace(service, meta=meta, weights=weights, adjusted=registered)
