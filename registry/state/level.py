@@ -9,7 +9,7 @@ agent sends a request only to a server that has its level (`registry.calls.base.
 The state has a level too, which the leader raises when all servers have a higher one, at the latest
 before the first command that needs it. So it covers all that the state contains. A function that
 many commands use can change its behaviour by `has_level`: all servers then change at the same entry
-of the log. A server refuses a state whose level is above its own, and gets none from the others.
+of the log. A server stops before it uses a state whose level is above its own.
 """
 
 from __future__ import annotations

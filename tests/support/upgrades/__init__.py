@@ -1,1 +1,1 @@
-"""Earlier versions from the git history, and the data that they wrote."""
+"""The records of each release, and a pretended next version to upgrade to."""

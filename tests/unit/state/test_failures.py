@@ -158,7 +158,7 @@ def test_an_entry_of_another_term_is_not_skipped() -> None:
 def test_a_server_stops_before_it_uses_a_state_of_a_higher_level(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """On a log engine it reads entries and snapshots itself, so no leader can hold them back."""
+    """A server that has gone back to an older version still receives entries and snapshots."""
     newer = Replica()
     with monkeypatch.context() as patch:
         patch.setattr("registry.state.level.FEATURE_LEVEL", FEATURE_LEVEL + 1)
