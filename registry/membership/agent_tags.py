@@ -126,7 +126,7 @@ def read_server(tags: Mapping[str, str]) -> ServerTags | None:
 
     Returns None for a client, for a Consul server, and for invalid tags, which any member can send.
     """
-    return read_any_server(tags) if is_server(tags) and _is_ours(tags) else None
+    return read_any_server(tags) if is_server(tags) and not is_consul(tags) else None
 
 
 def read_any_server(tags: Mapping[str, str]) -> ServerTags | None:
@@ -180,33 +180,20 @@ def is_server(tags: Mapping[str, str]) -> bool:
 
 def is_consul(tags: Mapping[str, str]) -> bool:
     """Whether the member is an agent of Consul."""
-    return not _is_ours(tags)
+    return _LEVEL_TAG not in tags
 
 
 def is_consul_server(tags: Mapping[str, str]) -> bool:
     """Whether the member is a server of Consul, which speaks neither our RPC nor our Raft."""
-    return is_server(tags) and not _is_ours(tags)
+    return is_server(tags) and is_consul(tags)
 
 
 def format_of(tags: Mapping[str, str]) -> int:
     """The format that an agent announces; 0 for one of Consul or of an earlier build."""
-    return _count_or_zero(tags, _FORMAT_TAG)
-
-
-def feature_level_of(tags: Mapping[str, str]) -> int:
-    """The level that an agent announces; 0 for one of Consul, and for an invalid tag."""
-    return _count_or_zero(tags, _LEVEL_TAG)
-
-
-def _count_or_zero(tags: Mapping[str, str], name: str) -> int:
     try:
-        return _parse_count(tags.get(name, "0"))
+        return _parse_count(tags.get(_FORMAT_TAG, "0"))
     except ValueError:
         return 0
-
-
-def _is_ours(tags: Mapping[str, str]) -> bool:
-    return _LEVEL_TAG in tags
 
 
 def is_cluster_id(text: str) -> bool:
