@@ -19,6 +19,7 @@ from registry.errors import RegistryError
 from registry.values.capacity import MAINTENANCE
 from registry.values.catalog import fold
 from registry.values.steering import Target, is_drain_id
+from registry.values.times import time_text
 
 DRAINS_PATH, WEIGHTS_PATH = "/v1/drains", "/v1/weights"
 TITLE = "Out of service"
@@ -60,7 +61,7 @@ def _in_maintenance(checks: Iterable[Any], histories: capacity.Histories) -> Ite
                 "Reason": check["Notes"],
                 "ExpiresAt": "",
                 "Author": None,
-                "Time": state.since.isoformat() if state.since else "",
+                "Time": time_text(round(state.since.timestamp() * 1000)) if state.since else "",
             }
 
 

@@ -164,12 +164,15 @@ def weight(call: Invocation) -> int:
     with _failing("Error changing the weight"):
         if call["reset"]:
             outcome = _delete(call, WEIGHTS_PATH, target)
+            effect = "weight reset" if outcome["HadWeight"] else "had no weight"
         else:
             body = _body(call, target, Weight=call["set"])
             outcome = call.client.put(WEIGHTS_PATH, json_body=body, timeout=TIMEOUT_S).json()
+            effect = f"weight {call['set']}"
     count = outcome["Instances"]
-    _say_result(target, count, "weight reset" if call["reset"] else f"weight {call['set']}")
-    if shadowed := outcome["Shadowed"]:
+    _say_result(target, count, effect)
+    if outcome["Shadowed"]:
+        shadowed = screen.counted(outcome["Shadowed"], "instance")
         return _degraded(f"Other targets set the weight of {shadowed}: see `registry weight`.")
     if count or (call["reset"] and outcome["HadWeight"]):
         return 0

@@ -141,6 +141,7 @@ def test_one_list_has_drains_and_maintenance(run: RunCommand) -> None:
             ("drain", "b", ""),
             ("maintenance", "", "own"),
         ]
+        assert [it["Time"][-1:] for it in found] == ["Z", "Z"]
 
 
 @pytest.mark.parametrize(
@@ -176,6 +177,7 @@ def test_a_weight_is_set_shown_and_reset(run: RunCommand, client: Client) -> Non
     assert ["weight 5" in run(it).out for it in ("weight", "why web", "why db")] == [1, 1, 0]
     assert run("weight -zone=a -reset") == (0, "zone a (1 instance): weight reset\n", "")
     assert (passing(client)["web-a"]["Weights"]["Passing"], run("weight").out) == (1, "")
+    assert run("weight -zone=a -reset") == (0, "zone a (1 instance): had no weight\n", "")
 
 
 def test_a_short_drain_does_not_end_a_long_one_unasked(run: RunCommand) -> None:
@@ -191,7 +193,7 @@ def test_a_command_without_effect_is_no_success(run: RunCommand) -> None:
     run("weight web -id=web-a -set=5")
     for line, text in (
         ("undrain web -id=web-a", "has no drain. Still out of service"),
-        ("weight web -set=2", "set the weight of 1"),
+        ("weight web -set=2", "set the weight of 1 instance:"),
         ("weight wbe -set=2", "No instance matches"),
         ("undrain wbe", "no drain and no instance"),
         ("drain wbe", "No instance matches"),
