@@ -27,8 +27,8 @@ _OPERATIONS = (
     ("POST", "/apps/{app}", writes.register),
     ("PUT", _ONE, writes.renew),
     ("DELETE", _ONE, writes.cancel),
-    ("PUT", f"{_ONE}/status", writes.override_status),
-    ("DELETE", f"{_ONE}/status", writes.override_status),
+    ("PUT", f"{_ONE}/status", writes.change_status),
+    ("DELETE", f"{_ONE}/status", writes.change_status),
     ("PUT", f"{_ONE}/metadata", writes.update_metadata),
 )
 

@@ -54,13 +54,13 @@ def document(row: InstanceHealth) -> Document | None:
         return None
     found = registration_of(row)
     instance, renewal_s = found.instance, found.instance.lease_info.renewal_interval_in_secs
-    status, override = _statuses(row, instance)
+    status, overridden = _statuses(row, instance)
     return {
         "instanceId": instance.id,
         **msgspec.to_builtins(instance),
         "app": row.service.name.upper(),
         "status": status,
-        "overriddenStatus": override,
+        "overriddenStatus": overridden,
         "port": _port(instance.port),
         "securePort": _port(instance.secure_port),
         "countryId": instance.country_id,
@@ -86,18 +86,18 @@ def _has_lapsed(row: InstanceHealth) -> bool:
 
 
 def _statuses(row: InstanceHealth, instance: Instance) -> tuple[str, str]:
-    """Return the status and the override, which does not hide that an instance cannot serve."""
+    """Return Eureka's `status` and `overriddenStatus`. The second cannot hide a failure."""
     failing = [each for each in row.checks if each.status == CRITICAL]
     is_out = any(is_maintenance_id(each.check_id) for each in failing)
-    override: str = instance.overridden_status
+    overridden: str = instance.overridden_status
     if is_out:
         by = adjustment_of(row.service)
-        override = drains.STATUSES.get(by.drain_label if by else "", "OUT_OF_SERVICE")
+        overridden = drains.STATUSES.get(by.drain_label if by else "", "OUT_OF_SERVICE")
     if instance.status != "UP":
-        return instance.status, override
-    if override not in ("UP", "UNKNOWN"):
-        return override, override
-    return "DOWN" if failing and not row.fails_open else "UP", override
+        return instance.status, overridden
+    if overridden not in ("UP", "UNKNOWN"):
+        return overridden, overridden
+    return "DOWN" if failing and not row.fails_open else "UP", overridden
 
 
 def _weight(row: InstanceHealth) -> int:

@@ -88,13 +88,13 @@ async def cancel(request: Request) -> Response:
     return Response()
 
 
-async def override_status(request: Request) -> Response:
+async def change_status(request: Request) -> Response:
     api, app, instance_id = _api(request), _app(request), request.path_params["id"]
     value = _parameter(request, "value", Status, "" if request.method == "PUT" else "UNKNOWN")
-    override = value if request.method == "PUT" and value != "UP" else "UNKNOWN"
+    status = value if request.method == "PUT" and value != "UP" else "UNKNOWN"
     old = await _leased(api, app, instance_id)
     own = Target(service=app, service_id=instance_id)
-    await drains.set_status(api, own if old else await _target(api, own), override)
+    await drains.set_status(api, own if old else await _target(api, own), status)
     if old is None:
         return Response()
     instance = old.instance
@@ -165,8 +165,8 @@ async def _store(api: Api, app: str, new: Registration, old: Registration | None
         new = replace(new, updated_ms=now_ms, up_since_ms=up_since_ms)
     instance, (service, notes) = new.instance, to_catalog(app, new)
     try:
-        if (override := instance.overridden_status) not in ("UP", "UNKNOWN"):
-            await drains.set_status(api, Target(service=app, service_id=instance.id), override)
+        if (status := instance.overridden_status) not in ("UP", "UNKNOWN"):
+            await drains.set_status(api, Target(service=app, service_id=instance.id), status)
         await api.leases.register(
             service,
             ttl_s=instance.lease_s,

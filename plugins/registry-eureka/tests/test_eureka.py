@@ -202,7 +202,7 @@ async def test_the_status_after_each_story(agent: InProcessAgent) -> None:
         "1116": [starting, "PUT /status?value=UP", "PUT ?status=STARTING", "UP"],
         "1398": [{"status": OUT}, {}, "UP"],
         "647": [{"port": "8080", "dataCenterInfo": None, "status": "up"}, "UP"],
-        "copied with its override": [{"overriddenStatus": OUT}, {}, OUT],
+        "copied with its overriddenStatus": [{"overriddenStatus": OUT}, {}, OUT],
         "a heartbeat is no status": [{"status": "DOWN"}, "PUT ?status=UP", "DOWN"],
     }
     for name, (*steps, status) in stories.items():
