@@ -27,7 +27,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -37,6 +37,7 @@ from registry.state.tables import PlainRows, Table, rows_under
 from registry.state.topics import Topic, feed_topic
 from registry.storage.keys import STATE, encode_parts
 from registry.storage.store import Reader, prefix_stop
+from registry.values.bounds import Bound, Unsigned
 
 WINDOW_MS: Final = 10 * 60_000
 
@@ -70,7 +71,7 @@ _TIDY_EVERY_MS: Final = 60_000
 TOPIC: Final = feed_topic("timeline")
 
 #: The index of a command, and the number of an entry within it.
-Position = tuple[int, int]
+Position = tuple[Unsigned, Annotated[int, Bound(ge=0, le=(1 << 32) - 1)]]
 
 #: The name of a source, its limit, and the prefix of its keys if it is a folder.
 Source = tuple[bytes, int, bytes | None]
