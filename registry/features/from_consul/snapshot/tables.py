@@ -25,9 +25,7 @@ LOST: Final = {
         "releases",
         "`registry release export` saves their files, but not their overrides and secrets",
     ),
-    "appconfig-current": ("releases", "only the keys come along, also their unreleased changes"),
     "config-rollout-running": ("rollouts", "they end without a result"),
-    "appconfig-canary-running": ("rollouts", "they end without a result"),
     "plugin-keys": ("data of plugins", "Consul has no plugins"),
     "change-sinks": ("change sinks", "Consul sends them nothing"),
     "authority": ("authorities of auto_encrypt", "Consul makes a new one for its clients"),
@@ -49,8 +47,6 @@ BOOKKEEPING: Final = _names(
     acl-secrets acl-expiry acl-logins acl-policies-names acl-roles-names acl-binding-ids
     kv-tombstones kv-trees kv-expiry kv-locks session-nodes session-checks session-renewals
     query-names query-templates query-sessions plugin-usage drains.expiries lease-changes
-    appconfig-releases appconfig-trees appconfig-canaries appconfig-canary-changes
-    appconfig-reports appconfig-reporters
     config-objects config-uses config-releases config-reports config-reporters config-rollouts
     config-rollout-results config-rollout-taken config-trials
     versions-status versions-heads versions-values versions-live versions-queue versions-trees

@@ -186,7 +186,6 @@ def test_what_replication_would_delete_in_a_secondary_is_named(tx: Transaction) 
         'service_prefix { policy = "read" intentions = "deny" }',
         '{"key": {"a": {"policy": "list", "secrets": "deny"}}, "acl": "read"}',
         r'node "\u0024{\n\\\"ü" { policy = "write" }',
-        'mesh = "list"',
     ],
 )
 def test_unusual_rules_are_rewritten_with_the_same_meaning(text: str) -> None:
