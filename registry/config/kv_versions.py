@@ -18,15 +18,20 @@ _PREFIX_BYTES_MAX: Final = 256
 def kv_versions_errors(config: AgentConfig) -> Iterator[tuple[str, str]]:
     """Yield the key and the text of each error."""
     given = config.kv_versions
+    versions, age_ns, size = given.versions_max, given.age_max_ns, given.bytes_max
     are_short = all(len(each.encode()) <= _PREFIX_BYTES_MAX for each in given.prefixes)
     has_slash = any(each.startswith("/") for each in given.prefixes)
     for name, is_valid, allowed in (
         ("prefixes", len(given.prefixes) <= PREFIXES_MAX, f"at most {PREFIXES_MAX} prefixes"),
         ("prefixes", are_short, f"at most {_PREFIX_BYTES_MAX} bytes each"),
         ("prefixes", not has_slash, 'without a leading slash, such as "config/"'),
-        ("versions_max", given.versions_max in _VERSIONS, f"{_VERSIONS[0]} to {_VERSIONS[-1]}"),
-        ("age_max", given.age_max_ns >= SECOND, "at least a second"),
-        ("bytes_max", given.bytes_max in _BYTES, "1 KiB to 64 GiB, in bytes"),
+        (
+            "versions_max",
+            not versions or versions in _VERSIONS,
+            f"{_VERSIONS[0]} to {_VERSIONS[-1]}",
+        ),
+        ("age_max", not age_ns or age_ns >= SECOND, "at least a second"),
+        ("bytes_max", not size or size in _BYTES, "1 KiB to 64 GiB, in bytes"),
     ):
         if not is_valid:
             yield f"kv_versions.{name}", f"kv_versions.{name} must be {allowed}"

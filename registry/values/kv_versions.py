@@ -2,18 +2,20 @@
 
 from msgspec import Struct
 
-from registry.values.durations import HOUR
-
 PREFIXES_MAX = 64
 
 
 class KvVersions(Struct, frozen=True):
+    """A key that is not set keeps the cluster's value, so a forgotten section deletes nothing."""
+
     #: The keys with these prefixes have versions; "" is all keys. The versions below a prefix that
-    #: you remove are deleted.
-    prefixes: tuple[str, ...] = ("config/",)
-    #: The most versions of one key.
-    versions_max: int = 100
-    #: How long a version is kept after it was replaced.
-    age_max_ns: int = 90 * 24 * HOUR
-    #: The greatest size of all replaced versions. Beyond it, the oldest are deleted.
-    bytes_max: int = 64 << 20
+    #: you remove are deleted. Empty: the cluster keeps its list, at first `["config/"]`.
+    prefixes: tuple[str, ...] = ()
+    #: The most versions of one key. 0: the cluster keeps its limit, at first 100.
+    versions_max: int = 0
+    #: How long a version is kept after it was replaced. 0: the cluster keeps its limit, at
+    #: first 90 days.
+    age_max_ns: int = 0
+    #: The greatest size of all replaced versions. Beyond it, the oldest are deleted. 0: the
+    #: cluster keeps its limit, at first 64 MiB.
+    bytes_max: int = 0

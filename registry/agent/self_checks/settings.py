@@ -82,9 +82,13 @@ def secret_settings(config: AgentConfig) -> dict[str, str]:
 
 
 def _versions_text(given: KvVersions) -> str:
-    prefixes = " ".join(map(quote, sorted(set(given.prefixes)))) or "no prefix"
-    age = format_duration(given.age_max_ns)
-    return f"{prefixes} ({given.versions_max} versions, {age}, {given.bytes_max} bytes)"
+    values = {
+        "prefixes": ",".join(map(quote, sorted(set(given.prefixes)))),
+        "versions_max": given.versions_max,
+        "age_max": given.age_max_ns and format_duration(given.age_max_ns),
+        "bytes_max": given.bytes_max,
+    }
+    return " ".join(f"{name}={value}" for name, value in values.items() if value) or "not set"
 
 
 def _digest(items: Iterable[bytes]) -> str:

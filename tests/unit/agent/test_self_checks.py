@@ -372,7 +372,7 @@ def test_the_settings_of_versions_are_compared_in_any_order() -> None:
 
     assert not list(differences({"a": keeping("x/", "y/"), "b": keeping("y/", "x/")}))
     (found,) = differences({"a": keeping("x/", "y/"), "b": keeping("x/")})
-    assert re.search(r'in kv_versions: "x/" "y/" \(.*\) on a; "x/" \(.*\) on b', found.text)
+    assert re.search(r'in kv_versions: prefixes="x/","y/" on a; prefixes="x/" on b', found.text)
 
 
 async def test_a_server_that_could_not_start_again_must_not_stop(tmp_path: Path) -> None:

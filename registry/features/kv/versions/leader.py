@@ -13,7 +13,7 @@ from registry.features.kv.versions.recording import (
     TidyVersions,
     next_work_ms,
 )
-from registry.features.kv.versions.storage import HEADS, Limits, rows_from, status_of
+from registry.features.kv.versions.storage import HEADS, Limits, Status, rows_from, status_of
 from registry.runtime.tasks import is_set_within
 from registry.runtime.wall_clock import now_ms
 from registry.server.host import ReplicatedState, try_write
@@ -59,11 +59,12 @@ class WorkTimer:
 
 async def tidy(state: ReplicatedState, setting: KvVersions) -> None:
     """Run until cancelled. Sleeps while no work is due. A restore may bring other settings."""
-    timer, wanted = WorkTimer(), _command_of(setting)
+    timer = WorkTimer()
     while True:
         with state.machine.topics.waiting((WORK_TOPIC,)) as changed:
             reader = state.machine.reader
             wait_s = timer.wait_s(reader, now_ms(), time.monotonic())
+            wanted = _command_of(setting, status_of(reader))
             is_in_force = wanted.is_in_force(reader)
             if is_in_force and wait_s is None:
                 await changed.event.wait()
@@ -78,7 +79,7 @@ async def tidy(state: ReplicatedState, setting: KvVersions) -> None:
 
 
 def _warn_of_losses(reader: Reader, wanted: SetVersioning) -> None:
-    """Log what the setting is about to delete, because it may be mistyped or forgotten."""
+    """Log what the setting is about to delete, because it may be mistyped."""
     status = status_of(reader)
     if status.removed:  # the command only continues an earlier deletion
         return
@@ -104,6 +105,13 @@ def _warn_of_losses(reader: Reader, wanted: SetVersioning) -> None:
             )
 
 
-def _command_of(setting: KvVersions) -> SetVersioning:
-    limits = Limits(setting.versions_max, setting.age_max_ns // MILLISECOND, setting.bytes_max)
-    return SetVersioning(prefixes=tuple(each.encode() for each in setting.prefixes), limits=limits)
+def _command_of(setting: KvVersions, present: Status) -> SetVersioning:
+    """The setting, with the present value for each key that it does not set."""
+    given = tuple(each.encode() for each in setting.prefixes)
+    prefixes = given or tuple(each.name for each in present.prefixes)
+    limits = Limits(
+        setting.versions_max or present.limits.versions_max,
+        setting.age_max_ns // MILLISECOND or present.limits.age_ms_max,
+        setting.bytes_max or present.limits.bytes_max,
+    )
+    return SetVersioning(prefixes=prefixes, limits=limits)

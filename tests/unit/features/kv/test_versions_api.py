@@ -137,6 +137,19 @@ async def test_a_leader_warns_if_its_setting_deletes_versions(
         assert [warning in each for each in warnings()] == ([True] if warning else [])
 
 
+async def test_a_leader_without_the_setting_deletes_nothing() -> None:
+    async with guarded_agent(kv_versions={"prefixes": ["own/"], "versions_max": 200}) as first:
+        await first.until("/v1/history/own/a", lambda it: it["Kept"])
+        for value in range(102):
+            await first.http.put("/v1/kv/own/a", content=str(value), headers=AS_ROOT)
+        snapshot = (await first.send("GET /v1/snapshot")).content
+    async with guarded_agent() as other:
+        assert (await other.http.put("/v1/snapshot", content=snapshot, headers=AS_ROOT)).is_success
+        await other.until("/v1/timeline?kind=restore", lambda it: it["Entries"])
+        await other.http.put("/v1/kv/own/a", content="last", headers=AS_ROOT)
+        assert len((await other.ok("GET history/own/a?limit=200"))["Versions"]) == 103
+
+
 async def test_the_leader_deletes_the_versions_that_are_older_than_its_setting() -> None:
     async with guarded_agent(kv_versions={"age_max": "1s"}) as agent:
         for value in (1, 2):
@@ -158,7 +171,7 @@ async def test_the_setting_limits_the_size_of_all_versions() -> None:
         ("prefixes", [str(at) for at in range(65)]),
         ("prefixes", ["/config/"]),
         ("versions_max", 1),
-        ("age_max", "0s"),
+        ("age_max", "1ms"),
         ("bytes_max", 1),
     ],
 )
