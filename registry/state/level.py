@@ -8,8 +8,8 @@ agent sends a request only to a server that has its level (`registry.calls.base.
 
 The state has a level too, which the leader raises when all servers have a higher one, at the latest
 before the first command that needs it. So it covers all that the state contains. A function that
-many commands use can change its behaviour by `has_level`: all servers then change at the same entry
-of the log. A server stops before it uses a state whose level is above its own.
+many commands use can change its behaviour by `state_level`: all servers then change at the same
+entry of the log. A server stops if its state gets a level above its own.
 """
 
 from __future__ import annotations
@@ -40,14 +40,6 @@ def announced_level(level_max: int) -> int:
 def state_level(reader: Reader) -> int:
     raw = reader.get(LEVEL_KEY)
     return 1 if raw is None else decode_u64(raw)
-
-
-def has_level(tx: Transaction, level: int) -> bool:
-    """Whether the state has reached this level. Fast enough to be asked by each command."""
-    known: int | None = tx.decoded.get(LEVEL_KEY)
-    if known is None:
-        known = tx.decoded[LEVEL_KEY] = state_level(tx)
-    return known >= level
 
 
 def _level_error(level: int) -> str | None:
@@ -90,7 +82,6 @@ class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
             raise OtherFormat(f"entry {tx.index}: {error}")
         if self.to >= state_level(tx):
             tx.put(LEVEL_KEY, encode_u64(self.to))
-            tx.decoded[LEVEL_KEY] = self.to
         return True
 
 

@@ -98,8 +98,7 @@ async def test_forged_gossip_cannot_prevent_a_revocation(servers: list[Any]) -> 
     async with guarded_agent() as agent:
         stolen, server = await agent.issue('operator = "read"'), servers[0]
         (real,) = server.members.pool.members()
-        tags = {name: value for name, value in real.tags.items() if name != "ft_level"}
-        forged = replace(real, tags=tags)
+        forged = replace(real, tags={**real.tags, "ft_level": "0"})
         server.members.pool.members = lambda: [forged]
         server.member_changed(forged)
         assert server.members.servers()[0].feature_level == 0

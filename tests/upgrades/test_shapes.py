@@ -103,7 +103,9 @@ def test_a_new_request_needs_a_level(kind: str) -> None:
 
 
 def test_a_new_table_needs_a_level() -> None:
-    assert "has_level(tx, 4)" in differences(Shapes(3), Shapes.of({"table a": OLD}, 3))["table a"]
+    assert (
+        "state_level(tx) >= 4" in differences(Shapes(3), Shapes.of({"table a": OLD}, 3))["table a"]
+    )
     assert not differences(Shapes(3), Shapes.of({"table a": OLD}, 4))
 
 

@@ -56,7 +56,7 @@ def test_a_stored_rollout_can_be_promoted(tmp_path: Path, name: str) -> None:
 
 @pytest.mark.parametrize("name", VERSIONS)
 def test_old_commands_keep_their_meaning(tmp_path: Path, name: str) -> None:
-    """The recorded log gives the recorded rows. A new behaviour without `has_level` fails here."""
+    """The recorded log gives the recorded rows. A new behaviour without a level fails here."""
     VERSIONS[name].write_directory(tmp_path / "data")
     replica = Replica()
     with closing(RocksStore.open(tmp_path / "data/store")) as store:

@@ -82,7 +82,7 @@ _EMPTY = ("None", "False", "True", "0", "''", "b''", "()", "[]", "{}", "UNSET")
 
 _NEW_TABLE = (
     "is new, and older servers do not have it: set FEATURE_LEVEL to {0}, and write it only in a "
-    "command of that level, or if `has_level(tx, {0})`"
+    "command of that level, or if `state_level(tx) >= {0}`"
 )
 
 _LABEL = re.compile(r"@[\w#]+")

@@ -138,6 +138,9 @@ def fill(client: Client) -> dict[str, Any]:
     put("agent/service/deregister/removed")
     paths = ["kv/app/?recurse", "health/service/db", "session/node/far", "query"]
     paths += ["config/service-defaults", "agent/services", "agent/checks"]
+    put("weights", Service="db", Weight=7)
+    put("drains?force", Node="far", Reason="repair")
+    paths += ["weights", "drains"]
     put("acl/policy", Name="reader", Rules='key "app/txn" { policy = "read" }')
     put("acl/role", Name="readers", Policies=[{"Name": "reader"}])
     put("acl/token", SecretID=_READER, Roles=[{"Name": "readers"}])

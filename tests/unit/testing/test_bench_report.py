@@ -70,7 +70,6 @@ def test_goals_name_rows_and_names_are_unique() -> None:
 def test_partial_runs_become_one_report(tmp_path: Path) -> None:
     first = results_of(dns_a_3=row([1] * 3, [8] * 3), put_cas=RowResult([BROKEN], [BROKEN]))
     first.scale = ScaleResult(2000, 100, spreads=[Spread("web", 2000, 7, [10, 20, 1500], 4, 5)])
-    first.timeline = {"timeline_put": row([105, 240, 300], [100, 200, 200])}
     second = results_of(put_cas=row([2], [1]))
     parts = saved(first, tmp_path / "a"), saved(second, tmp_path / "b")
     assert main(["--merge", *parts, f"--out={tmp_path}"]) == 0
@@ -83,7 +82,6 @@ def test_partial_runs_become_one_report(tmp_path: Path) -> None:
         "| 1.0 / 8.0 | | | | 3 |",
         "| 2.0 / 1.0 | | | | 1 |",
         "| web | 2,000 | 7 | 3 | 20.0 | 1,500 | MISSED |",
-        "| `timeline_put` | 240 / 200 | +20.0% | +5.0% to +50.0% | MISSED |",
     ):
         assert text in report
     assert main(["--merge", parts[0], f"--out={tmp_path}"]) == 1  # its failed row

@@ -136,7 +136,9 @@ def test_the_rows_are_those_that_commands_write(convert: Convert) -> None:
         """No answer has a lower index than the restore, so only the names of indexes count."""
         index = STATE + encode_parts("index")
         ignored = (STATE + b"applied", STATE + b"restore", index + b"#", index + b"consul-snapshot")
-        ignored += (STATE + b"times",)  # a snapshot does not say when its records were written
+        # A snapshot of Consul does not say when its records were written, or what they were before.
+        past = (b"times", b"timeline", b"versions", b"availability", b"catalog.check-history")
+        ignored += tuple(STATE + each for each in past)
         pairs = (pair for pair in read_dump([replica.dump()]) if not pair[0].startswith(ignored))
         return {name: b"" if name.startswith(index) else value for name, value in pairs}
 
