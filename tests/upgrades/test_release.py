@@ -6,7 +6,7 @@ import pytest
 
 from registry import __version__
 from registry.state.level import FEATURE_LEVEL
-from support.upgrades.release import UNRELEASED, main, newest_heading, release_error
+from support.upgrades.release import changelog_headings, main, release_error
 from support.upgrades.shapes import RECORD, Shapes
 from support.upgrades.stored import DIRECTORY, recorded_in
 
@@ -14,29 +14,31 @@ from support.upgrades.stored import DIRECTORY, recorded_in
 def test_the_last_release_is_recorded_at_its_level() -> None:
     levels = {each.version: each.level for each in recorded_in(DIRECTORY).values()}
     shapes_level = Shapes.parse(RECORD.read_text()).level
-    if error := release_error(__version__, newest_heading(), FEATURE_LEVEL, levels, shapes_level):
+    headings = changelog_headings()
+    if error := release_error(__version__, headings, FEATURE_LEVEL, levels, shapes_level):
         pytest.fail(error, pytrace=False)
 
 
 CASES = {
     "a release": ("0.9.0", "0.9.0", 1, 1, None),
-    "work on the next": ("0.9.0", UNRELEASED, 1, 1, None),
-    "with a new level": ("0.9.0", UNRELEASED, 2, 1, None),
+    "work on the next": ("0.9.0", "Unreleased 0.9.0", 1, 1, None),
+    "with a new level": ("0.9.0", "Unreleased 0.9.0", 2, 1, None),
     "a release with another level": ("0.9.0", "0.9.0", 2, 1, "released with feature level 1"),
-    "two levels at once": ("0.9.0", UNRELEASED, 3, 1, "level 1 or 2, not 3"),
+    "two levels at once": ("0.9.0", "Unreleased 0.9.0", 3, 1, "level 1 or 2, not 3"),
     "the recording is forgotten": ("1.0.0", "1.0.0", 2, 1, "1.0.0 is not recorded"),
-    "the number is forgotten": ("0.9.0", "1.0.0", 2, 1, "__version__ is 0.9.0"),
-    "shapes of another level": ("0.9.0", UNRELEASED, 2, 2, "its shapes are of level 2"),
+    "the number is forgotten": ("0.9.0", "1.0.0 0.9.0", 2, 1, "__version__ is 0.9.0"),
+    "the heading is forgotten": ("0.9.0", "Unreleased", 1, 1, "the changelog has Unreleased"),
+    "shapes of another level": ("0.9.0", "Unreleased 0.9.0", 2, 2, "its shapes are of level 2"),
 }
 
 
 @pytest.mark.parametrize(
-    ("version", "heading", "level", "shapes_level", "expected"), CASES.values(), ids=CASES
+    ("version", "headings", "level", "shapes_level", "expected"), CASES.values(), ids=CASES
 )
 def test_no_step_of_a_release_can_be_forgotten(
-    version: str, heading: str, level: int, shapes_level: int, expected: str | None
+    version: str, headings: str, level: int, shapes_level: int, expected: str | None
 ) -> None:
-    error = release_error(version, heading, level, {"0.9.0": 1}, shapes_level)
+    error = release_error(version, headings.split(), level, {"0.9.0": 1}, shapes_level)
     assert error is None if expected is None else expected in str(error)
 
 

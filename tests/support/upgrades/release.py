@@ -24,13 +24,17 @@ RECORD = "run `PYTHONPATH=tests python -m support.upgrades.release`"
 UNRELEASED = "Unreleased"
 
 
-def newest_heading() -> str:
-    """The heading of the changelog's first section: a version, or `UNRELEASED`."""
-    return str(re.findall(r"^## (\S+)", (DOCS / "changelog.md").read_text(), re.MULTILINE)[0])
+def changelog_headings() -> list[str]:
+    """The versions in the changelog, newest first. The first may be `UNRELEASED`."""
+    return re.findall(r"^## (\S+)", (DOCS / "changelog.md").read_text(), re.MULTILINE)
 
 
 def release_error(
-    version: str, heading: str, level: int, recorded_levels: dict[str, int], shapes_level: int
+    version: str,
+    headings: list[str],
+    level: int,
+    recorded_levels: dict[str, int],
+    shapes_level: int,
 ) -> str | None:
     """Why the records do not describe the last release, and what to do; or None.
 
@@ -41,9 +45,9 @@ def release_error(
     released = recorded_levels[version]
     if shapes_level != released:
         return f"{version} announces level {released}, but its shapes are of level {shapes_level}"
-    if heading not in (version, UNRELEASED):
-        return f"the changelog begins with {heading}, but registry.__version__ is {version}"
-    if heading == version and level != released:
+    if version not in headings or headings[0] not in (version, UNRELEASED):
+        return f"registry.__version__ is {version}, but the changelog has {', '.join(headings)}"
+    if headings[0] == version and level != released:
         return (
             f"{version} was released with feature level {released}, and the sources announce "
             f'{level}: begin the changelog with a section "## {UNRELEASED}" that says what is new'
