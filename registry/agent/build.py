@@ -183,8 +183,8 @@ class AgentParts:
         *,
         tap: LogTap,
         systemd: Systemd,
-        leave: Callable[[], Awaitable[None]],
-        stop_for_restart: Callable[[], None],
+        leave: Callable[[bool], Awaitable[None]],
+        stop_for_successor: Callable[[], None],
     ) -> None:
         config, tokens, metrics = resources.config, resources.tokens, resources.metrics
         node_id, data_dir, pools = resources.node_id, resources.data_dir, role.pools
@@ -269,7 +269,7 @@ class AgentParts:
             reload=self._reload,
             validate_files=self._validate_files,
             leave=leave,
-            stop_for_restart=stop_for_restart,
+            stop_for_successor=stop_for_successor,
             flags=resources.startup.flags,
             take_over_log=role.take_over_log,
             own_log_status=role.own_log_status,

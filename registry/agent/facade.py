@@ -56,8 +56,8 @@ class AgentFacade:
     plugins: Plugins
     #: For PUT /v1/agent/reload, SIGHUP and changed files. Returns a report or raises `ConfigError`.
     reload: Callable[[], Awaitable[ReloadReport]]
-    #: For PUT /v1/agent/leave. Leaves the cluster gracefully, then the process ends.
-    leave: Callable[[], Awaitable[None]]
+    #: For PUT /v1/agent/leave, with its `restart`. Tells the cluster, then the process ends.
+    leave: Callable[[bool], Awaitable[None]]
     #: For PUT /v1/agent/take-over, with its `force`. Raises `Rejected`, `EngineUnavailable`.
     take_over_log: Callable[[bool], Awaitable[None]]
     #: This server's own view of the log; None on a client agent.
@@ -67,8 +67,9 @@ class AgentFacade:
     validate_files: Callable[[], None] = lambda: None
     #: The command line, which names the configuration files.
     flags: AgentFlags = field(default_factory=lambda: AgentFlags(values={}), repr=False)
-    #: Ends the process without leaving. The catalog keeps the node for `restart_grace`.
-    stop_for_restart: Callable[[], None] = lambda: None
+    #: Announces a restart and ends the process. It stays in the gossip pool, for another program
+    #: that continues as this node.
+    stop_for_successor: Callable[[], None] = lambda: None
     metrics: Metrics = field(default_factory=Metrics)
     #: Kept results that no view can follow (`registry.agent.reading.fetch_or_kept`).
     results: ResultCache = field(default_factory=ResultCache)

@@ -63,7 +63,7 @@ class AgentNode:
         self._tap = tap
         self._systemd = systemd or Systemd()
         self._stopping = asyncio.Event()
-        self._leaving = self._may_return = False
+        self._leaving = self._is_restart = False
         self._left = asyncio.Event()
         self.reload_wanted = asyncio.Event()
         self._failing = asyncio.Event()
@@ -77,14 +77,23 @@ class AgentNode:
         #: Set once the agent serves requests.
         self.running = asyncio.Event()
 
-    def stop(self, reason: str, *, leave: bool = False, may_return: bool = False) -> None:
+    def stop(self, reason: str, *, leave: bool = False, is_restart: bool = False) -> None:
         """Stop the agent; `run` returns after everything is closed. `leave` also leaves the
-        cluster. With `may_return`, the catalog keeps the node for `restart_grace`."""
+        cluster. With `is_restart`, the catalog keeps the node for `restart_grace`."""
         if not self._stopping.is_set():
             logger.info("Gracefully shutting down agent: reason=%s", reason)
             self._systemd.stopping()
-            self._leaving, self._may_return = leave, may_return
+            self._leaving, self._is_restart = leave, is_restart
             self._stopping.set()
+
+    def stop_for_restart(self) -> None:
+        """Announce a restart and stop, as on SIGUSR2. A server always keeps its vote.
+
+        A client agent leaves the gossip pool as on SIGTERM. So it may return at another address,
+        and its node is removed if it does not return.
+        """
+        leave = self.config.leave_on_terminate and not self.config.server
+        self.stop("restart", leave=leave, is_restart=True)
 
     def dump_metrics(self, out: TextIO) -> None:
         """Write the metrics of the last interval as JSON (on SIGUSR1)."""
@@ -153,7 +162,7 @@ class AgentNode:
             tap=self._tap,
             systemd=self._systemd,
             leave=self._leave,
-            stop_for_restart=lambda: self.stop("request", may_return=True),
+            stop_for_successor=lambda: self.stop("request", is_restart=True),
         )
         self._facade: AgentFacade = parts.facade  # before the role's task begins
         await parts.local.start(loaded.services, loaded.checks)
@@ -207,7 +216,7 @@ class AgentNode:
 
         If this times out, the other members detect the missing agent themselves.
         """
-        if self._may_return:  # also without a grace, the catalog may keep this node
+        if self._is_restart:  # also without a grace, the catalog may keep this node
             present = {key: each.definition.name for key, each in parts.local.services.items()}
             await parts.local.former_services.store(present)
         try:
@@ -227,8 +236,7 @@ class AgentNode:
     async def _announce_restart(self, role: AgentRole, parts: AgentParts) -> bool:
         """Ask for a grace if this agent can return with its state. Returns whether it has one."""
         grace_s = math.ceil(self.config.restart_grace_ns / SECOND)
-        can_return = self._may_return and grace_s > 0 and self.resources.data_dir is not None
-        if not can_return or await self._systemd.is_host_stopping():
+        if not self._is_restart or grace_s <= 0 or self.resources.data_dir is None:
             return False
         parts.local.expect_restart(grace_s)
         if not await role.pools.announce_restart(grace_s):
@@ -250,7 +258,10 @@ class AgentNode:
                 task.cancel()
         return plans if self._stopping.is_set() else [task.result() for task in joining]
 
-    async def _leave(self) -> None:
-        """Leave the cluster and return when the other members know. The process ends after that."""
-        self.stop("leave", leave=True)
+    async def _leave(self, is_restart: bool) -> None:
+        """Leave, or announce a restart. Returns when the others know; then the process ends."""
+        if is_restart:
+            self.stop_for_restart()
+        else:
+            self.stop("leave", leave=True)
         await self._left.wait()

@@ -144,7 +144,6 @@ def _with_derived_defaults(config: AgentConfig, given: Mapping[str, Any], host: 
     has_min_quorum = "min_quorum" in given.get("autopilot", ())
     expected = config.bootstrap_expect if config.bootstrap_expect > 1 else 0
     min_quorum = config.autopilot.min_quorum if has_min_quorum else expected
-    leaves = given.get("leave_on_terminate") or not given.get("skip_leave_on_interrupt", True)
     rpc = config.tls.internal_rpc
     verifies_servers = rpc.verify_outgoing or rpc.verify_server_hostname
     return replace(
@@ -153,7 +152,6 @@ def _with_derived_defaults(config: AgentConfig, given: Mapping[str, Any], host: 
         has_min_quorum=has_min_quorum,
         leave_on_terminate=given.get("leave_on_terminate", not config.server),
         skip_leave_on_interrupt=given.get("skip_leave_on_interrupt", config.server),
-        restart_grace_ns=0 if leaves and "restart_grace" not in given else config.restart_grace_ns,
         enable_local_script_checks=local_scripts,
         tls=replace(config.tls, internal_rpc=replace(rpc, verify_outgoing=verifies_servers)),
         limits=replace(config.limits, txn_max_req_len=largest),

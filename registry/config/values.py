@@ -680,9 +680,8 @@ class AgentConfig(Struct, frozen=True):
     reconnect_timeout_wan_ns: Annotated[int, flat("ReconnectTimeoutWAN")] = 72 * HOUR
     #: Join again at the start, although the agent has left the cluster.
     rejoin_after_leave: bool = False
-    #: How long the catalog keeps this node unchanged after SIGTERM or SIGINT; more than 10m counts
-    #: as 10m. The default is 0s if you turn `leave_on_terminate` on or `skip_leave_on_interrupt`
-    #: off.
+    #: How long the catalog keeps this node unchanged after it has announced a restart, by SIGUSR2
+    #: or `registry leave -restart`. More than 10m counts as 10m.
     restart_grace_ns: int = 30 * SECOND
     #: The pause between two attempts of `retry_join`.
     retry_interval_ns: Annotated[int, flat("RetryJoinIntervalLAN")] = 30 * SECOND

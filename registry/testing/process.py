@@ -164,8 +164,12 @@ class AgentProcess:
         self._end(signal.SIGKILL)
 
     def stop(self) -> int:
-        """Send SIGTERM and return the exit status."""
+        """Send SIGTERM and return the exit status. A client agent leaves the cluster."""
         return self._end(signal.SIGTERM)
+
+    def stop_for_restart(self) -> int:
+        """Send SIGUSR2 and return the exit status. The node stays for `restart_grace`."""
+        return self._end(signal.SIGUSR2)
 
     def run(self, *words: str, status: int = 0) -> str:
         """Return the output of `registry WORDS` against this agent, standard error last.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -52,43 +51,33 @@ def test_a_rolling_restart_changes_no_answer(tmp_path: Path) -> None:
         (client,) = cluster.clients
         with always(4, cluster.agents, over_dns, over_http):
             client.write_config("10-cluster.json", SERVICE | LONG_GRACE)  # no address to join
-            client.stop()
+            client.stop_for_restart()
             leader = cluster.leader()
             others = [each for each in cluster.servers if each is not leader]
-            leader.stop()
+            leader.stop_for_restart()
             away = dict.fromkeys((client.name, leader.name), "restarting")
             wait_until(lambda: absent(others[0]) == away, "a new leader that waits", seconds=90)
             cluster.start()
             for server in others:
-                server.stop()
+                server.stop_for_restart()
                 cluster.start()
 
 
-def test_an_agent_that_stays_away_is_removed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    cluster = AgentCluster(tmp_path, servers=1, clients=5, config=SERVICE)
-    server, late, explicit, forced, leaving, halted = cluster.agents
+def test_an_agent_that_stays_away_is_removed(tmp_path: Path) -> None:
+    cluster = AgentCluster(tmp_path, servers=1, clients=4, config=SERVICE | LONG_GRACE)
+    server, late, forced, stopped, leaving = cluster.agents
     late.write_config("grace.json", {"restart_grace": "6s"})
-    explicit.write_config("grace.json", {"leave_on_terminate": True})
-    for agent in (forced, leaving, halted):
-        agent.write_config("grace.json", LONG_GRACE)
-    (tmp_path / "systemctl").write_text("#!/bin/sh\necho stopping\nexit 1\n")
-    (tmp_path / "systemctl").chmod(0o755)
-    with monkeypatch.context() as systemd:
-        systemd.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-        systemd.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
-        halted.start(wait=False)
 
     def nodes() -> list[str]:
         return [each["Node"] for each in read(server, "catalog/nodes")]
 
     with cluster, ThreadPoolExecutor(4) as threads:
-        wait_until(lambda: over_http(server) == 6, "all instances")
+        wait_until(lambda: over_http(server) == 5, "all instances")
         session = server.client.put("/v1/session/create", json_body={"Node": forced.name}).json()
-        stops = threads.map(AgentProcess.stop, (late, explicit, forced, halted))
+        stops = threads.submit(late.stop_for_restart), threads.submit(stopped.stop)
+        forced.run("leave", "-restart")
         leaving.run("leave")
-        assert set(stops) == {0}
+        assert [each.result() for each in stops] == [0, 0]
         wait_until(lambda: nodes() == [forced.name, server.name], "removed nodes", seconds=90)
         wait_until(lambda: all(status_of(c, server) == LEFT for c in cluster.clients), "leaves")
         tagged = [m["Name"] for m in read(server, "agent/members") if "restart" in m["Tags"]]
@@ -127,7 +116,7 @@ def test_blocked_gossip_hides_no_service_and_keeps_no_dead_one(tmp_path: Path) -
 
         wait_until(is_judged, lambda: f"two failures: {seen[-1]} {absent(client)}", seconds=120)
         assert set(seen) <= {None, 3, 4, 5}
-        client.stop()
+        client.stop_for_restart()
         client.start()
         wait_until(lambda: over_http(client) == 3, "a restart without gossip", seconds=60)
 

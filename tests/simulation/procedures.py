@@ -6,7 +6,7 @@ import asyncio
 import time
 import traceback
 from collections.abc import AsyncIterator, Sequence
-from functools import cache, partial
+from functools import cache
 from importlib.metadata import entry_points
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -70,7 +70,7 @@ class _SimulatedMachines:
         if kills:
             agent.crash(loses_power=False)
         else:
-            wait_for(_terminate(agent), STOP_S)
+            wait_for(_stop_for_restart(agent), STOP_S)
 
     def resolve(self, host: Host, service: str) -> list[str] | None:
         return wait_for(look_up(self._cluster, service, "A", self._agents[host]))
@@ -79,9 +79,8 @@ class _SimulatedMachines:
         self._cluster.note(event, detail)
 
 
-async def _terminate(agent: Agent) -> None:
-    leaves = agent.node.config.leave_on_terminate
-    agent.process.call_soon(partial(agent.node.stop, "terminated", leave=leaves, may_return=True))
+async def _stop_for_restart(agent: Agent) -> None:
+    agent.process.call_soon(agent.node.stop_for_restart)
     while agent.process.is_alive:  # noqa: ASYNC110
         await asyncio.sleep(0.1)
 

@@ -9,6 +9,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import uvloop
@@ -94,7 +95,7 @@ def _signals(
     config = node.config
     caught = False
 
-    def end(reason: str, *, leave: bool) -> None:
+    def end(reason: str, stop: Callable[[], None], limit_s: float) -> None:
         nonlocal caught
         if caught:
             # A second signal means that the user does not want to wait. All acknowledged writes are
@@ -102,19 +103,22 @@ def _signals(
             watchdog.exit_now(f"Caught second signal, exiting immediately: reason={reason}")
         caught = True
 
-        def stop() -> None:
-            watchdog.exit_after(LEAVING_S if leave else STOPPING_S, _HANGS)
-            node.stop(reason, leave=leave, may_return=True)
+        def begin() -> None:
+            watchdog.exit_after(limit_s, _HANGS)
+            stop()
 
         watchdog.exit_after(REACTION_S, "its event loop is stuck, perhaps because of the disk")
-        loop.call_soon_threadsafe(stop)
+        loop.call_soon_threadsafe(begin)
+
+    def stop_by(reason: str, *, leave: bool) -> None:
+        end(reason, partial(node.stop, reason, leave=leave), LEAVING_S if leave else STOPPING_S)
 
     return {
-        signal.SIGINT: lambda: end("interrupt", leave=not config.skip_leave_on_interrupt),
-        signal.SIGTERM: lambda: end("terminated", leave=config.leave_on_terminate),
+        signal.SIGINT: lambda: stop_by("interrupt", leave=not config.skip_leave_on_interrupt),
+        signal.SIGTERM: lambda: stop_by("terminated", leave=config.leave_on_terminate),
         signal.SIGHUP: lambda: loop.call_soon_threadsafe(node.reload_wanted.set),
         signal.SIGUSR1: lambda: loop.call_soon_threadsafe(node.dump_metrics, sys.stderr),
-        signal.SIGUSR2: lambda: None,
+        signal.SIGUSR2: lambda: end("restart", node.stop_for_restart, STOPPING_S),
     }
 
 

@@ -17,9 +17,9 @@ import socket
 import threading
 from collections.abc import Callable, Mapping, Sequence
 
-STOPPING = (signal.SIGINT, signal.SIGTERM)
-#: SIGUSR2 means nothing, but scripts for other daemons send it, and it would end the process.
-HANDLED = (*STOPPING, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+#: SIGUSR2 also announces a restart.
+STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGUSR2)
+HANDLED = (*STOPPING, signal.SIGHUP, signal.SIGUSR1)
 
 
 class EarlySignals:

@@ -8,16 +8,14 @@ Source: the manual page sd_notify(3).
 from __future__ import annotations
 
 import asyncio
-import io
 import logging
 import os
 import socket
 import time
 from collections import deque
 from collections.abc import Iterator, MutableMapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
-from registry.agent.outbound.processes import CannotStart, run_process
 from registry.errors import RegistryError
 
 logger = logging.getLogger("registry.agent")
@@ -27,9 +25,6 @@ UNSENT_MAX = 16
 
 #: One more than systemd recommends, so that a slow moment does not end the agent.
 PINGS_PER_TIMEOUT = 3
-
-#: How long a stopping agent waits for `systemctl`.
-SYSTEMCTL_S_MAX = 5.0
 
 
 class Systemd:
@@ -57,15 +52,6 @@ class Systemd:
     def stopping(self) -> None:
         self._notify("STOPPING=1", "STATUS=Stopping")
         self._is_stopping = True
-
-    async def is_host_stopping(self) -> bool:
-        """Whether systemd runs this agent, and says that the host shuts down."""
-        output = io.BytesIO()
-        if self._address:
-            with suppress(CannotStart, RegistryError, TimeoutError):
-                async with asyncio.timeout(SYSTEMCTL_S_MAX):
-                    await run_process(["systemctl", "is-system-running"], output)
-        return output.getvalue().strip() == b"stopping"
 
     @contextmanager
     def reloading(self) -> Iterator[None]:

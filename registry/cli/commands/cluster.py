@@ -125,14 +125,20 @@ def join(call: Invocation) -> None:
     print(f"Successfully joined cluster by contacting {joined} nodes.")
 
 
-@command("leave [options]", http="client")
+@command(
+    "leave [options]",
+    switch("restart", "Announce a restart, as SIGUSR2 does. You start the agent again."),
+    http="client",
+)
 def leave(call: Invocation) -> None:
-    """Makes the agent leave the cluster and stop."""
+    """Makes the agent leave the cluster and stop. Its services and sessions end at once, and a
+    server gives up its vote. With -restart, the cluster keeps them all for `restart_grace`.
+    """
     if call.arguments:
         raise UsageError(f"Error found unexpected args: [{' '.join(call.arguments)}]")
     with fails_as("Error leaving"):
-        call.client.put("/v1/agent/leave")
-    print("Graceful leave complete")
+        call.client.put("/v1/agent/leave", {"restart": call["restart"]})
+    print("Stopping for a restart" if call["restart"] else "Graceful leave complete")
 
 
 @command(

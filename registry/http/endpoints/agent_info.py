@@ -326,10 +326,17 @@ async def force_leave(request: ApiRequest) -> None:
         raise _NO_NODE.error(request.argument) from error
 
 
-@routes.put("/v1/agent/leave", AGENT_WRITE)
+_RESTART = QueryFlag(
+    "restart",
+    "Announce a restart: the node keeps its services, sessions and vote for `restart_grace`.",
+    is_strict=True,
+)
+
+
+@routes.put("/v1/agent/leave", _RESTART, AGENT_WRITE)
 async def leave(request: ApiRequest) -> None:
     """Leave the gossip pool and stop the agent."""
-    await request.agent.leave()
+    await request.agent.leave(_RESTART.of(request))
 
 
 _FORCE = QueryFlag(

@@ -36,23 +36,27 @@ def _spare(site: Site, agents: Sequence[Agent], seconds: float) -> None:
     site.spared_until_s |= dict.fromkeys(agents, site.scheduler.now_s + seconds)
 
 
-async def _terminate(site: Site, agent: Agent) -> None:
-    """Send SIGTERM, and wait for the end of the agent."""
+async def _terminate(site: Site, agent: Agent, *, is_restart: bool = False) -> None:
+    """Send SIGTERM, or SIGUSR2 for a restart, and wait for the end of the agent."""
     node, process = agent.node, agent.process
 
     async def error() -> str:
         return f"{agent.name} does not stop" if process.is_alive else ""
 
     site.note("terminated", agent.name)
-    leave = node.config.leave_on_terminate
-    process.call_soon(lambda: node.stop("terminated", leave=leave, may_return=True))
+    if is_restart:
+        process.call_soon(node.stop_for_restart)
+    else:
+        process.call_soon(lambda: node.stop("terminated", leave=node.config.leave_on_terminate))
     await site.within(90, "shutdown", error)
 
 
 async def _restart(site: Site, agent: Agent) -> None:
     await asyncio.sleep(site.rng.uniform(0, 3))
     _spare(site, [agent], _GRACE_S)
-    await asyncio.gather(_terminate(site, agent), asyncio.sleep(site.rng.choice((0, 5, 15, 25))))
+    await asyncio.gather(
+        _terminate(site, agent, is_restart=True), asyncio.sleep(site.rng.choice((0, 5, 15, 25)))
+    )
     agent.start()
     await asyncio.sleep(2)
     _spare(site, [agent], 0)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -27,7 +28,7 @@ class Machines(Protocol):
         """Start `registry agent`."""
 
     def stop(self, host: Host, *, kills: bool) -> None:
-        """Send SIGKILL or SIGTERM if the agent runs, and wait for its end."""
+        """Send SIGKILL, or SIGUSR2 for a restart, if the agent runs, and wait for its end."""
 
     def resolve(self, host: Host, service: str) -> list[str] | None:
         """Return the addresses that the agent's DNS has for a service, or None."""
@@ -52,7 +53,7 @@ class Processes:
 
     def stop(self, host: Host, *, kills: bool) -> None:
         if process := self._running.get(host):
-            (process.kill if kills else process.terminate)()
+            process.send_signal(signal.SIGKILL if kills else signal.SIGUSR2)
             process.wait(STOP_S)
 
     def resolve(self, host: Host, service: str) -> list[str] | None:

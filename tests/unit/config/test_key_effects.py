@@ -39,8 +39,7 @@ class FakeNode:
         self.config = config
         self.left: list[bool] = []
 
-    def stop(self, reason: str, *, leave: bool, may_return: bool) -> None:
-        assert may_return
+    def stop(self, reason: str, *, leave: bool) -> None:
         self.left.append(leave)
 
     def exit_after(self, seconds: float, reason: str) -> None:

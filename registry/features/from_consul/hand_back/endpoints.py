@@ -64,7 +64,7 @@ async def write_consul_files(request: ApiRequest) -> ConsulFilesObject:
         await agent.sync_local()  # Consul would lack the tokens of the last deregistrations
     files = await agent.part(HandBack).files(agent)
     if stops:
-        agent.stop_for_restart()
+        agent.stop_for_successor()
     return files
 
 

@@ -45,6 +45,7 @@ def signalled(root: Path, stage: str, names: str) -> AgentProcess:
         ("configuration", "SIGTERM"),
         ("late import", "SIGINT"),
         ("store", "SIGTERM"),
+        ("store", "SIGUSR2"),
     ],
 )
 @pytest.mark.slow
@@ -61,7 +62,7 @@ def test_a_stop_is_a_clean_exit(tmp_path: Path, stage: str, name: str) -> None:
 
 @pytest.mark.parametrize("stage", ["first import", "store"])
 def test_other_signals_wait_for_the_agent(tmp_path: Path, stage: str) -> None:
-    with signalled(tmp_path, stage, "SIGHUP SIGUSR1 SIGUSR2 SIGPIPE SIGHUP") as agent:
+    with signalled(tmp_path, stage, "SIGHUP SIGUSR1 SIGPIPE SIGHUP") as agent:
         wait_until(lambda: "reload:" in agent.log_tail(100_000), agent.log_tail)
         assert '"Gauges"' in agent.log_tail(100_000)
         assert agent.stop() == 0

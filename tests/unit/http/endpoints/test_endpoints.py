@@ -225,8 +225,8 @@ async def test_failed_join_and_force_leave_return_the_reason(client: httpx.Async
 async def test_reload_and_leave_do_what_the_agent_does(serve: Any) -> None:
     called: list[str] = []
 
-    async def leave() -> None:
-        called.append("leave")
+    async def leave(is_restart: bool) -> None:
+        called.append("restart" if is_restart else "leave")
 
     async def reload() -> ReloadReport:
         called.append("reload")
@@ -239,7 +239,8 @@ async def test_reload_and_leave_do_what_the_agent_does(serve: Any) -> None:
         answer = await session.put("/v1/agent/reload")
         assert (answer.status_code, answer.text) == (500, "web.json: port: expected a number")
         assert (await session.put("/v1/agent/leave")).status_code == 200
-    assert called == ["reload", "reload", "leave"]
+        assert (await session.put("/v1/agent/leave?restart")).status_code == 200
+    assert called == ["reload", "reload", "leave", "restart"]
 
 
 async def test_plugins_are_listed(serve: Any) -> None:
