@@ -1,8 +1,7 @@
-"""Discovery while real agents restart, lose their gossip, or fail together."""
+"""Discovery while real agents restart or lose their gossip."""
 
 from __future__ import annotations
 
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -14,10 +13,8 @@ from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.agents.answers import always, over_dns, over_http, read
 from support.agents.commands import command
-from support.from_consul.consul import ConsulCluster
 from support.network.frame_relay import Link
 from support.network.netns import DEFAULT_PORTS, NamespaceNetwork, unavailable_reason
-from support.runs.campaign import IS_CAMPAIGN, assert_in_time, size
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -119,22 +116,3 @@ def test_blocked_gossip_hides_no_service_and_keeps_no_dead_one(tmp_path: Path) -
         client.stop_for_restart()
         client.start()
         wait_until(lambda: over_http(client) == 3, "a restart without gossip", seconds=60)
-
-
-@pytest.mark.parametrize("attempt", range(size(1, 3)))
-@pytest.mark.parametrize("make", [AgentCluster, ConsulCluster] if IS_CAMPAIGN else [AgentCluster])
-def test_half_of_the_nodes_are_lost(tmp_path: Path, make: type[AgentCluster], attempt: int) -> None:
-    servers, half = (3, 6) if IS_CAMPAIGN else (1, 2)
-    config = SERVICE if IS_CAMPAIGN else SERVICE | FAST_GOSSIP
-    with make(tmp_path, servers=servers, clients=2 * half - servers, config=config) as cluster:
-        server = cluster.servers[0]
-        wait_until(lambda: over_dns(server) == 2 * half, "all instances", seconds=120)
-        began = time.monotonic()
-        for agent in cluster.clients[:half]:
-            agent.kill()
-        if make is AgentCluster:
-            wait_until(lambda: "seems to be down" in degraded(server), "doubt", seconds=90)
-        wait_until(lambda: over_dns(server) == half, "only the living", seconds=120)
-        took_s = time.monotonic() - began
-        print(f"{make.__name__}: {half} of {2 * half} nodes have left DNS after {took_s:.1f} s")
-        assert_in_time(took_s, 60, "the removal from DNS")

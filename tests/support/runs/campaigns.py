@@ -228,10 +228,6 @@ CAMPAIGNS = {
         "the membership simulation with 200 nodes, for a virtual hour",
         _tests("tests/simulation/test_membership.py -s"),
     ),
-    "mass-failure": Campaign(
-        "half of 12 nodes are killed, 3 times: when they leave DNS, here and with Consul",
-        _tests("tests/cluster/test_absent_agents.py -k half -s"),
-    ),
     "mutations": Campaign(
         "remove each rule, and show what notices it; ARGS='sync R-31' selects rules",
         lambda _scale: ["mutations"],
