@@ -109,7 +109,6 @@ class Result(msgspec.Struct, Generic[T], frozen=True):
     known_leader: bool = True
     last_contact_ms: int = 0  # the age of a stale or cached value; 0 while it is current
     filtered: Filtered = Filtered.NO  # whether the permissions of a token have removed anything
-    is_partial: bool = False  # without servers: only the instances that this agent knows
 
 
 class Read(Generic[T]):

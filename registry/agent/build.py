@@ -59,7 +59,6 @@ from registry.agent.telemetry.reporting import report
 from registry.agent.telemetry.well_known import declare_well_known
 from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
-from registry.agent.views.own_node import OwnNode
 from registry.agent.watches.runner import Render, Watches
 from registry.agent.zeroed_files import discard_zeroed_files
 from registry.calls.syncs import AgentProof, OwnRecordsCall
@@ -231,9 +230,7 @@ class AgentParts:
             steps=steps,
             announce=pools.announce_outdated,
             has_caught_up=resources.has_caught_up,
-            own_records=lambda ids: role.backend.ask(
-                OwnRecordsCall(proof=self.proof, service_ids=ids)
-            ),
+            own_records=lambda: role.backend.ask(OwnRecordsCall(proof=self.proof)),
             withdraw=lambda call: role.backend.ask(replace(call, proof=self.proof)),
         )
         self._reports = SyncReports(
@@ -315,11 +312,11 @@ class AgentParts:
         pools.fingerprint_queries.subscribe(self._tell_fingerprints)
 
     async def start_views(self) -> None:
-        views, own = self._role.views, OwnNode(self.local, self.facade.node_id)
+        views = self._role.views
         if isinstance(views, OutageViews):
-            await views.start(own, self._resolver)
+            await views.start(self.local, self._resolver)
         elif isinstance(views, LocalViews):
-            await views.start(own)
+            await views.start()
 
     def core_tasks(self) -> Iterator[Coroutine[None, None, None]]:
         """Yield the work that must run before the front ends start."""

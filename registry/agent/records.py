@@ -42,8 +42,6 @@ class LocalService:
     listing: Listing | None = None  # only from a plugin
     #: It was registered again without a change, so its next sync is no news for the log.
     is_repeated: bool = False
-    #: The servers have refused its last sync.
-    is_blocked: bool = False
     #: The request that registered it, until the catalog has it.
     origin: WriteOrigin | None = None
 

@@ -17,9 +17,6 @@ REPORT_WAIT_S: Final = 60.0
 #: The blocked records in one report, and the length of each of their texts.
 BLOCKED_MAX, TEXT_MAX = 32, 256
 
-#: The services that one `OwnRecordsCall` can name. With more, it gets all.
-NAMED_MAX: Final = 64
-
 #: The absent agents that a report names, and that the leader waits for.
 ABSENT_MAX: Final = 32
 
@@ -122,8 +119,6 @@ class OwnRecordsCall(LeaderCall[OwnRecords], frozen=True, array_like=True):
     ignores_token = True
 
     proof: AgentProof = AgentProof()
-    #: If any are given, the answer has only these services, and no checks.
-    service_ids: tuple[str, ...] = ()
 
 
 class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_like=True):

@@ -32,7 +32,6 @@ from registry.agent.facade import AgentFacade
 from registry.http.operations import (
     FILTERED_HEADER,
     MAYBE_FILTERED_HEADER,
-    PARTIAL_HEADER,
     Body,
     ErrorResponse,
     Operation,
@@ -211,15 +210,12 @@ def empty_response(status: int = 200, meta: ReadResult | None = None) -> ApiResp
 
 def index_headers(meta: ReadResult | Result[Any]) -> list[tuple[str, str]]:
     """Return `X-Consul-Index` (never 0), the leader's state and contact, and the ACL filter."""
-    headers = [
+    return [
         ("X-Consul-Index", str(meta.index or 1)),
         ("X-Consul-Knownleader", "true" if meta.known_leader else "false"),
         (LAST_CONTACT, str(meta.last_contact_ms)),
         *FILTER_HEADERS[meta.filtered],
     ]
-    if meta.is_partial:
-        headers.append((PARTIAL_HEADER, "true"))
-    return headers
 
 
 def filter_headers(

@@ -26,7 +26,6 @@ from registry.http.operations import (
     FILTERED_HEADER,
     MAYBE_FILTERED_HEADER,
     NOTHING,
-    PARTIAL_HEADER,
     TEXT_MEDIA,
     ErrorResponse,
     Operation,
@@ -62,10 +61,6 @@ _HEADERS: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
     FILTERED_HEADER: ("Only if the token's rules hide a part of the response.", {"enum": ["true"]}),
     MAYBE_FILTERED_HEADER: (
         "Only without a token: the anonymous rules do not cover all that the request asks for.",
-        {"enum": ["true"]},
-    ),
-    PARTIAL_HEADER: (
-        "Only with `cached` in an outage: there may be more instances.",
         {"enum": ["true"]},
     ),
     "X-Consul-ContentHash": ("For the next request's `hash`.", {"type": "string"}),

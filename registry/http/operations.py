@@ -48,7 +48,6 @@ NOTHING: Final = None
 #: Response headers of reads. `X-Consul-Index` is the value for the next request's `index`.
 FILTERED_HEADER: Final = "X-Consul-Results-Filtered-By-ACLs"
 MAYBE_FILTERED_HEADER: Final = "X-Registry-Results-May-Be-Filtered"
-PARTIAL_HEADER: Final = "X-Registry-Partial"
 #: A response has at most one of these headers.
 ACL_HEADERS: Final = (FILTERED_HEADER, MAYBE_FILTERED_HEADER)
 INDEX_HEADERS: Final = (
@@ -56,7 +55,6 @@ INDEX_HEADERS: Final = (
     "X-Consul-KnownLeader",
     "X-Consul-LastContact",
     *ACL_HEADERS,
-    PARTIAL_HEADER,
 )
 
 _FLAG_VALUES: Final = {

@@ -470,5 +470,3 @@ class ReadResult(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     last_contact_ms: int = 0
     mode: str = "default"  # the consistency mode that was used
     filtered: Filtered = Filtered.NO
-    #: It has only the rows that an agent knows without a server, so it proves no absence.
-    is_partial: bool = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import accumulate
 from pathlib import Path
@@ -101,7 +101,7 @@ def start_alone(agent: AgentProcess) -> None:
     eventually(lambda: starts() > before, "the start")
 
 
-def test_an_agent_restarts_and_follows_its_own_services(tmp_path: Path) -> None:
+def test_an_agent_gives_its_last_answers_after_a_restart(tmp_path: Path) -> None:
     config = SHORT_HOLD | {"restart_grace": "10m"}
     with AgentCluster(tmp_path, servers=1, clients=1, config=config) as cluster:
         server, agent = cluster.agents
@@ -132,42 +132,23 @@ def test_an_agent_restarts_and_follows_its_own_services(tmp_path: Path) -> None:
             start_alone(agent)
         passed_s, answer = time.monotonic() - killed_s, cached(agent, "web")
         assert int(passed_s) <= int(answer.headers["age"]) <= time.monotonic() - began_s + 60
-        assert "x-registry-partial" not in answer.headers
         assert dig(agent, "web.service") == dig(agent, "db.query") == remote | own
         assert dig(agent, "nothing.service") == "NXDOMAIN"
         assert b"pool" in agent.client.get("/v1/appconfig/shop").body
 
-        # Questions that are new.
-        assert nodes(cached(agent, "web", tag="v2", passing=True)) == ["host2"]
-        assert dig(agent, "mine.service") == dig(agent, f"{agent.name}.node") == own
-        assert cached(agent, "mine", passing=True).headers["x-registry-partial"] == "true"
-        assert dig(agent, "other.service") == dig(agent, "v1.mine.service") == "SERVFAIL"
+        # New questions fail, also about the agent's own services.
+        for name in ("mine.service", "v1.web.service", "other.service"):
+            assert dig(agent, name) == "SERVFAIL"
 
-        with ThreadPoolExecutor(1) as threads:
-            watch = threads.submit(cached, agent, "web", index=answer.headers["x-consul-index"])
-            ports = iter(range(1, 1000))
-
-            def is_woken() -> bool:  # the first change may come before the watch
-                put(agent, "agent/service/register", Name="web", ID="second", Port=next(ports))
-                return bool(wait([watch], timeout=2).done)
-
-            eventually(is_woken, "the end of a blocking read")
-            assert len(watch.result().json()) == 4
-        put(agent, "agent/service/deregister/second")
+        # Local changes wait for the servers.
         put(agent, "agent/check/fail/service:mine")
-        put(agent, "agent/check/fail/service:web")
-        eventually(lambda: dig(agent, "mine.service") == "SERVFAIL", "no denial")
-        eventually(lambda: dig(agent, "web.service") == remote, "the dead instance to leave")
-        eventually(lambda: dig(agent, "db.query") == remote, "the same in the query")
-        put(agent, "agent/check/pass/service:web")
-        eventually(lambda: dig(agent, "web.service") == remote | own, "its return")
         put(agent, "agent/service/deregister/web")
-        eventually(lambda: dig(agent, "web.service") == remote, "its removal")
+        assert dig(agent, "web.service") == remote | own
 
         server.start()
         register(server, "mine", 3)
-        eventually(lambda: dig(agent, "mine.service") == {"10.0.0.3"}, "the whole service")
-        assert "x-registry-partial" not in cached(agent, "mine").headers
+        eventually(lambda: dig(agent, "mine.service") == {"10.0.0.3"}, "a new question")
+        eventually(lambda: dig(agent, "web.service") == remote, "the deregistration")
         eventually(lambda: PASSWORD.encode() in cached(agent, "web").body, "the server's rows")
 
         # With a server, stored views are replaced although no client asks for them.
@@ -187,26 +168,25 @@ def test_stored_views_keep_to_their_tokens(tmp_path: Path) -> None:
         tokens = [put(server, "acl/token", Policies=[{"Name": "web"}]).json() for _ in range(2)]
         weak, revoked = (each["SecretID"] for each in tokens)
         register(server, "web", 1)
-        run_locally(agent, "web-admin")
-        run_locally(agent, "payroll")
+        register(server, "payroll", 2)
+        eventually(lambda: dig(agent, "payroll.service") == {"10.0.0.2"}, "a view of DNS")
         eventually(lambda: cached(agent, "web", weak) and cached(agent, "web", revoked), "views")
 
         def records() -> list[int]:  # one for a view, and one for the permissions
             return [stored(agent).count(token_digest(each)) for each in (weak, revoked, ROOT)]
 
         eventually(lambda: agent.client.get("/eureka/apps"), "a route of a plugin")
-        eventually(lambda: records() == [2, 2, 2], "the file")
+        eventually(lambda: records() == [2, 2, 3], "the file")
         server.client.delete(f"/v1/acl/token/{tokens[1]['AccessorID']}")
-        eventually(lambda: records() == [2, 0, 2], "the revocation")
+        eventually(lambda: records() == [2, 0, 3], "the revocation")
         assert not any(each.encode() in stored(agent) for each in (weak, ROOT))
         cluster.kill()
         start_alone(agent)
 
         assert b"host1" in agent.client.get("/eureka/apps").body
         assert nodes(cached(agent, "web", weak)) == ["host1"]
-        assert nodes(cached(agent, "web-admin", weak)) == [agent.name]
-        assert dig(agent, "payroll.service") == {agent.address}
-        for question in [("payroll", weak), ("web", revoked), ("web-admin", revoked), ("web", "x")]:
+        assert dig(agent, "payroll.service") == {"10.0.0.2"}
+        for question in [("payroll", weak), ("web", revoked), ("web", "x")]:
             with pytest.raises(ApiError, match="500"):
                 cached(agent, *question)
 
@@ -274,12 +254,6 @@ def test_a_server_restarts_without_a_quorum(tmp_path: Path) -> None:
         with pytest.raises(ApiError):
             cached(server, "web", "unknown")
 
-        server.kill()
-        failed = {"name": "web", "check": {"id": "new", "ttl": "1h"}}
-        server.write_config("web.json", {"service": failed})
-        start_alone(server)
-        assert dig(server, "web.service") == {"10.0.0.1"}
-
 
 def blocked_reads(server: AgentProcess) -> float:
     gauges = server.client.get("/v1/agent/metrics").json()["Gauges"]
@@ -333,6 +307,9 @@ def test_a_drain_holds_through_restarts_and_an_outage(tmp_path: Path) -> None:
         server, agent = cluster.agents
         ports = iter(range(1, 10))
 
+        def own_health() -> int:
+            return agent.client.get("/v1/agent/health/service/id/web", accept=(200, 503)).status
+
         def restart_program() -> None:
             port = next(ports)
             put(agent, "agent/service/deregister/web")
@@ -353,19 +330,17 @@ def test_a_drain_holds_through_restarts_and_an_outage(tmp_path: Path) -> None:
         put(server, "drains", Node=agent.name)
         agent.start()
         eventually(lambda: dig(agent, "web.service") == {"10.0.0.1"}, "the drain")
-        put(agent, "agent/service/register", Name="unasked")
-        eventually(lambda: b"unasked" in stored(agent), "its drain in the file")
         restart_program()
         server.kill()
         server.start()
         restart_program()
 
+        eventually(lambda: own_health() == 503, "the drain at the agent")
         server.kill()
-        restart_program()
-        agent.kill()
+        agent.stop()
         start_alone(agent)
-        for name in ("web", "unasked"):
-            assert agent.address not in dig(agent, f"{name}.service")
+        assert dig(agent, "web.service") == {"10.0.0.1"}
+        assert own_health() == 503
 
         server.start()
         eventually(lambda: server.client.delete("/v1/drains", {"node": agent.name}), "the undrain")

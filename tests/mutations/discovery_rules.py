@@ -14,7 +14,6 @@ from registry.agent.local.sync_reports import SyncReports
 from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
-from registry.agent.views.own_node import OwnNode
 from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.waiting import wait_at_any_age
 from registry.features.dns.messages import encode_reply
@@ -35,7 +34,6 @@ from registry.state.catalog.history import update_histories
 
 _REMOTE = "agent/views/test_remote_views.py"
 _LOCAL = "agent/views/test_local_views.py"
-_OWN = "agent/views/test_own_node.py"
 _WITHOUT_TOKEN = "../cluster/test_lost_records.py::test_a_dead_service_leaves_without_any_token"
 _INDEXES = "server/cluster/test_lost_indexes.py"
 _LIVENESS = "server/cluster/test_liveness.py"
@@ -259,16 +257,6 @@ DISCOVERY_RULES = {
         [(LocalState._put_service, "before.definition.name)", "definition.name)")],
         _WITHOUT_TOKEN,
     ),
-    "own-instances": Rule(
-        "in an outage, an agent does not list its own new instance",
-        [(OwnNode._updated, "elif not is_blocked and", "elif False and")],
-        f"{_OWN}::test_a_service_that_the_servers_refused_is_not_added",
-    ),
-    "own-checks": Rule(
-        "in an outage, an agent lists its own dead instance",
-        [(OwnNode._updated, "_continued(row, latest, passing_percent)", "row")],
-        f"{_OWN}::test_a_failed_instance_stays_only_to_fail_open",
-    ),
     "stale-watch-moves": Rule(
         "a stale watch sleeps on a server that is cut off",
         [(ClientBackend.move_stale_waits, "server != self.servers.current", "False")],
@@ -276,7 +264,7 @@ DISCOVERY_RULES = {
     ),
     "stored-views": Rule(
         "an agent that restarts in an outage has lost its views",
-        [(OutageViews._known, "return known if known and", "return known if False and")],
+        [(OutageViews._stored_result, "if known is None or", "if True or")],
         with_fault("restart_in_outage"),
     ),
     "introduction": Rule(

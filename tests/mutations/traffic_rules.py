@@ -2,10 +2,8 @@
 
 from mutations.discovery_rules import with_fault
 from mutations.rule import Rule
-from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.outbound.dialer import Dialer
 from registry.agent.self_checks.core import lost_data
-from registry.agent.views.own_node import OwnNode
 from registry.features.external_checks.dispatcher import Dispatcher
 from registry.features.external_checks.esm import completed
 from registry.features.leases.leader import LeaseKeeper
@@ -32,22 +30,6 @@ TRAFFIC_RULES = {
         "a drained program gets traffic when it registers again",
         [(_moved, "yield new", "pass")],
         with_fault("redeployed"),
-    ),
-    "drain-in-outage": Rule(
-        "in an outage, an agent lists its own drained instance",
-        [(OwnNode._updated, "self.local.adjustments.get(each.service.id)", "None")],
-        "agent/views/test_own_node.py::test_drains_stay",
-    ),
-    "weight-in-outage": Rule(
-        "in an outage, an agent gives its own instance the registered weight",
-        [(OwnNode._updated, "adjustment_of(row.service)", "None")],
-        "agent/views/test_own_node.py::test_drains_stay",
-    ),
-    "drain-before-stop": Rule(
-        "a program that stops right after its drain gets traffic if it returns in an outage",
-        [(AntiEntropy._write_marked, "self._local.may_lack_adjustments", "False")],
-        "features/steering/test_steering_api.py"
-        "::test_an_agent_learns_a_drain_before_it_removes_the_instance",
     ),
     "drain-pushed-out": Rule(
         "the drains that programs leave behind push out that of an operator",

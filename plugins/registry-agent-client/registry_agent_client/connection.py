@@ -204,8 +204,6 @@ class Freshness:
             raise Unavailable(_NO_LEADER)
         self._answered_at, self._index = now(), index_of(response)
         self._error = "" if has_leader else _NO_LEADER
-        if "x-registry-partial" in response.headers:
-            self._error = f"{_NO_LEADER}, and may know only some instances"
 
     def failed(self, error: RegistryError) -> None:
         self._error = str(error)

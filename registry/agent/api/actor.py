@@ -198,14 +198,7 @@ class Actor:
         if is_cached and self.note_age is not None:
             self.note_age(found.last_contact_ms)
         value, index = _accepted(found.value), found.index or 1
-        return Result(
-            value,
-            index,
-            found.known_leader,
-            found.last_contact_ms,
-            found.filtered,
-            found.is_partial,
-        )
+        return Result(value, index, found.known_leader, found.last_contact_ms, found.filtered)
 
     def read(
         self, query: Query, validate: Callable[[], None], convert: Callable[[Any], T]

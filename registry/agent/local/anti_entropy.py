@@ -135,7 +135,7 @@ class AntiEntropy:
         cluster_size: returns the current number of nodes in the pool.
         announce: tells the leader whether the catalog may show failed checks as healthy.
         steps: what features add to each full sync.
-        own_records: asks the leader for these or all ids on this node, without a token.
+        own_records: asks the leader for the ids on this node, without a token.
         withdraw: sends the call with this agent's proof.
 
     Use: `await run()` in a task. `sync_changes` may be awaited from anywhere.
@@ -151,7 +151,7 @@ class AntiEntropy:
         steps: Sequence[SyncStep],
         announce: Callable[[bool], None],
         has_caught_up: asyncio.Event,
-        own_records: Callable[[tuple[str, ...]], Awaitable[OwnRecords]],
+        own_records: Callable[[], Awaitable[OwnRecords]],
         withdraw: Callable[[WithdrawCall], Awaitable[None]],
     ) -> None:
         self._local = local
@@ -361,7 +361,7 @@ class AntiEntropy:
                     await step.before_sync()
             if self._local.config.acl.enabled:
                 with suppress(Rejected):
-                    self._mark_leftovers(await self._own_records(()))
+                    self._mark_leftovers(await self._own_records())
             await self._compare()
             await self._write_marked()
             for step in self._steps:
@@ -453,7 +453,7 @@ class AntiEntropy:
             there = remote.get(service_id)
             if there is not None and service.definition.enable_tag_override:
                 self._local.override_tags(service, there.tags or ())
-            if there is None or plain_service(catalog_service(service)) != plain_service(there):
+            if there is None or _plain_service(catalog_service(service)) != _plain_service(there):
                 self._local.unsynced_services[service_id] = service
         for service_id in sorted(remote.keys() - self._local.services.keys()):
             if service_id != SERVERS_SERVICE_ID:
@@ -472,8 +472,6 @@ class AntiEntropy:
     async def _write_marked(self) -> None:
         if self._local.needs_catalog_states:
             await self._adopt_states()
-        if self._local.removed_services and self._local.may_lack_adjustments:
-            await self._read_last_adjustments()
         version = self._local.version
         if self._local.removed_services or self._local.removed_checks:
             await self._write_all(self._removals())
@@ -485,14 +483,6 @@ class AntiEntropy:
             await self._register_node()
         await self._write_all(self._registrations())
         self._synced_version = version
-
-    async def _read_last_adjustments(self) -> None:
-        """A program often stops right after its drain, and it may return in an outage."""
-        with suppress(Rejected):
-            found = await self._own_records(tuple(sorted(self._local.removed_services)))
-            known = self._local.adjustments
-            others = {key: by for key, by in known.items() if key not in found.services}
-            self._local.take_adjustments(others | found.adjustments, found.services)
 
     async def _adopt_states(self) -> None:
         checks, options = [], ReadOptions(datacenter=self._node.datacenter)
@@ -589,8 +579,7 @@ class AntiEntropy:
                 level = logging.DEBUG if service.is_repeated else logging.INFO
                 logger.log(level, "Synced service: service=%s", service_id)
                 service.is_repeated = False
-            service.is_blocked = ("service", service_id) in self._denied
-            if checks and service.is_blocked:
+            if checks and ("service", service_id) in self._denied:
                 # The catalog may have an earlier definition, whose health must stay current.
                 await self._register_checks(replace(command, service=None), checks)
             service.origin = None
@@ -746,7 +735,7 @@ def catalog_check(check: LocalCheck, node: str) -> Check:
     )
 
 
-def plain_service(service: Service) -> Service:
+def _plain_service(service: Service) -> Service:
     """Return it for a comparison: without what the catalog adds, and empty values as missing."""
     empty = {name: None for name in _OPTIONAL_FIELDS if getattr(service, name) in ((), {})}
     return replace(service, node="", create_index=0, modify_index=0, **empty)

@@ -73,9 +73,6 @@ from registry.values.quote import quote
 
 logger = logging.getLogger("registry.agent")
 
-#: The adjustments of this many deregistered services are remembered.
-_ABSENT_ADJUSTMENTS_MAX = 128
-
 #: Bytes that a check may add to an output that is already limited, for its own text.
 _WORDS_BYTES_MAX = 1024
 
@@ -155,13 +152,9 @@ class LocalState:
         self.former_services = FormerServices(data_dir if config.acl.enabled else None)
         #: What drains and weights do to the services, by id, as the leader has last said.
         self.adjustments: dict[str, Adjustment] = {}
-        #: Set while this agent would not hear at once that they have changed.
-        self.may_lack_adjustments = False
         self.adjustment_changes = Publisher[None]()
         #: Rises with each change that the catalog needs.
         self.version = 0
-        #: Publishes when `version` rises.
-        self.changes = Publisher[None]()
         self.sync_wanted = Wakeup(self.clock)
         self._checks_by_service: dict[str, dict[str, LocalCheck]] = {}  # "" = the node
         #: Topics of changes: ("service", id) and ("checks", service id or "").
@@ -218,12 +211,6 @@ class LocalState:
     def waiting_for_any(self) -> AbstractContextManager[Waiter]:
         """Return a waiter for all changes, and for each pass that was wanted (`fresh_results`)."""
         return self._topics.waiting((_ANY,))
-
-    @property
-    def is_synced(self) -> bool:
-        """Whether anti-entropy has nothing left to write."""
-        unsynced = self.unsynced_services or self.unsynced_checks
-        return not (unsynced or self.removed_services or self.removed_checks)
 
     @property
     def has_service_checks(self) -> bool:
@@ -752,11 +739,7 @@ class LocalState:
         del self._checks_by_service[check.service_id][check.check_id]
         check.stop_output_timer()
 
-    def take_adjustments(self, found: dict[str, Adjustment], listed: Iterable[str] = ()) -> None:
-        """Replace those of the `listed` ids. Others stay: their program may return in an outage."""
-        known = {*listed, *found}
-        absent = [each for each in self.adjustments.items() if each[0] not in known]
-        adjustments = dict(absent[-_ABSENT_ADJUSTMENTS_MAX:]) | found
+    def take_adjustments(self, adjustments: dict[str, Adjustment]) -> None:
         if adjustments != self.adjustments:
             self.adjustments = adjustments
             self.adjustment_changes.publish(None)
@@ -765,7 +748,6 @@ class LocalState:
         """Wake the waiters of this topic, and anti-entropy."""
         self._topics.publish(frozenset({(kind, fold(service_id)), _ANY}))
         self.version += 1
-        self.changes.publish(None)
         self.sync_wanted.set()
 
     # States of checks

@@ -1,6 +1,6 @@
 """Starts a full sync whenever the catalog may have lost records of this node, and reports its end.
 
-It also follows the drains and weights of this node's instances, for answers in an outage.
+It also follows the drains and weights of this node's instances, for `/v1/agent/health/service`.
 `registry.server.cluster.agent_syncs` is the leader's side.
 """
 
@@ -86,9 +86,7 @@ class SyncReports:
         synced, failures = Epoch(), 0
         while True:
             try:
-                self.local.may_lack_adjustments = False
                 epoch = await self._report(synced)
-                self.local.may_lack_adjustments = True
                 if epoch != synced:
                     await self._read_adjustments(epoch)
             except RegistryError as error:
@@ -125,9 +123,9 @@ class SyncReports:
             for name in sorted(self.local.adjustments.keys() & self.local.services.keys()):
                 text = "the servers may have lost a drain or a weight: service=%s was=%s"
                 logger.warning(text, name, self.local.adjustments[name])
-            return self.local.take_adjustments({}, list(self.local.adjustments))
+            return self.local.take_adjustments({})
         found = await self.backend.ask(OwnRecordsCall(proof=self.proof))
-        return self.local.take_adjustments(found.adjustments, found.services)
+        return self.local.take_adjustments(found.adjustments)
 
     async def _report(self, synced: Epoch) -> Epoch:
         """Return the leader's epoch, or `synced` as soon as there is more to report."""

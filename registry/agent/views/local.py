@@ -2,8 +2,7 @@
 
 A write marks views as outdated by their topics, before any client can learn of it. The next `open`
 reads the query again. So a view is never behind the state, and one that is not used costs nothing.
-Without a leader, the local state corrects the views, as on a client agent. While the catalog warms
-up, they keep their last result.
+While the catalog warms up, views keep their last result.
 """
 
 from __future__ import annotations
@@ -16,13 +15,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
-from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.agent.views.cache import CachedView, ViewCache
 from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
 from registry.agent.views.last_contact import LastContact
-from registry.agent.views.own_node import OwnNode
 from registry.agent.views.table import ViewKey
 from registry.agent.views.view import AGE_S_MIN, View
 from registry.errors import NoLeader
@@ -33,7 +29,6 @@ from registry.server.reading.cache_validator import CacheValidator
 from registry.server.views.rows import view_topics
 from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.state.catalog.records import services_of_node
 from registry.state.topics import Topic, TopicIndex
 from registry.values.recorder import Recorder
 
@@ -54,8 +49,6 @@ class LocalView(CachedView):
         #: The same, also once it is outdated.
         self.read_with: object | None = None
         self.outdated_at_s = time.monotonic()
-        #: The `correction` with which `result` was made.
-        self.correction: int | None = None
 
     def _unconfirmed_s(self) -> float:
         contact_ms = self._views.server.reads.leader_contact("stale")[1]
@@ -67,11 +60,8 @@ class LocalView(CachedView):
             return False
         self._views.table.use(self.key, time.monotonic())
         has_permissions = server.permissions_of(self.token) is self.permissions
-        age_s = self.age_s
-        if self.correction != (self._views.correction() if age_s else None):
-            return False
         is_serving = server.reads.may_answer(_STALE) or bool(self._views.restart_age_s())
-        return is_serving and may_answer(demand, "stale", age_s, has_permissions)
+        return is_serving and may_answer(demand, "stale", self.age_s, has_permissions)
 
     def outdate(self) -> None:
         if self.permissions is not None:
@@ -80,7 +70,7 @@ class LocalView(CachedView):
     async def changed(self, min_index: int) -> None:
         latest = await self._views.read(self.query, self.token, min_index)
         if latest.index < min_index:
-            self.corrections += 1  # the caller's index is of a lost state, so its wait ends
+            self.index_resets += 1  # the caller's index is of a lost state, so its wait ends
         if latest.index > self.result.index:
             self.outdate()  # an index can rise without a write to the view's topics
         newer = await self._views.open(self.query, self.token)
@@ -104,11 +94,8 @@ class LocalViews(ViewCache[LocalView]):
         self._by_topic = TopicIndex(LocalView.outdate)
         server.machine.topics.indexes.append(self._by_topic)
         self._last_contact, self._has_waited_in_vain = last_contact, False
-        self._own: OwnNode | None = None
-        self._adjustments_index = 0
 
-    async def start(self, own: OwnNode) -> None:
-        self._own = own
+    async def start(self) -> None:
         if self._last_contact is not None:
             await self._last_contact.load()
 
@@ -131,13 +118,6 @@ class LocalViews(ViewCache[LocalView]):
         grant = found.grant if isinstance(found, ResolvedToken) else None
         return None if grant is None else (grant, time.monotonic() - age_s)
 
-    def correction(self) -> int | None:
-        """The version of the local state, if that corrects the views now."""
-        has_leader, contact_ms = self.server.reads.leader_contact("stale")
-        if self._own is None or has_leader or contact_ms < AGE_S_MIN * 1000:
-            return None
-        return self._own.local.version
-
     def _max_stale_ms(self) -> int | None:
         return NEVER_MS if self._has_waited_in_vain and self.restart_age_s() else None
 
@@ -153,26 +133,6 @@ class LocalViews(ViewCache[LocalView]):
         if (age_s := self.restart_age_s()) is None:
             return await super().read(query, token)
         return replace(result, last_contact_ms=int(age_s * 1000))
-
-    def _correct(self, view: View) -> View:
-        view.is_substitute = self.correction() is not None
-        if self._own is not None and view.is_substitute:
-            self._read_adjustments(self._own.local)
-            value = self._own.corrected(view.query, view.result.value, self._allowed(view.token))
-            view.result = replace(view.result, value=value)
-        return view
-
-    def _read_adjustments(self, local: LocalState) -> None:
-        """After a restart, no leader has told them."""
-        if self._adjustments_index != (machine := self.server.machine).index:
-            self._adjustments_index = machine.index
-            own = {it.id: it.adjusted for it in services_of_node(machine.reader, local.node_name)}
-            local.take_adjustments({key: it.by for key, it in own.items() if it}, own)
-
-    def _allowed(self, token: str) -> Permissions:
-        if (found := self.server.permissions_of(token)) is None:
-            return NO_PERMISSIONS
-        return found.permissions if isinstance(found, ResolvedToken) else ALL_PERMISSIONS
 
     async def _load_once(self, query: Query, key: ViewKey) -> View:
         # A read that has begun may lack a write that the caller knows of.
@@ -190,9 +150,7 @@ class LocalViews(ViewCache[LocalView]):
         if last is not None and self._is_held(last, permissions):
             age_ms = int(max(AGE_S_MIN, time.monotonic() - last.outdated_at_s) * 1000)
             age_ms += last.result.last_contact_ms
-            held = View(self, query, token, replace(last.result, last_contact_ms=age_ms))
-            held.is_substitute = True
-            return held
+            return View(self, query, token, replace(last.result, last_contact_ms=age_ms))
         with machine.topics.waiting(topics) as writes:
             result = await self.read(query, token)
             version = None if permissions is None else await self._version_of(key, result)
@@ -200,12 +158,11 @@ class LocalViews(ViewCache[LocalView]):
         if version is None:
             if view is not None:
                 self.table.drop(key)
-            return self._correct(View(self, query, token, result))
+            return View(self, query, token, result)
         view = view or LocalView(self, query, key, result)
         self._by_topic.remove(view, view.topics)
         self._by_topic.add(view, topics)
-        view.result, view.topics, view.correction = result, topics, self.correction()
-        self._correct(view)
+        view.result, view.topics = result, topics
         # The leader answers if this server's state is too old or lacks the token.
         is_current = result.mode == "stale" and not writes.event.is_set()
         is_current &= query.further_topics(result.value) == further

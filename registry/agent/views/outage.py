@@ -1,8 +1,8 @@
 """What the views of a client agent do while the servers are away (DESIGN.md, "In an outage").
 
-If no server answers the first read, a view begins with a *substitute*: its stored result, a part
-of a wider view, or the agent's own instances. It is followed like any view, so the first server
-that returns replaces it. Until then, all views are *corrected* by the local state.
+A view keeps its last result. A file has those results for the next run: if no server answers the
+first read, the view begins with its stored result. It is followed like any view, so the first
+server that returns replaces that result.
 """
 
 from __future__ import annotations
@@ -16,14 +16,12 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from msgspec import msgpack
 from msgspec.structs import replace
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.agent.acl.resolver import KEPT_MAX, TokenResolver
 from registry.agent.acl.revalidation import Revalidation
 from registry.agent.client_backend import ClientBackend
-from registry.agent.views.own_node import OwnNode, select
+from registry.agent.local.state import LocalState
 from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.saving import CHANGED, CONFIRMED, URGENT, Saver
 from registry.agent.views.stored import AGE_S_MAX, Known, StoredViews, ViewFile, token_digest
@@ -33,30 +31,22 @@ from registry.config.values import AgentConfig
 from registry.errors import NoLeader, RegistryError, WaitedTooLong
 from registry.runtime.background import in_background
 from registry.runtime.tasks import task_group
-from registry.server.views.messages import TokenTerms, Updates
+from registry.server.views.messages import Updates
 from registry.server.views.rows import Version
 from registry.state.acl.grants import PROOFS_MAX, Grant
-from registry.state.base import Query, ReadResult
-from registry.state.catalog.health import ServiceHealth
-from registry.state.catalog.queries import NodeServices, ServiceNodes
-from registry.state.machine import encode_query
-from registry.values.catalog import fold
+from registry.state.base import Query
 from registry.values.recorder import Recorder
 
 #: How long a first read waits for a connection, and as long again if there is one.
 READ_WAIT_S = 1.0
 #: The first of these waits, once a read has waited in vain.
 _OUTAGE_WAIT_S: Final = 0.01
-#: Views follow a local change after this time. A change of servers takes less.
-CORRECTION_DELAY_S = AGE_S_MIN
-#: After an outage, corrections stay until the catalog has the local state, or for this long.
-_SYNC_WAIT_S: Final = 30.0
 
 
 class OutageViews(RemoteViews):
     """Use: `await start(...)`, then `await run()` in a task, and `await stop()` at the end."""
 
-    _own: OwnNode
+    _local: LocalState
     _resolver: TokenResolver | None
 
     def __init__(
@@ -76,16 +66,14 @@ class OutageViews(RemoteViews):
         self._tokens_in_file: set[bytes] = set()
         self._saver = Saver(self._save)
         self._has_waited_in_vain = self._had_adjustments = False
-        self._live_since_s = -math.inf
-        self._became_live, self._correction_due = asyncio.Event(), asyncio.Event()
-        self._corrected: dict[int, RemoteView] = {}
+        self._has_had_leader = False  # since the last failure of a subscription
+        self._became_live = asyncio.Event()
         self._revalidation = Revalidation(backend, self._held_grants, self._drop_grants)
         self.token_changes.subscribe(self._forget_stored)
 
-    async def start(self, own: OwnNode, resolver: TokenResolver | None) -> None:
+    async def start(self, local: LocalState, resolver: TokenResolver | None) -> None:
         """Read the file. The arguments need these views, so the constructor cannot take them."""
-        self._own, self._resolver = own, resolver
-        own.local.changes.subscribe(lambda _: self._request_correction())
+        self._local, self._resolver = local, resolver
         if resolver is not None:
             resolver.grant_changes.subscribe(self._grant_changed)
             resolver.confirmations.subscribe(lambda _: self._saver.request(CONFIRMED))
@@ -97,13 +85,13 @@ class OutageViews(RemoteViews):
                 self._forget_digest(digest)
             if self._tokens_in_file:
                 self._needs_subscription.set()
-            own.local.take_adjustments(self._stored.adjustments)
-        own.local.adjustment_changes.subscribe(self._adjustments_changed)
+            local.take_adjustments(self._stored.adjustments)
+        local.adjustment_changes.subscribe(self._adjustments_changed)
 
     async def run(self) -> None:
         async with task_group() as group:
-            for work in (self._saver.run(), self._keep_correcting(), self._replace_stored()):
-                group.create_task(work)
+            group.create_task(self._saver.run())
+            group.create_task(self._replace_stored())
             if self._resolver is not None:
                 group.create_task(self._revalidation.run())
             await super().run()
@@ -119,26 +107,19 @@ class OutageViews(RemoteViews):
 
     def _take(self, answer: Updates) -> None:
         if answer.has_leader and not self._is_live:
-            self._has_waited_in_vain, self._live_since_s = False, time.monotonic()
+            self._has_waited_in_vain, self._has_had_leader = False, True
             self._became_live.set()
         super()._take(answer)
         self._saver.request(CONFIRMED)
         for number in dict.fromkeys(each.view for each in answer.updates):
-            if (view := self._by_number.get(number)) is not None:
-                if self._resolver is not None and self._resolver.grant_of(view.token) is None:
-                    self._resolver.prefetch(view.token)
-                if number in self._corrected:
-                    self._correct(view)
-        self._request_correction()
-
-    def _stop_being_live(self, since_s: float) -> None:
-        super()._stop_being_live(since_s)
-        self._request_correction()
+            view = self._by_number.get(number)
+            if view and self._resolver and self._resolver.grant_of(view.token) is None:
+                self._resolver.prefetch(view.token)  # a stored view needs it (`_replace_stored`)
 
     def _note_failure(self, server: str, error: Exception) -> None:
         super()._note_failure(server, error)
-        if self._live_since_s > -math.inf:
-            self._live_since_s = -math.inf
+        if self._has_had_leader:
+            self._has_had_leader = False
             self._saver.request(URGENT)
 
     def _put(self, view: RemoteView, size: int) -> None:
@@ -150,37 +131,32 @@ class OutageViews(RemoteViews):
 
     def _dropped(self, view: RemoteView) -> None:
         super()._dropped(view)
-        self._corrected.pop(view.number, None)
         if _is_stored(view):
             self._saver.request(CHANGED)
 
-    # Substitutes
+    # Stored results
 
     async def _load(self, query: Query, key: ViewKey) -> View:
+        if self._stored_result(key) is None:
+            return await super()._load(query, key)
         try:
             async with asyncio.timeout(None) as limit, task_group() as group:
-                patience = group.create_task(self._end_for_substitute(limit, query, key))
+                patience = group.create_task(self._end_slow_read(limit))
                 view = await super()._load(query, key)
                 patience.cancel()
         except (NoLeader, WaitedTooLong, TimeoutError) as error:
             if (loaded := self.find(query, key[1])) is not None:
                 return loaded
-            if (known := self._substitute(query, key)) is not None:
+            if (known := self._stored_result(key)) is not None:
                 return self._begin_with(known, key)
             if not isinstance(error, TimeoutError):
                 raise
-            return await super()._load(query, key)  # a server has just returned
-        if isinstance(view, RemoteView) and not view.result.known_leader:
-            self._correct(view)
+            return await super()._load(query, key)  # the stored result has gone meanwhile
         return view
 
-    async def _end_for_substitute(self, limit: asyncio.Timeout, query: Query, key: ViewKey) -> None:
-        """End a first read that takes too long, as soon as it has a substitute."""
+    async def _end_slow_read(self, limit: asyncio.Timeout) -> None:
         await asyncio.sleep(_OUTAGE_WAIT_S if self._has_waited_in_vain else READ_WAIT_S)
-        self._needs_subscription.set()  # it tells a busy server from one that is away
         if self._servers.is_connected():
-            await asyncio.sleep(READ_WAIT_S)
-        while self._substitute(query, key) is None:  # noqa: ASYNC110 (the read has a time limit)
             await asyncio.sleep(READ_WAIT_S)
         limit.reschedule(0)
 
@@ -190,121 +166,26 @@ class OutageViews(RemoteViews):
         age_s = max(AGE_S_MIN, time.monotonic() - known.current_at_s)
         result = replace(known.result, last_contact_ms=math.ceil(age_s * 1000))
         version = Version(b"", result.index, result.filtered, known.size)  # no server has it
-        view = self._add(known.query, key, result, version, known.terms, known.position)
-        view.is_substitute = True
-        self._correct(view)
-        return view
+        return self._add(known.query, key, result, version, known.terms, known.position)
 
-    def _substitute(self, query: Query, key: ViewKey) -> Known | None:
-        """The best result without a server, if any.
-
-        A server with a leader may hold reads while it warms up. Only a stored result answers then.
-        """
-        if self.table.get(key):
+    def _stored_result(self, key: ViewKey) -> Known | None:
+        """The result from the last run, if there is no view yet and the token may still see it."""
+        query, token = key
+        known = self._stored_now().views.get(token_digest(token), {}).get(query)
+        if known is None or self.table.get(key):
             return None
-        token = key[1]
-        known = self._known(query, token)
-        if known is None and self.silence_s():
-            known = self._narrowed(query, token) or self._blank(query, token)
-        if known is None or not self._may_serve(known, token):
-            return None
-        if not known.result.is_partial:
-            return known
-        value = self._own.corrected(query, known.result.value, self._permissions(token))
-        size = known.size or len(msgpack.encode(value))
-        return known._replace(size=size) if value else None
-
-    def _may_serve(self, known: Known, token: str) -> bool:
         terms, latest = known.terms, self._terms.get(token, known.terms)
         is_outdated = terms.fingerprint and latest.fingerprint and terms != latest
         has_expired = 0 < terms.expires_ms <= time.time() * 1000
         age_s = max(AGE_S_MIN, time.monotonic() - known.current_at_s)
-        return not (is_outdated or has_expired or age_s > self.ages_s_max[terms.has_roles])
+        is_too_old = age_s > min(AGE_S_MAX, self.ages_s_max[terms.has_roles])
+        return None if is_outdated or has_expired or is_too_old else known
 
-    def _known(self, query: Query, token: str) -> Known | None:
-        if (view := self.peek(query, token)) is not None:
-            return _known_of(view)
-        known = self._stored_now().views.get(token_digest(token), {}).get(encode_query(query))
-        return known if known and time.monotonic() - known.current_at_s <= AGE_S_MAX else None
-
-    def _narrowed(self, query: Query, token: str) -> Known | None:
-        """The result from a view of all instances of the service, or else of its passing ones."""
-        if not isinstance(query, ServiceHealth | ServiceNodes):
-            return None
-        needs_all = not (isinstance(query, ServiceHealth) and query.passing_only)
-        for passing_only in (False, True):
-            for name in (query.name, fold(query.name)):
-                wider = ServiceHealth(name=name, connect=query.connect, passing_only=passing_only)
-                if (known := self._known(wider, token)) is not None:
-                    result = replace(known.result, value=select(query, known.result.value))
-                    if passing_only and needs_all:
-                        result = replace(result, index=1, is_partial=True)
-                    size = known.size if result.value else 0
-                    return known._replace(query=query, result=result, size=size)
-        return None
-
-    def _blank(self, query: Query, token: str) -> Known | None:
-        """A result without rows, to which the correction adds those of this node."""
-        if not isinstance(query, ServiceHealth | ServiceNodes | NodeServices):
-            return None
-        terms, at_s = TokenTerms(), time.monotonic()
-        if self._resolver is not None:
-            if (found := self._resolver.grant_of(token) or self.stored_grant(token)) is None:
-                return None
-            terms = TokenTerms(found[0].expires_ms, found[0].has_roles)
-            if self._config.acl.down_policy == "deny":
-                at_s = found[1]  # so the view ends with the TTL of the permissions
-        value: object = None if isinstance(query, NodeServices) else []
-        result = ReadResult(index=1, value=value, mode="stale", is_partial=True)
-        return Known(query, result, terms, 0, at_s, 0)
-
-    # Corrections
-
-    def _permissions(self, token: str) -> Permissions:
-        if self._resolver is not None:
-            return self._resolver.last_permissions(token)
-        return ALL_PERMISSIONS
-
-    def _correct(self, view: RemoteView) -> None:
-        received = view.received
-        value = self._own.corrected(view.query, received.value, self._permissions(view.token))
-        if received.is_partial and not value:
-            if not view.is_dropped:
-                self.table.drop(view.key)  # other nodes may have instances
-            return
-        view.show(value)
-        if value is received.value or view.is_dropped:
-            self._corrected.pop(view.number, None)
-        else:
-            self._corrected[view.number] = view
+    # The file
 
     def _adjustments_changed(self, _: None) -> None:
         self._had_adjustments = True
         self._saver.request(URGENT)
-        self._request_correction()
-
-    def _request_correction(self) -> None:
-        if self._corrected or (self.table and self.silence_s()):
-            self._correction_due.set()
-
-    async def _keep_correcting(self) -> None:
-        while True:
-            await self._correction_due.wait()
-            was_synced = self._own.local.is_synced and not self.silence_s()
-            await asyncio.sleep(CORRECTION_DELAY_S)
-            self._correction_due.clear()
-            is_over = was_synced or time.monotonic() > self._live_since_s + _SYNC_WAIT_S
-            for view in list(self.table if self.silence_s() else self._corrected.values()):
-                if is_over and view.is_confirmed and not self.silence_s():
-                    view.show(view.received.value)
-                    self._corrected.pop(view.number, None)
-                else:
-                    self._correct(view)
-                await asyncio.sleep(0)
-            if not self.silence_s():
-                self._request_correction()
-
-    # The file
 
     def stored_grant(self, token: str) -> tuple[Grant, float] | None:
         found = self._stored_now().grants.get(token_digest(token))
@@ -401,7 +282,7 @@ class OutageViews(RemoteViews):
     def _to_store(self) -> StoredViews:
         old = self._stored_now()
         stored = StoredViews(self.position, dict(old.views), dict(old.grants))
-        stored.adjustments = self._own.local.adjustments
+        stored.adjustments = self._local.adjustments
         by_token: dict[str, dict[bytes, Known]] = {each: {} for each in self._own_tokens()}
         for view in self.table:
             if _is_stored(view) and (known := _known_of(view)):
@@ -425,6 +306,6 @@ def _is_stored(view: RemoteView) -> bool:
 
 
 def _known_of(view: RemoteView) -> Known | None:
-    if view.terms is None or view.received.is_partial:
+    if view.terms is None:
         return None
-    return Known(view.query, view.received, view.terms, view.position, view.heard_at_s, view.size)
+    return Known(view.query, view.result, view.terms, view.position, view.heard_at_s, view.size)

@@ -21,8 +21,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from msgspec.structs import replace
-
 from registry.agent.client_backend import ClientBackend
 from registry.agent.views.cache import CachedView, ViewCache
 from registry.agent.views.draft import Draft
@@ -71,8 +69,6 @@ class RemoteView(CachedView):
         super().__init__(views, query, key, result)
         self.number, self.digest, self.terms = number, version.digest, terms
         self.position, self.size = position, version.size
-        #: The result on which updates build. `result` is another one after `show`.
-        self.received = result
         #: Whether the present subscription has made it current.
         self.is_confirmed = False
         self.draft: Draft | None = None
@@ -129,26 +125,19 @@ class RemoteView(CachedView):
         return Follow(self.number, self.key[0], self.token, self.digest, self.position)
 
     def add(self, piece: Piece) -> None:
-        self.draft = self.draft or Draft(type(self.query), self.received.value)
+        self.draft = self.draft or Draft(type(self.query), self.result.value)
         self.draft.add(piece)
 
     def confirm(self, current: Current) -> None:
         version = current.version
         if self.draft is not None:
             self.size = version.size
-            self.result = self.received = ReadResult(
+            self.result = ReadResult(
                 index=version.index, value=self.draft.value, mode="stale", filtered=version.filtered
             )
         self.digest, self.position, self.terms = version.digest, current.position, current.terms
         self.draft, self.is_confirmed = None, True
         self.wake_waiters()
-
-    def show(self, value: object) -> None:
-        """Serve this value in place of the received one, until the next update."""
-        if value is not self.result.value and value != self.result.value:
-            self.result = replace(self.received, value=value)
-            self.corrections += 1
-            self.wake_waiters()
 
     @property
     def heard_at_s(self) -> float:

@@ -32,10 +32,8 @@ class View:
     are those of the moment when it was read; `age_s` tells the present.
     """
 
-    #: Whether it began without a leader. Even its first answer then has an age.
-    is_substitute = False
-    #: Rises when `result` gets other rows without a server, and so with the same index.
-    corrections = 0
+    #: Rises when a server finds that a waiting caller has the index of a lost state.
+    index_resets = 0
 
     def __init__(self, views: Views, query: Query, token: str, result: ReadResult) -> None:
         self.query, self.token, self.result = query, token, result

@@ -65,11 +65,11 @@ async def wait_at_any_age(views: Views, view: View, options: ReadOptions) -> Vie
         is_behind = view.result.index < options.min_index and not view.age_s
         if not view.use(view.result) or (is_behind and wait.waited_s() >= _LAG_S):
             return wait.rest()
-        corrections = view.corrections
+        index_resets = view.index_resets
         with suppress(TimeoutError):
             async with asyncio.timeout(_LAG_S if is_behind else None):
                 await wait.for_change(view)
-        wait.is_over |= view.corrections != corrections
+        wait.is_over |= view.index_resets != index_resets
         view = await views.open(view.query, view.token)
     return view if view.meets(Demand.of(options, is_cached=True)) else wait.rest()
 

@@ -219,8 +219,6 @@ class Answerer:
         reply = await self._run_steps(request, steps, rules, reads)
         if reply is None:
             return await self._forward(request, rules)
-        if reply.rcode == Rcode.NXDOMAIN and any(each.result.is_partial for each in reads):
-            raise Unavailable("no server answers, and this agent knows only some instances")
         sources = [each.source for each in reads if each.source is not None]
         if reply.is_reusable and 0 < len(sources) == len(reads):
             first, size = sources[0], len(request.name) + _size(reply)

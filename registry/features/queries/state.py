@@ -287,21 +287,18 @@ class Execution(InstanceSelection, frozen=True):
         return self.instances
 
     def among(self, instances: list[InstanceHealth]) -> Execution:
-        wanted = self.query.service
-        found = [each for each in instances if _fits(wanted, each.service)]
-        return _execution(_without_secrets(self.query), found, self.unusable)
+        return Execution(_without_secrets(self.query), instances, unusable=self.unusable)
 
     def nearest(self, client: Locality) -> list[InstanceHealth]:
         return traffic.nearest(self.instances, self.unusable, client)
 
 
-def _execution(
-    query: PreparedQuery, found: list[InstanceHealth], unusable: tuple[Locality, ...] = ()
-) -> Execution:
+def _execution(query: PreparedQuery, found: list[InstanceHealth]) -> Execution:
     usable = [each for each in found if _is_usable(each, query.service)]
+    unusable: tuple[Locality, ...] = ()
     if traffic.zone_percent(usable) is not None:
         others = (each for each in found if not _is_usable(each, query.service))
-        unusable += tuple(traffic.locality_of(each.node, each.service) for each in others)
+        unusable = tuple(traffic.locality_of(each.node, each.service) for each in others)
     return Execution(query, usable, unusable=unusable)
 
 

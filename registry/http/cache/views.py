@@ -31,13 +31,16 @@ class ViewResponder:
     def _with_views(
         self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
     ) -> Awaitable[ApiResponse]:
-        """As in Consul, a cached read is a hit unless it creates the view or waits for a change."""
+        """As in Consul, a cached read is a hit unless it creates the view or waits for a change.
+
+        A view that begins with an old result is a hit too, because only a hit shows its `Age`.
+        """
         agent, is_cached = request.agent, request.is_cached
         before = agent.views.peek(query, agent.token) if is_cached else None
         miss = partial(_as_miss, render) if is_cached else render
 
         def from_view(view: View, has_waited: bool) -> Awaitable[ApiResponse]:
-            is_hit = (view is before or (is_cached and view.is_substitute)) and not has_waited
+            is_hit = (view is before or (is_cached and view.age_s > 0)) and not has_waited
             shown = partial(_as_hit, render) if is_hit else miss
             if self._cache is None or (is_cached and view is not before):
                 return shown(view.result_now(options.mode))

@@ -22,7 +22,6 @@ from msgspec.structs import astuple, replace
 
 from registry.calls.syncs import (
     BLOCKED_MAX,
-    NAMED_MAX,
     REPORT_WAIT_S,
     TEXT_MAX,
     AgentProof,
@@ -61,7 +60,7 @@ from registry.state.catalog.records import (
 from registry.state.limits import validate_command
 from registry.state.recent import LEADERSHIP
 from registry.storage.store import Reader
-from registry.values.catalog import CRITICAL, SERF_CHECK_ID, SERVERS_SERVICE_ID, Check, Service
+from registry.values.catalog import CRITICAL, SERF_CHECK_ID, SERVERS_SERVICE_ID, Check
 from registry.values.members import Member, MemberStatus
 from registry.values.steering import is_drain
 
@@ -152,16 +151,15 @@ class AgentSyncs:
         member, reader = await self._proven(call.proof), self.state.machine.reader
         if not _owns_node(reader, member):
             return OwnRecords()
-        if 0 < len(call.service_ids) <= NAMED_MAX:
-            named = (get_service(reader, member.name, each) for each in call.service_ids)
-            return _own_records(list(filter(None, named)), {})
         checks = {
             each.check_id: each.service_id
             for each in checks_of_node(reader, member.name)
             if each.type in _AGENT_CHECK_TYPES and each.definition == Check().definition
             if not is_drain(each)
         }
-        return _own_records(list(services_of_node(reader, member.name)), checks)
+        services = list(services_of_node(reader, member.name))
+        adjustments = {each.id: each.adjusted.by for each in services if each.adjusted}
+        return OwnRecords({each.id: each.name for each in services}, checks, adjustments)
 
     async def blocked_records(self, call: BlockedRecordsCall) -> list[BlockedRecord]:
         await self.state.admit(ReadOptions())
@@ -250,11 +248,6 @@ class AgentSyncs:
 
 def _must_report(member: Member) -> bool:
     return member.status is MemberStatus.ALIVE and PROOF_TAG in member.tags
-
-
-def _own_records(services: list[Service], checks: dict[str, str]) -> OwnRecords:
-    adjustments = {each.id: each.adjusted.by for each in services if each.adjusted}
-    return OwnRecords({each.id: each.name for each in services}, checks, adjustments)
 
 
 def _owns_node(reader: Reader, member: Member) -> bool:

@@ -61,7 +61,7 @@ def _last_good(reader: Reader, rows: list[InstanceHealth], percent: int) -> set[
     """The positions of the rows that discovery keeps although they do not pass."""
     passing, warning, failed_ms = 0, set[int](), dict[int, int]()
     for at, row in enumerate(rows):
-        if not is_counted(row):
+        if not _is_counted(row):
             continue
         statuses = {check.status for check in row.checks}
         if statuses <= {PASSING}:
@@ -89,7 +89,7 @@ def _is_final(check: Check) -> bool:
     return is_liveness or is_maintenance_id(check.check_id)
 
 
-def is_counted(row: InstanceHealth) -> bool:
+def _is_counted(row: InstanceHealth) -> bool:
     """Whether an instance is part of its service's share, and so may fail open."""
     failing = (each for each in row.checks if each.status == CRITICAL)
     return not any(map(_is_final, failing))
@@ -97,7 +97,7 @@ def is_counted(row: InstanceHealth) -> bool:
 
 def _may_have_worked(row: InstanceHealth) -> bool:
     """A check has no output before its first result."""
-    return is_counted(row) and all(each.output for each in row.checks if each.status == CRITICAL)
+    return _is_counted(row) and all(each.output for each in row.checks if each.status == CRITICAL)
 
 
 def _failed_ms(reader: Reader, row: InstanceHealth) -> int | None:

@@ -87,13 +87,13 @@ def is_passing(instance: InstanceHealth) -> bool:
 
 
 class InstanceSelection(msgspec.Struct, frozen=True):
-    """The base of a feature's result with instances, so that agents can correct and store it."""
+    """The base of a feature's result with instances, so that agents can store it."""
 
     def selected(self) -> list[InstanceHealth]:
         raise NotImplementedError
 
     def among(self, instances: list[InstanceHealth]) -> Self:
-        """A copy without secrets, with those of these instances that it would select."""
+        """A copy without secrets, with these instances in place of the selected ones."""
         raise NotImplementedError
 
 

@@ -81,7 +81,6 @@ class DiscoveryRun:
         await Recovery(site).verify()
         for leased in site.leased:
             site.tester.spawn(leased.keep_renewing())
-        # In an outage, an agent answers for its own program from what it knows itself.
         asked_at_home = [each for each in site.programs if each.service == _followed(each.number)]
         await site.operator.begin(asked_at_home, expires_in_s=_SETTLE_S + self._rng.uniform(3, 15))
         site.tester.spawn(self._keep_looking())

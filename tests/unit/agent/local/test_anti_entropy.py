@@ -609,7 +609,7 @@ async def test_no_change_waits_in_a_known_outage(
     monkeypatch.setattr("registry.agent.local.anti_entropy.FLUSH_S_MIN", 0)
     monkeypatch.setattr(catalog, "write", lambda command: asyncio.Event().wait())
     await asyncio.wait_for(sync.flush(), 10)
-    assert not local.is_synced
+    assert local.unsynced_checks
 
 
 async def test_an_alias_keeps_its_status_in_an_outage(

@@ -13,7 +13,6 @@ from registry.agent.client_backend import ClientBackend
 from registry.agent.local.state import LocalState
 from registry.agent.views import stored
 from registry.agent.views.outage import OutageViews
-from registry.agent.views.own_node import OwnNode
 from registry.agent.views.stored import AGE_S_MAX, Known, StoredViews, ViewFile
 from registry.config.values import AgentConfig
 from registry.errors import NoLeader, WaitedTooLong
@@ -95,7 +94,7 @@ async def test_a_stored_view_ends_with_its_token_or_cluster(
     pool = Pool(Hello("dc1", "client"), RpcPoolSettings())
     backend = ClientBackend(pool, hold_timeout_s=0.001, count=lambda name: None)
     restarted = OutageViews(backend, config, NullRecorder(), tmp_path, lambda: clusters[-1])
-    await restarted.start(OwnNode(LocalState(config, lambda kind: pytest.fail(kind)), ""), None)
+    await restarted.start(LocalState(config, lambda kind: pytest.fail(kind)), None)
     clusters.append(cluster)
     with nullcontext() if is_served else pytest.raises(NoLeader):
         assert (await restarted.open(NodeChecks(node="a"), "")).age_s >= 1000
@@ -110,7 +109,7 @@ async def test_a_stored_view_answers_if_an_overloaded_server_refuses(
     pool = Pool(Hello("dc1", "client"), RpcPoolSettings())
     backend = ClientBackend(pool, hold_timeout_s=30, count=lambda name: None)
     restarted = OutageViews(backend, config, NullRecorder(), tmp_path, lambda: "ours")
-    await restarted.start(OwnNode(LocalState(config, lambda kind: pytest.fail(kind)), ""), None)
+    await restarted.start(LocalState(config, lambda kind: pytest.fail(kind)), None)
     assert (await restarted.open(NodeChecks(node="a"), "")).age_s >= 1000
     with pytest.raises(WaitedTooLong):
         await restarted.open(NodeChecks(node="unknown"), "")

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from registry.agent.local import sync_reports
 from registry.errors import CommandRefused, PermissionDenied
 from registry.plugin_api import Rule
 from registry.values.steering import Drain, Target
@@ -119,22 +118,14 @@ async def test_a_plugin_drains_what_it_has_declared() -> None:
         assert await agent.ok(f"GET {PASSING}")
 
 
-async def test_an_agent_learns_a_drain_before_it_removes_the_instance(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """It needs that if the program returns in an outage."""
-    monkeypatch.setattr(sync_reports, "ADJUSTMENTS_PAUSE_S", 3600)
+async def test_an_agent_reports_the_drain_of_its_instance_as_maintenance() -> None:
     async with guarded_agent() as agent:
 
-        async def is_drained(name: str) -> bool:
-            return await agent.status(f"GET agent/health/service/id/{name}") == 503
+        async def has_status(status: int) -> bool:
+            return await agent.status("GET agent/health/service/id/web") == status
 
-        for name in ("db", "web"):
-            await agent.ok("PUT agent/service/register", body={"Name": name})
-        await agent.ok("PUT drains?force", body=DRAIN | {"Service": "db"})
-        await until(lambda: is_drained("db"))  # the pause begins
-        await agent.ok("PUT drains?force", body=DRAIN)
-        await agent.ok("PUT agent/service/deregister/web")
         await agent.ok("PUT agent/service/register", body={"Name": "web"})
-        await until(lambda: is_drained("web"))
-        assert await is_drained("db")
+        await agent.ok("PUT drains?force", body=DRAIN)
+        await until(lambda: has_status(503))
+        await agent.ok("DELETE drains?service=web")
+        await until(lambda: has_status(200))
