@@ -241,6 +241,7 @@ class AgentParts:
             self.local.rng,
             self.local,
             tokens.reported,
+            lambda: role.former_index,
         )
         pools.member_changes.subscribe(self._reports.member_changed)
         self._reports.is_unknown.subscribe(lambda _: pools.introduce())

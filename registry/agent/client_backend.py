@@ -124,6 +124,8 @@ class ClientBackend:
         self._stale_waits: dict[str, dict[asyncio.Timeout, None]] = {}
         #: Publishes when a stale read begins to wait, or a server without a leader has answered.
         self.needs_leader_status = Publisher[None]()
+        #: Of all answers to reads in this datacenter.
+        self.highest_index = 0
 
     async def run(self) -> None:
         """Maintain connections and change servers at intervals, until cancelled."""
@@ -223,6 +225,7 @@ class ClientBackend:
     async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         self._count_leader_requests(-1 if options.mode == "stale" or options.min_index else 1)
         result = await self.ask(QueryCall(query=query, options=options), token)
+        self.highest_index = max(self.highest_index, result.index)
         if not result.known_leader:
             self.needs_leader_status.publish(None)
         return result

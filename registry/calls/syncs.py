@@ -84,6 +84,8 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
     absent: tuple[str, ...] = ()
     #: Those that the agent has, for `registry.agent.self_checks.tokens`.
     tokens: dict[TokenKind, str] = msgspec.field(default_factory=dict)
+    #: The highest index that the agent has seen in a former cluster, or 0.
+    former_index: int = 0
 
 
 class WithdrawCall(LeaderCall[None], frozen=True, array_like=True):
@@ -147,8 +149,6 @@ class Warm(msgspec.Struct, frozen=True, array_like=True):
 
     #: The index of the leader's state.
     index: int = 0
-    #: For how long the leader still takes too high an index for one of a lost state.
-    resets_s: float = 0.0
     #: The leader still waits for the agents after a loss. The follower must ask again.
     has_loss: bool = False
 

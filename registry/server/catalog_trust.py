@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from dataclasses import dataclass, field
 
 
@@ -15,5 +14,3 @@ class CatalogTrust:
     is_warm: asyncio.Event = field(default_factory=asyncio.Event)
     #: When this warm-up began, if it follows a restore or a blank start and not only a restart.
     lost_at_s: float | None = None
-    #: Until this monotonic time, an index that is too high is taken for one of a lost state.
-    resets_until_s: float = -math.inf

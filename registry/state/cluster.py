@@ -19,11 +19,9 @@ from registry.state.indexes import INDEXES_KEY, Indexes, last_indexes
 from registry.state.tables import Table
 from registry.state.topics import table_topic
 from registry.storage.store import Reader
+from registry.values.bounds import Unsigned
 
 TOPIC: Final = table_topic("cluster")
-
-#: Indexes must stay below 2**53, as clients read them from JSON.
-_OFFSET_MAX: Final = 1 << 52
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
@@ -76,18 +74,36 @@ class CreateIdentity(Command, tag="cluster-create", frozen=True, kw_only=True):
 
 
 class RaiseIndexes(Command, tag="cluster-raise-indexes", frozen=True, kw_only=True):
-    """Raise all indexes to the time in milliseconds, unless this or a restore has done so before.
+    """Give each answer a new index, once, when blank servers have replaced a former cluster.
 
-    Otherwise blank servers repeat the indexes of the cluster that they replace, and a watch cannot
-    tell their answer from the one that it has.
+    They may have repeated its indexes, and a watch could not tell their answer from the one that it
+    has. A restore has raised the indexes already.
     """
 
     is_slow = True  # so it is a batch of its own, and the next entry has the new offset
     authorize = servers_only
 
     def apply(self, tx: Transaction) -> None:
-        if last_indexes(tx) == Indexes() and tx.index < self.now_ms < _OFFSET_MAX:
-            tx.put(INDEXES_KEY, msgspec.msgpack.encode(Indexes(offset=self.now_ms)))
+        known = last_indexes(tx)
+        if not known.rebuilt_ms and known.restore_index == 1:
+            _save_indexes(tx, replace(known.raised(tx.index, above=0), rebuilt_ms=tx.now_ms))
+
+
+class PassFormerIndex(Command, tag="cluster-pass-former-index", frozen=True, kw_only=True):
+    """Give each answer a higher index than one that an agent has seen in a former cluster."""
+
+    index: Unsigned
+
+    is_slow = True  # as for `RaiseIndexes`
+    authorize = servers_only
+
+    def apply(self, tx: Transaction) -> None:
+        if self.index >= (known := last_indexes(tx)).floor:
+            _save_indexes(tx, known.raised(tx.index, above=self.index))
+
+
+def _save_indexes(tx: Transaction, indexes: Indexes) -> None:
+    tx.put(INDEXES_KEY, msgspec.msgpack.encode(indexes))
 
 
 class TrustPrimary(Command, tag="cluster-trust-primary", frozen=True, kw_only=True):
@@ -102,7 +118,7 @@ class TrustPrimary(Command, tag="cluster-trust-primary", frozen=True, kw_only=Tr
 
 
 class GetOrigin(Query, tag="cluster-origin", frozen=True, kw_only=True):
-    """The origin of the data, or "". Callers see the index of the last restore, or 1.
+    """The origin of the data, or "". Callers see the lowest index of any answer.
 
     It needs no permission: a primary that was started blank knows no token of the other
     datacenters.

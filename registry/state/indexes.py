@@ -1,34 +1,50 @@
-"""The row that keeps indexes from falling at a restore (`registry.state.backup.restore`)."""
+"""The row that keeps indexes from falling at a restore, or when blank servers replace a cluster.
+
+Log indexes cannot jump, so the state adds an offset to them. No index comes from a clock, because
+many clients read indexes into 32 bits.
+"""
 
 from __future__ import annotations
 
-import msgspec
+from typing import Final
 
-from registry.storage.keys import STATE, encode_parts
+import msgspec
+from msgspec.structs import replace
+
+from registry.storage.keys import STATE, decode_u64, encode_parts
 from registry.storage.store import Reader
 
-INDEXES_KEY = STATE + encode_parts("restored-indexes")
+#: The row with the log index of the last applied entry.
+APPLIED: Final = STATE + encode_parts("applied")
+INDEXES_KEY: Final = STATE + encode_parts("restored-indexes")
 
 
 class Indexes(msgspec.Struct, frozen=True, array_like=True):
-    """The effect of the last restore on the indexes that clients see.
+    """How the indexes that clients see relate to those of the log."""
 
-    `offset` is added to log indexes. `floor` is the index of the restore; no answer has a lower
-    index. `RaiseIndexes` sets only the offset, and no answer has a lower index than that either.
-    """
-
+    #: Added to each log index.
     offset: int = 0
+    #: No answer has a lower index.
     floor: int = 1
+    #: The index of the last restore, or 1.
+    restore_index: int = 1
+    #: When blank servers replaced a former cluster; 0 if they did not, or after a restore.
+    rebuilt_ms: int = 0
 
-    @property
-    def rebuilt_ms(self) -> int:
-        """When blank servers replaced a former cluster; 0 if not, or after a restore."""
-        return 0 if self.floor > 1 else self.offset
+    def raised(self, index: int, above: int) -> Indexes:
+        """The indexes after the command at `index` has given each answer a new, higher index."""
+        floor = max(index, above + 1)
+        return replace(self, offset=self.offset + floor - index, floor=floor)
 
 
-_decode_indexes = msgspec.msgpack.Decoder(Indexes).decode
+decode_indexes = msgspec.msgpack.Decoder(Indexes).decode
 
 
 def last_indexes(reader: Reader) -> Indexes:
     raw = reader.get(INDEXES_KEY)
-    return Indexes() if raw is None else _decode_indexes(raw)
+    return Indexes() if raw is None else decode_indexes(raw)
+
+
+def state_index(reader: Reader) -> int:
+    """The index of the last applied entry, as clients see it."""
+    return decode_u64(reader.get(APPLIED) or b"") + last_indexes(reader).offset

@@ -39,7 +39,7 @@ from registry.state.acl import grants, replicas, setup
 from registry.state.acl import tables as acl_tables
 from registry.state.backup import restore
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump, write_dump
-from registry.state.backup.restore import APPLIED, Restores, SwitchState, parse_switch
+from registry.state.backup.restore import Restores, SwitchState, parse_switch
 from registry.state.base import Command, Query, Refused, Transaction, WriteOrigin
 from registry.state.bounds import bounds_decoder
 from registry.state.catalog import commands as catalog_commands
@@ -48,7 +48,7 @@ from registry.state.catalog import queries as catalog_queries
 from registry.state.catalog import records as catalog_records
 from registry.state.changes import ChangeJournal
 from registry.state.digest import MARK
-from registry.state.indexes import last_indexes
+from registry.state.indexes import APPLIED, last_indexes
 from registry.state.recent import LEADERSHIP, RecentChanges
 from registry.state.schema import Schema
 from registry.state.subjects import note_subjects
@@ -260,19 +260,18 @@ class StateMachine:
 
     @property
     def index(self) -> int:
-        """The applied index as clients see it. An operator's restore raises it above the log index
-        (`registry.state.backup.restore`)."""
+        """The applied index as clients see it. It may be above the log index (`indexes.py`)."""
         return self._applied_index + self._indexes.offset
 
     @property
     def index_floor(self) -> int:
         """The lowest index that an answer may have, at least 1."""
-        return max(self._indexes.floor, self._indexes.offset)
+        return self._indexes.floor
 
     @property
     def restore_index(self) -> int:
         """The index of the last restore, or 1."""
-        return self._indexes.floor
+        return self._indexes.restore_index
 
     @property
     def reader(self) -> Reader:

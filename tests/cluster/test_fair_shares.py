@@ -125,11 +125,12 @@ def test_blocking_reads_at_one_agent_lock_nobody_out(
 ) -> None:
     with AgentCluster(tmp_path, servers=1, clients=2) as cluster:
         attacked = cluster.clients[0]
+        index = attacked.client.get("/v1/catalog/nodes").index
         poll = select.poll()
         for number in range(count):
             # Shorter and shorter names fill each gap that the long ones leave.
             name = f"{number}{'x' * (name_bytes >> max(0, number - 66) // 2)}"
-            head = f"GET /v1/health/service/{name}?index=999999 HTTP/1.1\r\nHost: localhost\r\n\r\n"
+            head = f"GET /v1/health/service/{name}?index={index} HTTP/1.1\r\nHost: a\r\n\r\n"
             poll.register(flood.open(attacked, "http", source_of(number // 190), head.encode()), 1)
         assert poll.poll(120_000), "some reads are refused"
         for agent in cluster.agents:

@@ -71,7 +71,8 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
 
         assert not server.client.get("/v1/timeline", {"kind": "restore"}).json()["Entries"]
         lost = {"index": 1 << 50, "wait": "10m"}  # a watch of a lost state does not wait
-        assert len(b.client.get("/v1/health/service/web", lost).json()) == 2
+        found = b.client.get("/v1/health/service/web", lost)
+        assert (len(found.json()), found.index < 1000) == (2, True)
 
         server.client.put("/v1/catalog/deregister", body=json.dumps({"Node": a.name}).encode())
         wait_for_passing(server, "a", "b")

@@ -138,7 +138,6 @@ def test_http_through_the_protocol_of_uvicorn(kind: str, tmp_path: Path) -> None
 
 @pytest.fixture
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    """New for each round: after a restore, the index is above the one that cases call future."""
     root = tmp_path_factory.mktemp("cluster")
     hosts = [Host("127.0.0.1")] * 4  # a case expects this address for the agent that joins itself
     with ClusterOnChosenEngine(root, servers=3, clients=1, config=ALLOWED, hosts=hosts) as running:

@@ -24,6 +24,7 @@ from registry.membership.swim.probe import Prober
 from registry.rpc.connection import Connection
 from registry.server.acl.authorizer import ResolvedToken
 from registry.server.cluster.agent_syncs import AgentSyncs
+from registry.server.cluster.former_indexes import FormerIndexes
 from registry.server.cluster.liveness import Liveness
 from registry.server.cluster.reconcile import Reconciler
 from registry.server.cluster.warm_up import WarmUp
@@ -35,6 +36,7 @@ from registry.state.catalog.history import update_histories
 _REMOTE = "agent/views/test_remote_views.py"
 _LOCAL = "agent/views/test_local_views.py"
 _WITHOUT_TOKEN = "../cluster/test_lost_records.py::test_a_dead_service_leaves_without_any_token"
+_FORMER = "server/cluster/test_former_indexes.py"
 _INDEXES = "server/cluster/test_lost_indexes.py"
 _LIVENESS = "server/cluster/test_liveness.py"
 
@@ -193,8 +195,18 @@ DISCOVERY_RULES = {
     ),
     "lost-index": Rule(
         "a watch sleeps on the index of a state that is lost",
-        [(Reads.read, "self._resets_indexes()", "False")],
-        f"{_INDEXES}::test_a_follower_that_was_down_learns_that_indexes_have_fallen",
+        [(Reads.read, "min(deadline, began + RESET_WAIT_S)", "deadline")],
+        f"{_FORMER}::test_only_a_read_with_an_unknown_index_ends_early",
+    ),
+    "former-index": Rule(
+        "blank servers repeat an index that an agent has handed out",
+        [(FormerIndexes.note, "if not self._needs_rise(index):", "if True:")],
+        f"{_FORMER}::test_indexes_continue_one_above_the_highest_report",
+    ),
+    "false-index": Rule(
+        "an agent can raise indexes beyond 32 bits",
+        [(FormerIndexes._needs_rise, " <= FORMER_INDEX_MAX", "")],
+        f"{_FORMER}::test_false_reports_are_limited",
     ),
     "lost-cached-index": Rule(
         "a cached watch sleeps on the index of a lost state at an agent that has restarted",
@@ -307,11 +319,6 @@ DISCOVERY_RULES = {
         "a service stops failing open when the servers lose the history of its checks",
         [(_last_good, "_may_have_worked(row)", "False")],
         "state/catalog/test_fail_open.py::test_last_good_instances",
-    ),
-    "follower-reset": Rule(
-        "a stale watch sleeps on the index of a lost state at a follower that was down",
-        [(WarmUp._warm_up, "warm.resets_s", "0")],
-        f"{_INDEXES}::test_a_follower_that_was_down_learns_that_indexes_have_fallen",
     ),
     "follower-loss": Rule(
         "a follower that restarts after a loss ends its warm-up before the leader",

@@ -131,9 +131,12 @@ def test_templated_policies_hold_in_their_datacenters(world: World) -> None:
 def test_a_revocation_ends_blocking_reads_in_all_datacenters(world: World) -> None:
     token = create(world[0], "token", Policies=MANAGEMENT)
     wait_for_copy(world[1], token)
-    request = f"GET /v1/kv/quiet?index={1 << 50}&wait=40s"
     with ThreadPoolExecutor() as pool:
-        waiting = [pool.submit(outcome, each, token["SecretID"], request) for each in world]
+        waiting = []
+        for agent in world:
+            index = client(agent).get("/v1/kv/quiet", accept=(404,)).index
+            request = f"GET /v1/kv/quiet?index={index}&wait=40s"
+            waiting.append(pool.submit(outcome, agent, token["SecretID"], request))
         assert [outcome(each, token["SecretID"]) for each in world] == ["ok"] * 3
         client(world[2]).delete(f"/v1/acl/token/{token['AccessorID']}")
         assert [each.result(20) for each in waiting] == ["ACL not found"] * 3

@@ -220,11 +220,12 @@ async def test_a_blocking_read_ends_with_its_permission(
     server: Guarded, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     issued = await server.issue(rules(key=":read"), ExpirationTTL="60s")
-    session = (await server.ok("GET kv/open-node/lock"))[0]["Session"]
+    (lock,) = await server.ok("GET kv/open-node/lock")
+    session, watch = lock["Session"], f"GET kv/open-node/lock?index={lock['ModifyIndex']}"
     if end == "expiry":
         monkeypatch.setattr(authorizer, "time", SimpleNamespace(time=lambda: time.time() + 59.7))
     async with asyncio.timeout(10), asyncio.TaskGroup() as group:
-        read = group.create_task(server.send("GET kv/open-node/lock?index=99999", issued.secret))
+        read = group.create_task(server.send(watch, issued.secret))
         if end != "expiry":
             await until(lambda: server.ok(f"GET internal/ui/lock-waits?session={session}"))
             await server.ok(

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from registry.client import ApiError
 from registry.raft.shell.disk import DiskLog
 from registry.state.backup.dump import STATE_STOP
-from registry.state.backup.restore import APPLIED
+from registry.state.indexes import APPLIED
 from registry.state.level import FEATURE_LEVEL
 from registry.storage.keys import STATE, decode_u64
 from registry.storage.rocks import RocksStore

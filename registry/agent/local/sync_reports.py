@@ -59,6 +59,7 @@ class SyncReports:
     rng: random.Random
     local: LocalState
     tokens: Callable[[], dict[TokenKind, str]] = dict
+    former_index: Callable[[], int] = int
 
     def __post_init__(self) -> None:
         #: Publishes when this agent should introduce itself to the servers' gossip.
@@ -136,6 +137,7 @@ class SyncReports:
             blocked=self.sync.blocked,
             absent=self.absent(),
             tokens=self.tokens(),
+            former_index=self.former_index(),
         )
         async with task_group() as group:
             asking = group.create_task(self.backend.ask(call))

@@ -30,6 +30,8 @@ class AgentRole:
     datacenters: Datacenters
     security: RpcSecurity
     pools: Pools
+    #: The highest index that this agent has seen in a cluster that blank servers have replaced.
+    former_index = 0
 
     async def run(self) -> None:
         """Serve until cancelled. Raises errors after which the process must end."""

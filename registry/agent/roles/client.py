@@ -40,6 +40,7 @@ class ClientRole(AgentRole):
     """A client agent: keeps views, and sends other requests to live servers of the LAN pool."""
 
     backend: ClientBackend
+    views: OutageViews
 
     def __init__(
         self, config: AgentConfig, node_id: str, data_dir: Path | None, metrics: Metrics
@@ -110,6 +111,8 @@ class ClientRole(AgentRole):
     def _member_changed(self, member: Member) -> None:
         self._cluster.member_changed(member)
         if self._connections.cluster not in ("", self._cluster.id):
+            of_views = (view.result.index for view in self.views.table)
+            self.former_index = max([self.backend.highest_index, *of_views])
             self._connections.former_cluster = self._connections.cluster
             asyncio.get_running_loop().call_later(MOVED_S, self._forget_former_cluster)
         self._connections.cluster = self._cluster.id

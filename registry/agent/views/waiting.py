@@ -24,7 +24,7 @@ _ROUND_PAUSE_S: Final = 0.02
 
 #: A current view has this time to reach the index of a cached read. Then a server takes over, since
 #: only that knows whether the index is of a lost state.
-_LAG_S: Final = 2.0
+_LAG_S: Final = 0.2
 
 
 async def wait_while_current(

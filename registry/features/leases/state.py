@@ -79,12 +79,12 @@ LAST_CHANGES: Final = Table("lease-changes", LastChange)
 
 
 def data_id_of(reader: Reader) -> str:
-    return f"{cluster_identity(reader).id} {last_indexes(reader).floor}"
+    return f"{cluster_identity(reader).id} {last_indexes(reader).restore_index}"
 
 
 def is_confirmed(reader: Reader, lease: Lease) -> bool:
     """False if it is from a snapshot or from an agent's memory: its holder may have moved since."""
-    return lease.holder_index >= last_indexes(reader).floor
+    return lease.holder_index >= last_indexes(reader).restore_index
 
 
 def key_of(name: str, service_id: str) -> Key:

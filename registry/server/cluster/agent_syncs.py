@@ -38,6 +38,7 @@ from registry.calls.syncs import (
 from registry.errors import NotLeader, Rejected, TooLarge
 from registry.membership.agent_tags import OUTDATED_TAG, PROOF_TAG, is_client, proof_tag
 from registry.runtime.tasks import is_set_within
+from registry.server.cluster.former_indexes import FormerIndexes
 from registry.server.cluster.warm_up import SYNC_ROUND_TOPIC, WarmUp
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState
@@ -92,6 +93,7 @@ class AgentSyncs:
 
     def __post_init__(self) -> None:
         self._run_id = uuid.uuid4().hex  # an old copy of the disk repeats terms
+        self._former_indexes = FormerIndexes(self.state)
         self._members: dict[str, Member] = {}
         #: By node, with the time of the report.
         self._blocked: dict[str, tuple[float, tuple[BlockedRecord, ...]]] = {}
@@ -124,6 +126,7 @@ class AgentSyncs:
         self._connected[name] = mark = object()
         self._note_blocked(name, call.blocked)
         self._tokens[name] = {kind: it for kind, it in call.tokens.items() if len(it) <= TEXT_MAX}
+        await self._former_indexes.note(call.former_index)
         epoch = self._epoch(name)
         if not epoch.needs_sync_after(call.synced):
             self.warm_up.agent_synced(call)

@@ -73,9 +73,6 @@ _EXCHANGE_S, _HINTED_PER_S = 1.0, 20
 #: Any caller can name a former cluster. So that counts once, and only for this time.
 REBUILD_S = 600.0
 
-#: For this time after indexes may have fallen, a watch with a former index is answered early.
-RESET_S = 60.0
-
 #: The pause before a follower looks again whether it has the leader's entries.
 _RETRY_S = 0.1
 
@@ -223,13 +220,7 @@ class WarmUp:
         has_loss = self.trust.lost_at_s is not None and not call.knows_loss
         if not has_loss:
             await self.trust.is_warm.wait()
-        return Warm(self._machine.index, self._resets_s(), has_loss)
-
-    def _resets_s(self) -> float:
-        return max(0.0, self.trust.resets_until_s - time.monotonic())
-
-    def _reset_for(self, seconds: float) -> None:
-        self.trust.resets_until_s = time.monotonic() + max(seconds, self._resets_s())
+        return Warm(self._machine.index, has_loss)
 
     async def run(self) -> None:
         self._started_s = time.monotonic()
@@ -310,8 +301,6 @@ class WarmUp:
             text = "discovery answers although some agents have not synced: agents=%d first=%s"
             names = set[str]().union(*self._unsynced())
             logger.warning(text, len(names), min(names, default=""))
-        may_be_old_copy = self.consensus.is_leader and not self._was_blank
-        self._reset_for(RESET_S if may_be_old_copy and not self._has_restored else 0)
         self._former_cluster, self._has_restored = "", False
         self.trust.lost_at_s = None
         self.trust.is_warm.set()
@@ -328,7 +317,6 @@ class WarmUp:
                 raise
             except RegistryError:
                 await asyncio.sleep(OUTAGE.pause_s(retries))
-        self._reset_for(warm.resets_s)  # this server may have been down when the loss was noticed
         if warm.has_loss:
             self._begin()
         while self._machine.index < warm.index:

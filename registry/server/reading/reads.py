@@ -7,7 +7,6 @@ of the query's topics changes. There is no polling: a sleeping read is one waite
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterable
 from typing import Any
 
@@ -35,7 +34,7 @@ from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.health import ChecksInState, NodeChecks
 from registry.state.catalog.queries import NodeServices
-from registry.state.catalog.records import WARM_TOPIC, get_node, shows_checks, shows_many_nodes
+from registry.state.catalog.records import get_node, shows_checks, shows_many_nodes
 from registry.state.freeze import FROZEN, GetFreeze
 from registry.state.kv import KvGet
 from registry.state.machine import StateMachine, encode_query
@@ -52,8 +51,9 @@ from registry.values.publisher import Publisher
 #: After a reboot, how long reads of health wait until the catalog has the agent's own checks.
 OWN_CHECKS_WAIT_S = 2.0
 
-#: How long a read waits whose index is of a lost state. A client that keeps it must not spin.
-RESET_WAIT_S = 1.0
+#: How long a read waits whose index the cluster has not reached: that index is of a lost state.
+#: The read is not answered at once, because a client that keeps its index would spin.
+RESET_WAIT_S = 0.7
 
 #: The longest delay by `Query.rest_factor`.
 REST_MAX_S = 3.0
@@ -134,7 +134,8 @@ class Reads:
         """Answer `query`; with `options.min_index`, sleep until the index is above it.
 
         A blocking read ends when the result changes, at its deadline (with the unchanged answer),
-        or when it is cancelled. It also ends when the whole state is replaced.
+        or when it is cancelled. It also ends when the whole state is replaced, and within a second
+        if the leader's state has not reached its index.
 
         Raises `NotLeader` if another server has to answer, also during the wait. Raises `NoLeader`
         if this server could not confirm its leadership within the hold time. Raises
@@ -152,17 +153,15 @@ class Reads:
         generation = self._machine.generation
         access, has_slept = self._access, False
         # A deposed leader that is cut off applies no further change that could wake the read.
-        role = (LEADERSHIP,) if _needs_leader(options) else ()
+        role = (LEADERSHIP,) if _needs_leader(options) or self._is_ahead(options) else ()
         further: tuple[Topic, ...] = ()
         while True:
             topics = (*query.topics(self._machine.reader), *further, *role)
-            if self._trust is not None and not self._trust.is_warm.is_set():
-                topics += (WARM_TOPIC,)  # its index may turn out to be of a lost state
             with self._machine.topics.waiting(topics) as waiter:
                 answer = self._share_answer if has_slept and options.takes_pages else self._answer
                 began = loop.time()
                 result = await answer(query, options, token)
-                if result.index < options.min_index and self._resets_indexes():
+                if self._is_ahead(options) and self._consensus.is_leader:
                     deadline = min(deadline, began + RESET_WAIT_S)
                 left = deadline - loop.time()
                 restored = self._machine.generation != generation
@@ -376,8 +375,9 @@ class Reads:
             return options.mode == "stale" and get_node(self._machine.reader, query.node) is None
         return True
 
-    def _resets_indexes(self) -> bool:
-        return self._trust is not None and time.monotonic() < self._trust.resets_until_s
+    def _is_ahead(self, options: ReadOptions) -> bool:
+        """Whether this server has not reached the index that the caller has."""
+        return options.min_index > max(self._machine.index, self._machine.index_floor)
 
     def _reads_catalog(self, query: Query) -> bool:
         topics = query.topics(self._machine.reader)
@@ -399,6 +399,9 @@ class Reads:
         if options.mode == "stale":
             if options.min_position and self._machine.index < options.min_position:
                 return False
+            is_follower = self._consensus.leader_id and not self._consensus.is_leader
+            if is_follower and self._is_ahead(options):
+                return False  # only the leader can tell a lost index from this server's lag
             is_blank = not (self._machine.applied_index or self._consensus.is_leader)
             if is_blank or self._machine.is_restoring:
                 return False  # this is not an older version of the data, but other data

@@ -71,7 +71,7 @@ def bootstrap_index(reader: Reader) -> int:
 
     A restore counts as one. Otherwise a snapshot without tokens would open the cluster.
     """
-    restored = last_indexes(reader).floor
+    restored = last_indexes(reader).restore_index
     return max_index(reader, BOOTSTRAP_INDEX) or (restored if restored > 1 else 0)
 
 

@@ -19,10 +19,8 @@ and repeats the switch.
 **The cluster keeps its id** (`registry.state.cluster`).
 
 **Indexes never fall.** Clients remember indexes, perhaps from another cluster from which the backup
-was taken. So the index of the switch, and all later ones, must be higher than every index in the
-backup, every earlier index of this cluster, and the current time in milliseconds. The time covers
-every cluster that started earlier and writes less than 1,000 times a second. Log indexes cannot
-jump, so the state adds `Indexes.offset` to them.
+was taken. So the index of the switch, and all later ones, are higher than the index of the backup
+and every earlier index of this cluster (`registry.state.indexes`).
 """
 
 from __future__ import annotations
@@ -49,7 +47,7 @@ from registry.state.cluster import (
     restored_identity,
 )
 from registry.state.freeze import FREEZE_KEY
-from registry.state.indexes import INDEXES_KEY, Indexes, last_indexes
+from registry.state.indexes import APPLIED, INDEXES_KEY, Indexes, last_indexes
 from registry.state.tables import PlainRows, any_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, encode_parts, encode_u64
@@ -62,9 +60,8 @@ PIECE_BYTES: Final = 256 << 10
 #: Touched by every step of a restore.
 TOPIC: Final[Topic] = table_topic("restore")
 
-# Rows of the state machine itself. The switch keeps them, and does not restore those in a backup.
-# All except the first start with "restore".
-APPLIED = STATE + encode_parts("applied")
+# Rows of the state machine itself, like `APPLIED`. The switch keeps them, and does not restore
+# those in a backup.
 _RESTORE_ROWS, _RESTORE_ROWS_STOP = STATE + b"restore", STATE + b"restorf"
 _PIECES = STATE + encode_parts("restore-pieces")
 _PROGRESS = STATE + encode_parts("restore-progress")
@@ -249,10 +246,10 @@ class Restores:
         if progress is None or progress.digest != command.digest:
             return CONFLICT
         known = last_indexes(self._store)
-        floor = max(log_index + known.offset, command.highest_index + 1, command.now_ms)
-        if floor > INDEX_MAX:
-            return Refused(f"an index of {floor} is too high", "bad-request")
-        indexes = Indexes(offset=floor - log_index, floor=floor)
+        raised = known.raised(log_index + known.offset, above=command.highest_index)
+        if raised.floor > INDEX_MAX:
+            return Refused(f"an index of {raised.floor} is too high", "bad-request")
+        indexes = Indexes(raised.offset, raised.floor, restore_index=raised.floor)
         try:
             self._finish(_Switching(log_index, indexes, progress, cluster_identity(self._store)))
         except BadDump as error:

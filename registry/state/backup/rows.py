@@ -14,6 +14,7 @@ import msgspec
 
 from registry.errors import Rejected
 from registry.state.backup.dump import Pair
+from registry.state.indexes import APPLIED, INDEXES_KEY, decode_indexes
 from registry.state.level import LEVEL_KEY
 from registry.state.schema import declared_in
 from registry.state.tables import PlainRows, ReadRow, Table
@@ -40,6 +41,7 @@ class RowReader:
 
     def __init__(self, families: Sequence[ModuleType]) -> None:
         self.highest_index = 0
+        self._applied_index = 0
         self.need = NO_NEED
         self._tables: dict[bytes, ReadRow] = {}
         for rows in declared_in(families, PlainRows):
@@ -55,7 +57,7 @@ class RowReader:
             if read is None:
                 raise _bad_row(key, end, "this version has no such table")
             try:
-                index = read(key[end:], value)
+                index = max(read(key[end:], value), self._state_index(key, value))
             except (ValueError, msgspec.MsgspecError) as error:
                 raise _bad_row(key, end, str(error)) from error
             if not 0 <= index <= INDEX_MAX:
@@ -64,6 +66,13 @@ class RowReader:
             if key == LEVEL_KEY:
                 self.need = max(self.need, Need(decode_u64(value), "this snapshot"))
             yield key, value
+
+    def _state_index(self, key: bytes, value: bytes) -> int:
+        """The index of the whole state, as far as this row tells. `APPLIED` is the earlier row."""
+        if key == APPLIED:
+            self._applied_index = decode_u64(value)
+        offset = decode_indexes(value).offset if key == INDEXES_KEY else 0
+        return self._applied_index + offset
 
     def _read_record(self, table: Table[Any], key: bytes, value: bytes) -> int:
         key.decode()

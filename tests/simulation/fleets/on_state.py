@@ -125,7 +125,7 @@ class StateSite(Site):
         if (rollout := next(storage.running_rollouts(reader), None)) is None:
             watch.begin(at_ms, ())
             return None
-        if rollout.create_index < last_indexes(reader).floor:
+        if rollout.create_index < last_indexes(reader).restore_index:
             return AbortRollout(number=rollout.number)
         fleet = list(read_fleet(reader, rollout.targets[0], self._attesting, START_MS + at_ms))
         trials = storage.trials_of(reader, rollout)

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Any
 
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
-from registry.state.backup.dump import STATE_STOP
+from registry.state.backup.dump import STATE_STOP, BadDump, read_dump
 from registry.state.backup.restore import PIECE_BYTES, StagePiece, SwitchState, chained
+from registry.state.backup.rows import BadRow, RowReader
 from registry.state.base import Command, Query
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
-from registry.state.machine import StateMachine, encode_command
+from registry.state.machine import SCHEMA, StateMachine, encode_command
 from registry.state.topics import Topic, feed_topic
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
@@ -70,7 +72,10 @@ class Replica:
             piece = dump[at : at + piece_bytes]
             assert self.apply(StagePiece(number=number, data=piece)) is None
             digest = chained(digest, piece)
-        return SwitchState(digest=digest)
+        rows = RowReader(SCHEMA.modules)
+        with suppress(BadDump, BadRow):  # the test may want the switch to refuse it
+            list(rows.validate_rows(read_dump([dump])))
+        return SwitchState(digest=digest, highest_index=rows.highest_index)
 
     def restore(self, dump: bytes) -> Any:
         """Restore a dump as an operator does, and return the result of the last command."""

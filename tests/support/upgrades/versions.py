@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from registry.client import ApiError
 from registry.state.backup.dump import STATE_STOP
-from registry.state.backup.restore import APPLIED
+from registry.state.indexes import APPLIED
 from registry.state.level import FEATURE_LEVEL
 from registry.storage.keys import STATE
 from registry.storage.rocks import RocksStore

@@ -168,7 +168,7 @@ async def test_an_early_response_reaches_a_client_that_still_sends(server: HttpS
 
 
 async def test_reading_stays_paused_while_many_requests_wait(server: HttpServer) -> None:
-    blocking = GET.replace(b"?raw", b"?index=999")
+    blocking = GET.replace(b"?raw", b"?index=1")
     async with connect(server.port) as wire:
         assert (await wire.request(GET + blocking + GET * PIPELINED_MAX)).status == 404
         [connection] = server.state.connections
@@ -282,7 +282,7 @@ async def test_no_pipelined_request_outlives_the_server(server: HttpServer) -> N
     async with connect(server.port) as wire:
         await wire.request(GET)
         (connection,) = server.state.connections
-        connection.data_received(GET + GET.replace(b"raw", b"index=999"))
+        connection.data_received(GET + GET.replace(b"raw", b"index=1"))
         await server.stop()
         assert all(task.done() for task in server.state.tasks)
 

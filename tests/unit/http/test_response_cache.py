@@ -423,7 +423,7 @@ async def test_watchers_share_a_read_and_keep_their_own_deadlines(single: Server
             assert {(await each.response()).body for each in wires} == {b"2"}
         assert run.call_count <= 2
         for each in wires:
-            await each.send(get("kv/a?index=999999"))
+            await each.send(get(f"kv/a?index={single.machine.index}"))
         await until(lambda: single.reads.blocking == len(wires))
         await stack.aclose()
         await until(
@@ -432,7 +432,7 @@ async def test_watchers_share_a_read_and_keep_their_own_deadlines(single: Server
 
 
 async def test_the_first_read_of_a_watcher_counts_as_waiting(single: Server) -> None:
-    packet = get("kv/a?raw&index=999999&wait=1m")
+    packet = get(f"kv/a?raw&index={single.machine.index}&wait=1m")
     async with api_of(single) as (api, first), connect(api.port) as second:
         await first.send(packet)
         await until(lambda: single.reads.blocking == 1)

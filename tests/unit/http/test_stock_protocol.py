@@ -13,7 +13,7 @@ from registry.config.values import AgentConfig, HttpConfig
 from registry.http.server import HttpServer
 from support.timing.waiting import until
 
-BLOCKING = b"GET /v1/kv/a?index=999 HTTP/1.1\r\nHost: a\r\n\r\n"
+BLOCKING = b"GET /v1/kv/a?index=1 HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
 class Connection:

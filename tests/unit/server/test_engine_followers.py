@@ -66,7 +66,7 @@ async def stale_value(member: LocalServer) -> bytes:
 async def test_a_server_that_stops_serving_answers_nothing(cluster: LocalCluster) -> None:
     member = await cluster.follower()
     server, health = member.server, member.driver.engine_health
-    forever = ReadOptions(mode="stale", min_index=1 << 40, wait_ms=600_000)
+    forever = ReadOptions(mode="stale", min_index=server.machine.index, wait_ms=600_000)
 
     async def stop_serving() -> None:
         await until(lambda: server.reads.blocking)

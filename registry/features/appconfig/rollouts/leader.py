@@ -138,7 +138,7 @@ class _Attendant:
         """Runs in the background."""
         if (rollout := running_rollout(reader, self._number)) is None:
             return _Look(None)
-        if rollout.create_index < last_indexes(reader).floor:
+        if rollout.create_index < last_indexes(reader).restore_index:
             return _Look(AbortRollout(number=self._number, reason=_RESTORED))
         attesting, targets = attesting_nodes(members), rollout.targets
         fleet = [it for each in targets for it in read_fleet(reader, each, attesting, now_ms())]

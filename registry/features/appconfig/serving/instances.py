@@ -29,7 +29,7 @@ def bucket_topic(bucket: int) -> Topic:
 
 def bucket_indexes(reader: Reader, buckets: Iterable[int]) -> list[int]:
     """The index of the last change in each bucket. A restore changes all."""
-    floor = last_indexes(reader).floor
+    floor = last_indexes(reader).restore_index
     return [max(floor, topic_index(reader, bucket_topic(each))) for each in buckets]
 
 

@@ -139,7 +139,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         if denial := _denial(permissions, own):
             return 0, denial
         release, taken = served_release(reader, self.app), taken_of(reader, self.app)
-        floor = last_indexes(reader).floor  # a restore may change the number of the release
+        floor = last_indexes(reader).restore_index  # a restore may change the number of the release
         index = max(release.modify_index, taken.modify_index, floor)
         is_shared = release.is_open or 0 < self.rollout == release.rollout
         is_canary = is_shared or self._is_among(reader, taken)

@@ -46,7 +46,8 @@ from registry.state import kv
 from registry.state.backup.consul.importer import Destination
 from registry.state.backup.dump import read_dump
 from registry.state.catalog.records import CHECKS, SERVICES
-from registry.state.indexes import last_indexes
+from registry.state.freeze import freeze_of
+from registry.state.indexes import state_index
 from registry.values.catalog import PASSING, SERF_CHECK_ID
 from registry.values.consul_report import PLAN_KEY, ConsulReport
 
@@ -171,8 +172,10 @@ def _former_cluster(config: AgentConfig, plugins: Plugins, own: Path, log: Consu
     if is_fenced(Path(config.data_dir)) or not (own / "store").exists():
         return ""
     with closing(open_store(config, own, plugins)) as store:
-        found, indexes = stored_identity(store), last_indexes(store)
-    if (log.position.index if log else 0) < indexes.offset:
+        found, freeze = stored_identity(store), freeze_of(store)
+        # The way back gives Consul a copy with the index of the freeze.
+        own_index = freeze.modify_index if freeze.is_on else state_index(store)
+    if (log.position.index if log else 0) < own_index:
         raise StorageError(
             "Consul has run here without the state that this server had by then. Rename "
             f"{config.data_dir}/raft to keep that state, or {own / 'store'} to take Consul's"

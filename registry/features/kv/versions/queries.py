@@ -22,10 +22,8 @@ from registry.features.kv.versions.storage import (
 )
 from registry.state.acl.declarations import unfiltered
 from registry.state.authors import shown_author
-from registry.state.backup.restore import APPLIED
 from registry.state.base import Query, Refused
-from registry.state.indexes import last_indexes
-from registry.storage.keys import decode_u64
+from registry.state.indexes import state_index
 from registry.storage.store import Reader
 from registry.values.quote import quote
 from registry.values.times import time_text
@@ -208,7 +206,7 @@ class _Page(Generic[T]):
 
 def _future_refusal(reader: Reader, point: Point) -> Refused | None:
     """None for a time, and for an index that the state has reached."""
-    last = decode_u64(reader.get(APPLIED) or b"") + last_indexes(reader).offset
+    last = state_index(reader)
     if point.index is not None and point.index > last:
         return Refused(f"index {point.index} is not reached yet: the last is {last}", "bad-request")
     return None

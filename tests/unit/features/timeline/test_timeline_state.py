@@ -363,6 +363,7 @@ async def test_a_waiting_read_rests_between_scans_that_find_nothing(
     monkeypatch.setattr(reading.Reads, "_run", long_scan)
     monkeypatch.setattr(ReadTimeline, "rest_factor", ReadTimeline.rest_factor * 10**9)
     monkeypatch.setattr(reading, "REST_MAX_S", 3600)
+    monkeypatch.setattr(reading, "RESET_WAIT_S", 3600)
     machine = replica.machine
     reads = reading.Reads(
         machine,

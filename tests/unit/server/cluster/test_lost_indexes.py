@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -14,14 +13,10 @@ from registry.server.catalog_trust import CatalogTrust
 from registry.server.cluster import warm_up
 from registry.server.cluster.warm_up import WarmUp
 from registry.server.host import ReplicatedState
-from registry.server.reading import reads
-from registry.state.acl.setup import bootstrap_index
 from registry.state.base import ReadOptions
-from registry.state.cluster import RaiseIndexes
 from registry.state.kv import KvGet, KvSet
 from registry.testing.consensus import InstantBackend
 from support.agents.local_agent import running
-from support.agents.state import START_MS, Replica, newest_replica
 from support.gossip.pool import client_member
 from support.timing.waiting import until
 
@@ -58,7 +53,6 @@ async def watch(backend: InstantBackend, index: int) -> int:
 def _short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(warm_up, "ARRIVAL_S", 0)
     monkeypatch.setattr(warm_up, "_EXCHANGE_S", 0)
-    monkeypatch.setattr(reads, "RESET_WAIT_S", 0)
 
 
 async def test_a_watch_wakes_although_a_blank_server_had_reached_its_index() -> None:
@@ -67,26 +61,6 @@ async def test_a_watch_wakes_although_a_blank_server_had_reached_its_index() -> 
     index = (await backend.read(KEY, ReadOptions())).index
     found, _ = await asyncio.gather(watch(backend, index), warm(server, former_cluster="former"))
     assert found > index
-
-
-def test_indexes_are_raised_once_and_that_is_no_restore() -> None:
-    replica, single, installed = newest_replica(), Replica(), Replica()
-    replica.apply_all([RaiseIndexes(), WRITE])
-    replica.now_ms += 1000
-    replica.apply(RaiseIndexes())
-    for entry in replica.log:
-        single.machine.apply([entry])
-    installed.machine.restore([replica.dump()])
-    for each in (replica, single, installed):
-        assert (each.machine.index_floor, each.index_of(KEY)) == (START_MS, START_MS + 3)
-        assert (each.machine.restore_index, bootstrap_index(each.machine.reader)) == (1, 0)
-
-
-async def test_a_follower_that_was_down_learns_that_indexes_have_fallen() -> None:
-    await warm(server := blank(backend := InstantBackend(), Warm(resets_s=math.inf)))
-    assert server.trust.resets_until_s == math.inf
-    backend._reads._trust = server.trust
-    assert await watch(backend, 99) < 99
 
 
 async def test_a_late_agent_without_reports_gets_a_hint() -> None:

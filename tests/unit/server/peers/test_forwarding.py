@@ -121,6 +121,15 @@ async def test_a_read_that_would_be_too_stale_goes_to_the_leader(cluster: LocalC
     assert (result.mode, result.last_contact_ms, result.value.value) == ("default", 0, b"1")
 
 
+async def test_the_leader_ends_a_stale_watch_with_a_lost_index(cluster: LocalCluster) -> None:
+    leader, follower = await cluster.leader(), await cluster.follower()
+    await leader.server.write(KvSet(key=b"a", value=b"1"))
+    options = ReadOptions(mode="stale", min_index=1 << 20, wait_ms=600_000)
+    async with asyncio.timeout(30):
+        result = await follower.server.read(KvGet(key=b"a"), options)
+    assert (result.mode, result.value.value) == ("default", b"1")
+
+
 async def test_refusals_are_returned_as_values(cluster: LocalCluster) -> None:
     follower = await cluster.follower()
     refused = await follower.server.write(KvLock(key=b"a", value=b"", session="nonsense"))

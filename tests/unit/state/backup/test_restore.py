@@ -77,24 +77,27 @@ def test_a_restore_leaves_no_staged_rows(replica: Replica) -> None:
     assert restore_progress(replica.machine.reader) is None
 
 
-def test_the_next_index_is_higher_than_all_earlier_ones() -> None:
-    """A client that remembers an index sees every later change, and never confuses two indexes."""
-    old = filled(30)
-    saved = old.dump()
-    old.apply_all([KvSet(key=b"key/0001", value=b"later %d" % at) for at in range(100)])
-    remembered = old.machine.index
-    new = Replica()  # another cluster, with a new log
-    new.now_ms = old.now_ms + 1
-    assert new.restore(saved) is None
-    restored = new.machine.index
-    assert new.machine.index_floor == restored > remembered
-    assert new.apply(KvCas(key=b"key/0001", value=b"new", index=remembered)) is False
-    new.apply(KvSet(key=b"key/0001", value=b"new"))
-    assert new.index_of(KvGet(key=b"key/0001")) > restored
-    # A second restore, into the same cluster and at the same time.
-    index = new.machine.index
-    assert new.restore(saved) is None
-    assert new.machine.index > index
+@pytest.mark.parametrize("restores", [1, 2])
+def test_indexes_continue_one_above_the_snapshot(restores: int) -> None:
+    source = filled(30)
+    source.apply(KvCas(key=b"key/0001", index=99))  # no row has the index of this entry
+    expected = source.machine.index + restores
+    for _ in range(restores):
+        dump, source = source.dump(), Replica()  # another cluster, with a new log
+        assert source.restore(dump) is None
+    assert source.machine.index_floor == source.machine.index == expected
+    source.apply(KvSet(key=b"key/0001", value=b"new"))
+    assert source.index_of(KvGet(key=b"key/0001")) == expected + 1
+
+
+def test_indexes_continue_above_the_cluster_after_an_older_snapshot() -> None:
+    replica = filled(30)
+    saved = replica.dump()
+    replica.apply_all([KvSet(key=b"key/0001", value=b"later %d" % at) for at in range(100)])
+    switch = replica.stage(saved)
+    before = replica.machine.index
+    assert replica.apply(switch) is None
+    assert replica.machine.index_floor == before + 1
 
 
 def test_indexes_survive_a_restart_and_a_snapshot(replica: Replica) -> None:

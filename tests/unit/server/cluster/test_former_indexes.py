@@ -1,0 +1,88 @@
+"""Indexes after blank servers have replaced a cluster, and reads with an index of a lost state."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from registry.server.cluster.former_indexes import FORMER_INDEX_MAX, RISES_MAX, FormerIndexes
+from registry.server.host import ReplicatedState
+from registry.server.reading import reads
+from registry.state.acl.setup import bootstrap_index
+from registry.state.base import ReadOptions
+from registry.state.cluster import PassFormerIndex, RaiseIndexes
+from registry.state.kv import KvGet, KvSet
+from registry.testing.consensus import InstantBackend
+from support.agents.state import Replica
+from support.timing.waiting import until
+
+KEY, WRITE = KvGet(key=b"a"), KvSet(key=b"a", value=b"new")
+
+
+@pytest.fixture
+async def backend() -> InstantBackend:
+    backend = InstantBackend()
+    for key in (b"a", b"b", b"c"):
+        await backend.write(KvSet(key=key))
+    return backend
+
+
+@pytest.fixture
+def reports(backend: InstantBackend) -> FormerIndexes:
+    return FormerIndexes(ReplicatedState(backend.machine, AsyncMock(), backend.write, Mock()))
+
+
+async def watch(backend: InstantBackend, index: int) -> int:
+    async with asyncio.timeout(30):
+        return (await backend.read(KEY, ReadOptions(min_index=index, wait_ms=600_000))).index
+
+
+async def test_indexes_continue_one_above_the_highest_report(
+    backend: InstantBackend, reports: FormerIndexes
+) -> None:
+    await asyncio.gather(*map(reports.note, (0, 500, 700, 600, 700)))
+    assert await watch(backend, 700) == 701
+    await backend.write(WRITE)
+    assert await watch(backend, 701) == 702
+
+
+async def test_a_watch_wakes_although_the_new_cluster_had_passed_its_index(
+    backend: InstantBackend, reports: FormerIndexes
+) -> None:
+    index = backend.machine.index - 1
+    found, _ = await asyncio.gather(watch(backend, index), reports.note(index))
+    assert found > index
+
+
+async def test_false_reports_are_limited(backend: InstantBackend, reports: FormerIndexes) -> None:
+    await reports.note(FORMER_INDEX_MAX + 1)
+    assert backend.machine.index_floor == 1
+    for _ in range(2 * RISES_MAX):
+        await reports.note(backend.machine.index)
+    assert backend.machine.generation == RISES_MAX
+
+
+async def test_only_a_read_with_an_unknown_index_ends_early(
+    backend: InstantBackend, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reads, "RESET_WAIT_S", 0)
+    last, of_key = backend.machine.index, await watch(backend, 0)
+    async with asyncio.TaskGroup() as group:
+        ordinary = group.create_task(watch(backend, last))  # the index of another key
+        await until(lambda: backend._reads.blocking)
+        assert await watch(backend, last + 1) == of_key
+        await backend.write(WRITE)
+    assert ordinary.result() == last + 1
+
+
+def test_all_servers_raise_their_indexes_alike_and_that_is_no_restore() -> None:
+    replica, single, installed = Replica(), Replica(), Replica()
+    replica.apply_all([RaiseIndexes(), PassFormerIndex(index=50), WRITE, RaiseIndexes()])
+    for entry in replica.log:
+        single.machine.apply([entry])
+    installed.machine.restore([replica.dump()])
+    for each in (replica, single, installed):
+        assert (each.machine.index_floor, each.index_of(KEY)) == (51, 52)
+        assert (each.machine.restore_index, bootstrap_index(each.machine.reader)) == (1, 0)
