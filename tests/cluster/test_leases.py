@@ -86,10 +86,5 @@ def test_leases_outlast_the_server_and_its_data(tmp_path: Path) -> None:
             shutil.rmtree(server.data_dir)
             start()
 
-        for number in range(20):
-            register(client, number, "shop", "2s")
-        wait_until(lambda: read(client, "lease/doubts"), "a doubt", seconds=60)
-        for words in (["status"], ["why", "shop"]):
-            assert "ran out together" in command(client, *words, status=3)
         for words in (["maint", "-enable", "-service=1"], ["services", "deregister", "-id=1"]):
             assert "registry drain" in command(client, *words, status=1)

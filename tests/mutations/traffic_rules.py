@@ -8,7 +8,6 @@ from registry.features.external_checks.dispatcher import Dispatcher
 from registry.features.external_checks.esm import completed
 from registry.features.leases.leader import LeaseKeeper
 from registry.features.leases.relay import LeaseRelay, RestoreLeases, _Entry
-from registry.features.leases.timers import LeaseTimers
 from registry.features.steering.leader import expire
 from registry.features.steering.state import _make_room, _moved
 from registry.state.catalog.credentials import may_be_esm
@@ -67,35 +66,10 @@ TRAFFIC_RULES = {
         [(LeaseKeeper.renew, "if held and", "if False and")],
         f"{_KEEPER}::test_a_lease_is_renewed_without_the_log_and_then_lapses_returns_and_goes",
     ),
-    "lease-doubt": Rule(
-        "servers that hear no renewal let all leases lapse",
-        [(LeaseTimers.advance, "not (had_reason or timer.had_reason)", "True")],
-        with_fault("long_split"),
-    ),
-    "lease-doubt-end": Rule(
-        "the servers never believe that all leases have lapsed",
-        [(LeaseTimers.advance, "now + DOUBT_S", "now + 1000")],
-        with_fault("lost_holders"),
-    ),
-    "lease-lost-server": Rule(
-        "a lease lapses while its agents change from a lost server to another",
-        [(LeaseTimers.advance, "if has_lost_server", "if False")],
-        f"{_KEEPER}::test_the_agents_of_a_lost_server_get_time_once",
-    ),
     "lease-takeover": Rule(
         "a new leader never ends the lease of a program that has died",
-        [(LeaseKeeper._start_all, "self._follow(key, RECONNECT_S)", "pass")],
+        [(LeaseKeeper._start_all, "self._follow(key)", "pass")],
         _WHOLE_TTL,
-    ),
-    "lease-reconnect": Rule(
-        "a new leader gives the agents no time to bring renewals",
-        [(LeaseKeeper._start_all, "RECONNECT_S", "0")],
-        _WHOLE_TTL,
-    ),
-    "lease-late": Rule(
-        "a new leader that is cut off does not see that many leases are late",
-        [(LeaseTimers.start, "else timer.half_s", "else timer.half_s + extra_s")],
-        f"{_KEEPER}::test_leases_that_a_new_leader_has_never_heard_count_as_late",
     ),
     "lease-stall": Rule(
         "a leader that stood still lets leases lapse",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import sys
 import uuid
@@ -421,22 +420,6 @@ async def test_a_lapsed_lease_hides_the_instance_until_a_heartbeat(agent: InProc
         return (await agent.http.put(ONE)).is_success and await answers(agent, ONE, 200)
 
     await until(is_revived)
-
-
-@pytest.mark.slow
-async def test_leases_that_lapse_together_stay_listed(agent: InProcessAgent) -> None:
-    async def are_doubted_and_listed() -> bool:
-        doubts = (await agent.http.get("/v1/lease/doubts")).json()
-        if (await get(agent, "/eureka/apps"))["apps__hashcode"] == "UP_20_":
-            return [each["Overdue"] for each in doubts] == [20]
-        # At first, and again if a busy machine has spread them over more than their lease.
-        lease = {"durationInSecs": 2}
-        await asyncio.gather(
-            *(register(agent, instanceId=str(n), leaseInfo=lease) for n in range(20))
-        )
-        return False
-
-    await until(are_doubted_and_listed)
 
 
 @pytest.mark.slow

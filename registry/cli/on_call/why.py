@@ -14,7 +14,6 @@ from registry.cli.on_call import (
     blocked,
     capacity,
     external_checks,
-    leases,
     out_of_service,
     screen,
 )
@@ -100,7 +99,6 @@ def why(call: Invocation) -> int:
             raise CommandError(screen.plain(text))
         external = external_checks.read_checks(reader, service)
         rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
-        overdue = leases.doubts_of(reader, service, entries)
         drains = out_of_service.concerning(out_of_service.read_drains(reader, service), entries)
         weights = reader.part("weights", out_of_service.WEIGHTS_PATH, {"service": service})
         weights = out_of_service.concerning(weights or (), entries)
@@ -128,7 +126,6 @@ def why(call: Invocation) -> int:
                 "Weights": weights,
                 "AbsentNodes": absent,
                 "NotSynced": not_synced,
-                "OverdueLeases": overdue,
                 "ExternalChecks": external,
             }
         )
@@ -139,12 +136,11 @@ def why(call: Invocation) -> int:
         screen.say_section("Weights", list(map(out_of_service.row, weights)))
         _print_section(absences.TITLE, [each.cells() for each in absent])
         _print_section(blocked.TITLE, [each.cells() for each in not_synced])
-        _print_section(leases.TITLE, [each.cells() for each in overdue])
         _print_section(external_checks.TITLE, [each.cells() for each in external])
         reader.warn_of_limits()
     if not any(each.is_returned for each in rows):
         return OUTAGE
-    is_unsure = not_synced or overdue or any(each.problem for each in external)
+    is_unsure = not_synced or any(each.problem for each in external)
     return reader.exit_status(DEGRADED if is_unsure or any(it.is_lost for it in rows) else 0)
 
 

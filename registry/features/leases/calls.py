@@ -4,27 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.acl.permissions import Permissions
 from registry.calls.base import LeaderCall
 from registry.state.acl.declarations import any_token
-
-
-class Doubt(msgspec.Struct, frozen=True, rename="pascal"):
-    """`overdue` leases of a service have run out, and stay for `seconds_left` at most."""
-
-    service: str
-    overdue: int
-    seconds_left: int
-
-
-class DoubtsCall(LeaderCall[list[Doubt]], frozen=True, array_like=True):
-    """Asks for the services whose leases the leader does not let lapse yet."""
-
-    method = "lease-doubts"
-    authorize = any_token
-
-    def visible(self, permissions: Permissions, value: list[Doubt]) -> list[Doubt]:
-        return [each for each in value if permissions.allows("service", each.service, "read")]
 
 
 class History(msgspec.Struct, frozen=True):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from registry.features.leases.calls import Doubt, DoubtsCall
 from registry.features.leases.relay import LeaseRelay
 from registry.features.leases.state import DeregisterLease, RegisterLease, RenewLease
 from registry.http import subjects
@@ -77,10 +76,3 @@ async def deregister_lease(request: ApiRequest) -> bool:
     command = DeregisterLease(service=_SERVICE.of(request), id=_ID.of(request))
     agent = request.agent
     return await agent.part(LeaseRelay).deregister(agent, with_origin(request, command))
-
-
-@routes.get("/v1/lease/doubts", DATACENTER)
-async def lease_doubts(request: ApiRequest) -> list[Doubt]:
-    """List the services whose overdue leases are kept, because many have run out together."""
-    request.declare(subjects.of_paths("/v1/health/state/any"))
-    return await request.agent.backend.ask(DoubtsCall())

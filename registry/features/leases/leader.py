@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from registry.agent.clock import Clock, pause
 from registry.errors import NoLeader, NotLeader, Unavailable
-from registry.features.leases.calls import Doubt, DoubtsCall, History, HistoryCall
+from registry.features.leases.calls import History, HistoryCall
 from registry.features.leases.state import (
     LAST_CHANGES,
     LEASE_TOPIC,
@@ -33,9 +33,8 @@ from registry.features.leases.state import (
     is_in_force,
     key_of,
 )
-from registry.features.leases.timers import MOVE_S, LeaseTimers
+from registry.features.leases.timers import LeaseTimers
 from registry.runtime.tasks import is_set_within
-from registry.server.cluster.liveness import LOST_S, RECONNECT_S
 from registry.server.consensus import ClusterConsensus
 from registry.server.expiry import RETRY_SECONDS
 from registry.server.host import ReplicatedState
@@ -89,10 +88,6 @@ class LeaseKeeper:
         result = await proceed(write)
         return self._receipt(result.lease) if isinstance(result, Receipt) else result
 
-    async def doubts(self, call: DoubtsCall) -> list[Doubt]:
-        await self._state.admit(ReadOptions())
-        return self._timers.doubts()
-
     async def history(self, call: HistoryCall) -> History:
         await self._state.admit(ReadOptions())
         if not await is_set_within(self._is_running, _START_S):
@@ -132,7 +127,7 @@ class LeaseKeeper:
         if not any(rows_under(self._machine.reader, LEASES.prefix, limit=1)):
             return
         for at, key in enumerate(await read_on_snapshot(self._machine.snapshot(), _all_keys)):
-            self._follow(key, RECONNECT_S)
+            self._follow(key)
             if at % GROUP_MAX == 0:
                 await asyncio.sleep(0)
 
@@ -143,20 +138,18 @@ class LeaseKeeper:
             for _, name, service_id in sorted(it for it in topics if it[0] == LEASE_TOPIC):
                 self._follow((str(name), str(service_id)))
 
-    def _follow(self, key: Key, extra_s: float = 0) -> None:
+    def _follow(self, key: Key) -> None:
         if lease := LEASES.get(self._machine.reader, *key):
-            self._timers.start(key, lease, extra_s)
+            self._timers.start(key, lease)
         else:
             self._timers.forget(key)
 
     async def _judge(self, due: list[Key]) -> None:
         lapsed, removed = [], []
-        followers = self._consensus.followers().values()
-        has_lost_server = any(LOST_S <= each.silence_ms / 1000 < MOVE_S for each in followers)
         for key in due:
             if self._timers.has_lapsed(key) or not is_in_catalog(self._machine.reader, key):
                 removed.append(key)
-            elif not self._timers.advance(key, has_lost_server=has_lost_server):
+            else:
                 lapsed.append(key)
         if lapsed or removed:
             await self._expire(ExpireLeases(lapsed=tuple(lapsed), removed=tuple(removed)))

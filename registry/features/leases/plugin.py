@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
-from registry.hooks import SelfCheck, hookimpl
 from registry.http.extensions import HttpExtension, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
@@ -30,14 +29,14 @@ def registry_state() -> list[ModuleType]:
 @server_hook
 def registry_server(server: ServerParts) -> ServerExtension:
     from registry.agent.clock import LoopClock
-    from registry.features.leases.calls import DoubtsCall, HistoryCall
+    from registry.features.leases.calls import HistoryCall
     from registry.features.leases.leader import LeaseKeeper
     from registry.features.leases.state import RENEWAL
     from registry.server.writing.steps import WriteStep
 
     keeper = LeaseKeeper(server.state, server.consensus, LoopClock())
     return ServerExtension(
-        calls={DoubtsCall: keeper.doubts, HistoryCall: keeper.history},
+        calls={HistoryCall: keeper.history},
         preparations=[WriteStep(RENEWAL.name, RENEWAL.commands, keeper.renew)],
         leader_tasks=[keeper.run],
     )
@@ -65,10 +64,3 @@ def registry_http(agent: AgentFacade) -> HttpExtension:
     from registry.features.leases.endpoints import routes
 
     return HttpExtension(routes=[routes])
-
-
-@hookimpl
-def registry_self_checks() -> list[SelfCheck]:
-    from registry.features.leases.self_check import overdue_leases
-
-    return [SelfCheck(name="leases", run=overdue_leases, where="leader")]

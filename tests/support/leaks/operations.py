@@ -137,7 +137,6 @@ _CATALOG = [
     _txn(INSTANCE, "Service", "get", "<tag>", Node="<node>", Service={"ID": "<instance>"}),
     _txn(INSTANCE, "Check", "get", "<output>", Check=_CHECK),
     _txn(SERVICE_W, "Service", "set", Node="<node>", Service=_INSTANCE),
-    AccessRow("GET /v1/lease/doubts", ""),
     AccessRow("PUT /v1/lease/register", SERVICE_W, {"Service": _INSTANCE}, allowed=400),
     AccessRow("PUT /v1/lease/renew?service=<service>", SERVICE_W, allowed=404),
     AccessRow("PUT /v1/lease/deregister?service=<service>", SERVICE_W),

@@ -19,7 +19,7 @@ def renew(count: int, every_s: float = 30) -> Row:
 
     def measure(side: Side) -> Figures:
         try:
-            side.back.get("/v1/lease/doubts")
+            side.back.get("/v1/internal/ui/absent-nodes")  # Consul has neither this nor leases
         except Refused:
             body, pattern = '{"TTL": "90s"}', '"ID": ?"([^"]+)"'
             made = side.prepare(path="/v1/session/create", body=body, count=count, collect=pattern)

@@ -12,10 +12,9 @@ import pytest
 
 from registry.errors import Overloaded
 from registry.features.leases import leader as keeper_module
-from registry.features.leases.calls import Doubt, DoubtsCall
 from registry.features.leases.leader import LeaseKeeper
 from registry.features.leases.state import LEASES, RegisterLease, RenewLease
-from registry.features.leases.timers import DOUBT_S, LeaseTimers
+from registry.features.leases.timers import LeaseTimers
 from registry.features.steering.state import SetDrain, SetWeight
 from registry.server.host import ReplicatedState
 from registry.server.writing.steps import Write
@@ -43,8 +42,7 @@ class Leader:
         self.may_judge.set()
         self.errors: list[Exception] = []
         state = ReplicatedState(self.replica.machine, AsyncMock(), self.propose, Mock())
-        self.follower = Mock(silence_ms=0)
-        consensus = Mock(may_judge=self.may_judge, followers=lambda: {"b": self.follower})
+        consensus = Mock(may_judge=self.may_judge)
         self.keeper = LeaseKeeper(state, consensus, self.clock)
 
     async def propose(self, command: Command) -> Any:
@@ -118,69 +116,22 @@ async def test_a_registration_changes_status_and_ttl_unless_it_repeats_an_older_
         await leader.lapses_in(2)
 
 
-@pytest.mark.parametrize(
-    ("fleet", "is_kept"),
-    [
-        pytest.param({"web": (0, 20)}, True, id="all of one service"),
-        pytest.param({"web": (3, 3)}, True, id="half of one service"),
-        pytest.param({"web": (4, 3)}, False, id="less than half"),
-        pytest.param({"web": (0, 2)}, False, id="two"),
-        pytest.param({"web": (0, 1), "a": (0, 1), "b": (0, 1)}, True, id="small services"),
-        pytest.param({"web": (0, 1), "a": (0, 2), "evil": (40, 0)}, True, id="diluted"),
-        pytest.param({"web": (1, 1), "evil": (0, 40)}, False, id="triggered"),
-    ],
-)
-async def test_which_lapses_are_doubted(fleet: dict[str, tuple[int, int]], is_kept: bool) -> None:
-    """`fleet` has the numbers of live and of silent instances."""
+@pytest.mark.parametrize("live", [0, 3])
+async def test_leases_that_stop_together_lapse_after_their_ttl(live: int) -> None:
     async with Leader().leading() as leader:
-        for name, counts in fleet.items():
-            await leader.register(name, sum(counts))
-        await leader.clock.advance(60)
-        for name, (live, _) in fleet.items():
-            await leader.register(name, live)
-        await leader.clock.advance(30)
-        live, silent = fleet["web"]
-        assert leader.passing() == live + silent * is_kept
-        assert (Doubt("web", silent, 120) in await leader.keeper.doubts(DoubtsCall())) == is_kept
-
-
-async def test_a_doubt_ends_although_a_neighbour_feeds_it() -> None:
-    async with Leader().leading() as leader:
-        await leader.register("web")
-        for number in range(4):
-            await leader.register(f"evil{number}", 3)
-            await leader.clock.advance(45)
-        await leader.lapses_in(DOUBT_S - 90)
-
-
-async def test_peers_that_renew_late_but_in_time_keep_no_doubt_going() -> None:
-    async with Leader().leading() as leader:
-        await leader.register("web", 10, ttl_ms=10_000)
-        await leader.clock.advance(0.5)
-        for second in range(21):
-            await leader.renew("web", second % 9)
-            await leader.clock.advance(1)
-        assert leader.passing() == 9
-
-
-async def test_renewals_stop_and_return_one_by_one() -> None:
-    async with Leader().leading() as leader:
-        await leader.register("web", 6)
-        index = leader.replica.index
-        for pause_s in (0, 80):
-            await leader.clock.advance(pause_s)
-            for number in reversed(range(6)) if pause_s else range(6):
-                await leader.clock.advance(5)
-                await leader.renew("web", number)
-        assert leader.replica.index == index
-        assert not await leader.keeper.doubts(DoubtsCall())
+        await leader.register("web", 6, ttl_ms=15_000)
+        await leader.clock.advance(14)
+        await leader.register("web", live, ttl_ms=15_000)
+        assert leader.passing() == 6
+        await leader.clock.advance(1)
+        assert leader.passing() == live
 
 
 async def test_services_take_turns() -> None:
     timers = LeaseTimers(clock := ManualClock())
     for key in (("evil", "1"), ("evil", "2"), ("evil", "3"), ("web", "1")):
         timers.start(key, lease(key[0]))
-    await clock.advance(45)
+    await clock.advance(90)
     assert timers.take_due(2) == [("evil", "1"), ("web", "1")]
 
 
@@ -190,34 +141,17 @@ async def test_a_leader_that_may_have_missed_renewals_gives_a_whole_ttl() -> Non
         dump = leader.replica.dump()
     await leader.clock.advance(1000)
     async with leader.leading():
-        await leader.lapses_in(100)
+        await leader.lapses_in(90)
         leader.replica.restore(dump)
-        await leader.lapses_in(100)
+        await leader.lapses_in(90)
         await leader.renew("web")
         leader.clock.stall(1000)
-        await leader.lapses_in(100)
+        await leader.lapses_in(90)
         await leader.renew("web")
         leader.may_judge.clear()
         await leader.clock.advance(1000)
         leader.may_judge.set()
-        await leader.lapses_in(100)
-
-
-async def test_leases_that_a_new_leader_has_never_heard_count_as_late() -> None:
-    async with Leader().leading() as leader:
-        await leader.register("web", 3, ttl_ms=10_000)
-    async with leader.leading():
-        await leader.renew("web")
-        await leader.clock.advance(60)
-        assert leader.passing() == 3
-
-
-@pytest.mark.parametrize(("silence_ms", "seconds"), [(900, 90), (5000, 110), (20_000, 90)])
-async def test_the_agents_of_a_lost_server_get_time_once(silence_ms: int, seconds: int) -> None:
-    async with Leader().leading() as leader:
-        await leader.register("web")
-        leader.follower.silence_ms = silence_ms
-        await leader.lapses_in(seconds)
+        await leader.lapses_in(90)
 
 
 async def test_a_renewal_follows_a_proposed_expiry_and_a_failed_expiry_is_retried() -> None:
