@@ -224,7 +224,7 @@ class ReadinessCall(Call[Readiness], frozen=True, array_like=True):
     index: int
 
 
-class PingAgentsCall(Call[list[tuple[str, bool]]], frozen=True, array_like=True):
+class PingAgentsCall(Call[list[str]], frozen=True, array_like=True):
     """Makes a server ping agents, given by name and IP address. See `RpcServer.ping`."""
 
     method = "ping-agents"
@@ -233,7 +233,7 @@ class PingAgentsCall(Call[list[tuple[str, bool]]], frozen=True, array_like=True)
     agents: list[tuple[str, str]]
 
 
-AbsenceReason = Literal["restarting", "no-gossip", "doubted", "unknown"]
+AbsenceReason = Literal["restarting", "no-gossip", "unknown"]
 
 
 class AbsentNode(msgspec.Struct, frozen=True, rename="pascal"):

@@ -242,22 +242,15 @@ class RpcServer:
         if working := [*answering, *self.foreign.sessions.values()]:
             await asyncio.wait(working, timeout=limit_s)
 
-    async def ping(
-        self, agents: Container[tuple[str, str]], limit_s: float
-    ) -> list[tuple[str, bool]]:
+    async def ping(self, agents: Container[tuple[str, str]], limit_s: float) -> list[str]:
         """Ping the callers with these node names and IP addresses; any caller can claim a name.
 
-        An empty address fits all. Returns the name of each such connection, and whether it has
-        answered.
+        Returns the names of the callers that have answered.
         """
-        pings = {
-            each.ping(): each.agent[0]
-            for each in self._sessions
-            if each.agent in agents or (each.agent[0], "") in agents
-        }
+        pings = {each.ping(): each.agent[0] for each in self._sessions if each.agent in agents}
         if pings:
             await asyncio.wait(pings, timeout=limit_s)
-        return sorted((name, pong.done()) for pong, name in pings.items())
+        return sorted({name for pong, name in pings.items() if pong.done()})
 
     def close_all(self) -> None:
         """End every connection at once."""

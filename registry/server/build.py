@@ -592,6 +592,7 @@ class _Cluster:
         self.verifier.confirmed.subscribe(lambda _: self.reconciler.request_pass())
         self.liveness.verdicts.subscribe(self.reconciler.member_changed)
         network.rpc.connected.subscribe(self.liveness.agent_connected)
+        self.syncs.reported.subscribe(self.liveness.agent_reported)
         members.changes.subscribe(self.liveness.member_changed)
         members.changes.subscribe(self.reconciler.member_changed)
         members.server_changes.subscribe(lambda _: self.bootstrap.members_changed())

@@ -74,43 +74,13 @@ DISCOVERY_RULES = {
     ),
     "absent-ping": Rule(
         "a node fails although its agent answers the servers",
-        [(Liveness.review, "each.answered(now)", "pass")],
+        [(Liveness.review, "each.member.name in answering", "False")],
         with_fault("blocked_gossip"),
     ),
-    "false-return": Rule(
-        "an outdated report of gossip revives a dead node",
-        [(Liveness._note_return, "member == before", "False")],
-        f"{_LIVENESS}::test_a_return_needs_more_than_an_old_report",
-    ),
-    "doubt-many": Rule(
-        "the servers believe at once that half of the nodes have failed",
-        [(Liveness._doubt_if_many, "each.since_s + DOUBT_S", "0")],
-        with_fault("short_split"),
-    ),
-    "doubt-no-gossip": Rule(
-        "a node without gossip fails first when it is cut off with many",
-        [(Liveness._doubt_if_many, "each.last_answer_s + DOUBT_S", "0")],
-        f"{_LIVENESS}::test_a_node_without_gossip_shares_the_doubt_of_many",
-    ),
-    "doubt-end": Rule(
-        "the servers never believe that half of the nodes have failed",
-        [(Liveness._doubt_if_many, "each.since_s + DOUBT_S", "each.since_s + 1000")],
-        with_fault("half_lost"),
-    ),
-    "doubt-cut-off": Rule(
-        "servers that hear no client take all of them for dead",
-        [(Liveness._doubt_if_cut_off, " + CUT_OFF_S", "")],
-        with_fault("long_split"),
-    ),
-    "doubt-lost-server": Rule(
-        "the clients of a lost server fail before they have found another",
-        [(Liveness._doubt_if_server_lost, " + DOUBT_S", "")],
-        f"{_LIVENESS}::test_the_clients_of_a_lost_server_get_time",
-    ),
-    "doubt-new-leader": Rule(
+    "new-leader-wait": Rule(
         "a new leader judges agents that had no time to connect",
         [(Liveness._allow_reconnects, " + RECONNECT_S", "")],
-        f"{_LIVENESS}::test_a_leader_that_wakes_lets_agents_connect",
+        f"{_LIVENESS}::test_a_new_leader_lets_agents_connect",
     ),
     "orphan-grace": Rule(
         "on a log engine, a lost node stays a minute longer after a restart of the servers",

@@ -25,7 +25,7 @@ POOL_RULES = {
     ),
     "pool-reviews": Rule(
         "the leader reviews all absent nodes after each failure",
-        [(Liveness.run, "tens * REST_S", "0")],
+        [(Liveness.run, "sleep(REST_S)", "sleep(0)")],
         "server/cluster/test_liveness.py::test_the_failures_of_a_rack_share_their_reviews",
     ),
     "pool-former-server": Rule(

@@ -25,9 +25,6 @@ class ServerGossip:
     def members(self) -> Sequence[Member]:
         return self._pools.members() if self._pools.has_started else (self._own,)
 
-    def suspects(self) -> Sequence[str]:
-        return self._pools.lan.suspects() if self._pools.has_started else ()
-
     def reconnect(self, member: Member) -> None:
         self._pools.lan.reconnect(member)
 

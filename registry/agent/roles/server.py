@@ -21,6 +21,7 @@ from registry.agent.gossip.server_gossip import ServerGossip
 from registry.agent.plugin_calls import plugin_call_table
 from registry.agent.protocols import Backend
 from registry.agent.rate_limit import RateLimit, RequestLimits
+from registry.agent.restart_note import RestartNote
 from registry.agent.roles.base import AgentRole
 from registry.agent.roles.settings import secret_settings, server_settings
 from registry.agent.self_checks.runner import SelfChecks
@@ -39,6 +40,7 @@ from registry.config.data_dir import BARRIER, awaits_consul, has_consul_log
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Overloaded, RegistryError
 from registry.hooks import ExternalLog
+from registry.membership.agent_tags import RESTART_GRACE_S_MAX, restart_grace_s
 from registry.membership.shell.pool import GossipPool
 from registry.plugins import Plugins
 from registry.plugins.log_engines import log_mismatch, log_opener
@@ -176,6 +178,10 @@ class ServerRole(AgentRole):
         metrics.collectors.append(views.set_gauges)
         self.pools.member_changes.subscribe(self.server.member_changed)
         self.pools.forced_leaves.subscribe(self.server.reconciler.liveness.end_grace)
+        self._restart_note = RestartNote(data_dir, "restart-ends", float)
+        if (ends := self._restart_note.read(deletes=True)) is not None:
+            left_s = min(ends - time.time(), RESTART_GRACE_S_MAX)
+            self.server.reconciler.liveness.returned_from_restart(left_s)
         gauges = [measure for each in extensions for measure in each.state_gauges]
         ServerGauges(self.server, metrics, gauges)
         self._self_checks: SelfChecks = SelfChecks(self.server, agent)
@@ -253,6 +259,8 @@ class ServerRole(AgentRole):
         leader. A server that leaves keeps voting until the new leader has removed it, which happens
         after gossip reports that it left. In a cluster of two, that removal needs both votes.
         """
+        if grace_s := restart_grace_s(self.pools.local_member().tags):
+            await self._restart_note.write(time.time() + grace_s)
         driver = self.server.driver
         if driver.is_leader and self.server.has_others:
             began = time.monotonic()

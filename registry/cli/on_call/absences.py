@@ -12,8 +12,7 @@ TITLE = "Absent nodes that count as healthy"
 _REASONS = {
     "restarting": "its agent has stopped; it stays healthy for only {} s unless it returns",
     "no-gossip": "answers the servers, but not by gossip: open the gossip port for UDP and TCP",
-    "doubted": "seems to be down; the servers wait at least {} s to rule out their own network",
-    "unknown": "has not found the leader yet, and will be removed in {} s",
+    "unknown": "has not found the leader yet, and has {} s left for that",
 }
 
 

@@ -62,8 +62,8 @@ class Report(Diagnosis, frozen=True):
         differs = self.comparison and has_difference(self.comparison)
         if of_services or self.problems or self.failing_nodes or differs:
             return DEGRADED
-        is_doubted = any(each.reason in ("no-gossip", "doubted") for each in self.absent_nodes)
-        if is_doubted or "warning" in severities:
+        lacks_gossip = any(each.reason == "no-gossip" for each in self.absent_nodes)
+        if lacks_gossip or "warning" in severities:
             return DEGRADED
         if any(each.kind != "node" or each.cause == "rejected" for each in self.not_synced):
             return DEGRADED

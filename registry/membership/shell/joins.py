@@ -6,14 +6,19 @@ import asyncio
 import ipaddress
 import random
 import socket
-from collections.abc import Iterable, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from registry.errors import RemoteProtocolError, Unavailable
 from registry.membership.addresses import Address, parse_address
+from registry.membership.agent_tags import is_server
 from registry.membership.interfaces import JoinFinished
 from registry.membership.shell.foreign_servers import ForeignServerGuard
 from registry.membership.shell.live_core import LiveCore
+from registry.runtime.tasks import task_group
+
+#: A server tries the next member after this time, because a host that is gone does not refuse.
+REJOIN_STAGGER_S = 0.2
 
 _STOPPED = "this agent has stopped"
 
@@ -24,6 +29,7 @@ class Joins:
     def __init__(self, live: LiveCore, foreign: ForeignServerGuard) -> None:
         self._live, self._foreign = live, foreign
         self._joining = 0  # calls of `join` in progress
+        self._has_rejoined = False
         self._waiting: dict[int, asyncio.Future[str | None]] = {}
 
     async def join(self, addresses: Sequence[str], default_port: int) -> int:
@@ -75,20 +81,33 @@ class Joins:
         finally:
             self._waiting.pop(token, None)
 
-    async def rejoin(self, addresses: Iterable[str]) -> None:
-        """Join the pool of the last run again, through the first address that answers."""
-        known = list(addresses)
+    async def rejoin(self, addresses: Mapping[str, str]) -> None:
+        """Join the pool of the last run again. `addresses` has its members by name.
+
+        A client stops at the first member that answers. A server goes on with those that it still
+        misses: the first may be a server that has just started too, and knows no client either.
+        """
+        known = list(addresses.items())
         random.shuffle(known)
-        for text in known:
-            try:
-                address = parse_address(text)
-            except ValueError:
-                continue
-            if await self._join_address(address) is None:
-                self._live.log.info("rejoined: peer=%s", text)
-                return
-        if known:
+        needs_all = is_server(self._live.settings.tags)
+        async with task_group() as group:
+            for name, text in known:
+                if self._has_rejoined and not needs_all:
+                    break
+                if not (self._has_rejoined and self._live.running.swim.node(name)):
+                    attempt = group.create_task(self._rejoin_through(text))
+                    await asyncio.wait([attempt], timeout=REJOIN_STAGGER_S if needs_all else None)
+        if known and not self._has_rejoined:
             self._live.log.warning("rejoin failed: no previously known member responded")
+
+    async def _rejoin_through(self, text: str) -> None:
+        try:
+            address = parse_address(text)
+        except ValueError:
+            return
+        if await self._join_address(address) is None:
+            self._has_rejoined = True
+            self._live.log.info("rejoined: peer=%s", text)
 
     def finished(self, output: JoinFinished) -> None:
         waiting = self._waiting.pop(output.token, None)

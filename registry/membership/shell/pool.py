@@ -73,8 +73,8 @@ class GossipPool:
         self._foreign = ForeignServerGuard(live, self._streams)
         self._joins = Joins(live, self._foreign)
         self._answers: dict[int, asyncio.Queue[QueryAnswer | QueryClosed]] = {}  # by query id
-        #: The addresses of the other members that were alive in the last run.
-        self._last_addresses: list[str] = []
+        #: The addresses of the other members that were alive in the last run, by name.
+        self._last_addresses: dict[str, str] = {}
         self._name_lost: NameLost | None = None
 
     # Start and end.
@@ -84,7 +84,7 @@ class GossipPool:
         ring, snapshot = await self._files.read()
         self._ring, self.is_encrypted = ring, ring is not None
         alive = snapshot.state.alive if snapshot else {}
-        self._last_addresses = [alive[name] for name in alive if name != self.settings.name]
+        self._last_addresses = {name: alive[name] for name in alive if name != self.settings.name}
         udp, tcp = bind(self.settings.bind)
         bound = (self.settings.bind[0], tcp.getsockname()[1])
         host, port = self.settings.advertise or bound
@@ -263,10 +263,6 @@ class GossipPool:
     def members(self) -> list[Member]:
         """Return all members, whatever their status, sorted by name."""
         return sorted(self._live.running.serf.members, key=lambda member: member.name)
-
-    def suspects(self) -> list[str]:
-        """Return the names of the members that have missed a probe, and have not failed yet."""
-        return self._live.running.swim.suspects
 
     def local_member(self) -> Member:
         return self._live.running.serf.local_member

@@ -286,10 +286,6 @@ class SwimCore:
     def nodes(self) -> list[SwimNode]:
         return [entry.view() for entry in self._context.nodes]
 
-    @property
-    def suspects(self) -> list[str]:
-        return list(self._context.nodes.listing.suspects)
-
     def node(self, name: str) -> SwimNode | None:
         entry = self._context.nodes.get(name)
         return entry.view() if entry else None

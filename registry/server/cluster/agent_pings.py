@@ -14,8 +14,9 @@ from registry.server.consensus import ClusterConsensus
 from registry.server.peers.peers import Peers
 from registry.values.members import Member
 
-#: How long a server waits for its agents, and the leader for a server.
-PING_TIMEOUT_S, SERVER_TIMEOUT_S = 1.0, 2.0
+#: How long a server waits for its agents, and the leader for a server. A frozen node may have to
+#: wait for the end of another node's ping, and still fails within 2 s.
+PING_TIMEOUT_S, SERVER_TIMEOUT_S = 0.75, 2.0
 
 #: This many names fit into one call.
 AGENTS_PER_CALL = 1000
@@ -28,8 +29,8 @@ class AgentPings:
     rpc: RpcServer
     token: str
 
-    async def ping(self, members: Sequence[Member]) -> dict[str, bool]:
-        """Whether each connected member answers. A lost server adds none."""
+    async def ping(self, members: Sequence[Member]) -> set[str]:
+        """Return the names of the members that answer. A lost server adds none."""
         agents = [(member.name, member.address) for member in members]
         followers = self.consensus.followers().items()
         others = [peer for peer, view in followers if view.silence_ms < SERVER_TIMEOUT_S * 1000]
@@ -43,12 +44,12 @@ class AgentPings:
         )
         starts = range(0, len(agents), AGENTS_PER_CALL)
         calls = (PingAgentsCall(agents[start : start + AGENTS_PER_CALL]) for start in starts)
-        results: list[tuple[str, bool]] = []
+        names: set[str] = set()
         for answers in await asyncio.gather(*map(ask, calls)):
             for answer in answers.values():
                 if not isinstance(answer, RegistryError):
-                    results += answer
-        return dict(sorted(results))  # True comes last
+                    names.update(answer)
+        return names
 
-    async def answer(self, call: PingAgentsCall) -> list[tuple[str, bool]]:
+    async def answer(self, call: PingAgentsCall) -> list[str]:
         return await self.rpc.ping(set(call.agents), PING_TIMEOUT_S)

@@ -63,6 +63,7 @@ from registry.state.recent import LEADERSHIP
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL, SERF_CHECK_ID, SERVERS_SERVICE_ID, Check
 from registry.values.members import Member, MemberStatus
+from registry.values.publisher import Publisher
 from registry.values.steering import is_drain
 
 #: How long a report waits until the leader has registered a missing node.
@@ -92,6 +93,8 @@ class AgentSyncs:
     reconcile: Callable[[Member], None]
 
     def __post_init__(self) -> None:
+        #: The name of each agent that sends a report.
+        self.reported = Publisher[str]()
         self._run_id = uuid.uuid4().hex  # an old copy of the disk repeats terms
         self._former_indexes = FormerIndexes(self.state)
         self._members: dict[str, Member] = {}
@@ -121,6 +124,7 @@ class AgentSyncs:
 
     async def report(self, call: SyncReportCall) -> Epoch:
         name = (await self._proven(call.proof)).name
+        self.reported.publish(name)
         self._note_term()
         self._heard_at_s[name] = time.monotonic()
         self._connected[name] = mark = object()

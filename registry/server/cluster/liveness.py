@@ -1,22 +1,16 @@
-"""Decides when the leader believes that a node is gone. Until then the catalog stays as it is.
+"""Decides when the leader takes a node for gone. Until then the catalog stays as it is.
 
-Gossip reports silence, which may be a fault of the network or of the servers. So before each
-verdict, all servers ping the agent over its RPC connection. A node stays healthy while it answers.
-One that does not answer fails at once, unless there is a reason to wait:
+A node is gone when it says so, or when gossip has lost it and the servers cannot reach it either.
+So before the leader fails a node, all servers ping its agent over their RPC connections. A node
+that only the catalog knows (an *orphan*) counts as lost by gossip too.
 
-    the agent has announced a restart                       its `restart_grace`
-    it has answered before, or the leader is new or woke    `RECONNECT_S`
-    many nodes fail together, or a server was just lost     `DOUBT_S`
-    the connections of all client agents are silent         `CUT_OFF_S`
-    a server has just returned from a partition             `REFUTATION_S`
-    the pool does not know the node (an orphan)             `ORPHAN_GRACE_S`
-    the leader is cut off, but has its log engine           until `may_judge`
+Silence counts only after the agent had the time to connect:
 
-The waits overlap, and do not add up. All servers follow the members, so a new leader knows when
-each absence began.
+    the agent has announced a restart        its `restart_grace`
+    the agent has answered a ping            `ANSWER_LASTS_S`
+    the leader or the orphan is new          `RECONNECT_S`
 
-A return needs evidence too: an agent that was cut off reports nodes as alive that have died since.
-So a failed node stays failed until it answers a ping, for `RETURN_S` at most.
+All servers follow the members, so a new leader knows when each restart began.
 
 Source: gossip.md, section 12.5.
 """
@@ -27,13 +21,11 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 
-from msgspec.structs import replace
-
 from registry.calls.cluster import AbsenceReason, AbsentNode
-from registry.membership.agent_tags import is_client, is_consul, is_server, restart_grace_s
+from registry.membership.agent_tags import restart_grace_s
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import MemberPool
@@ -42,99 +34,43 @@ from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.server.reconcile")
 
-#: An agent that has lost its connection has a new one, and has written its checks, in this time.
-RECONNECT_S = 10.0
+#: A running agent dials the servers once a second, so it has a connection after this time.
+RECONNECT_S = 1.5
 
-#: How long the servers doubt themselves. An idle agent gives up a silent server within this time.
-DOUBT_S = 20.0
+#: An agent whose server falls silent notices that, and changes to another, within this time.
+ANSWER_LASTS_S = 10.0
 
-#: "Many" nodes are at least this number, and this share of the pool.
-MANY_MIN, MANY_SHARE = 2, 0.2
-
-#: Gossip needs minutes to find all failures in a large pool, so this many clients are pinged too.
-SAMPLE_MAX = 32
-
-#: The longest doubt of servers that hear no client. The clients would learn of their verdicts
-#: only when the partition heals, and then miss each other.
-CUT_OFF_S = 120.0
-
-#: A server that was cut off spreads its suspicions for `RUMOURS_S`. A living member refutes one
-#: within `REFUTATION_S`. This protects the agents that cannot be pinged, such as Consul's.
-RUMOURS_S, REFUTATION_S = 60.0, 4.0
-
-#: If all servers restart at new addresses, client agents need a while to find them.
-ORPHAN_GRACE_S = 120.0
-
-#: Gossip withdraws the false report of a return within this time.
-RETURN_S = 60.0
-
-#: The pause between reviews while a node is spared, and while all absent nodes have failed.
-REVIEW_S, FAILED_REVIEW_S = 1.0, 10.0
-
-#: A review reads the whole pool and pings all absent nodes. For each full ten of those, the
-#: next one waits this long, up to `REVIEW_S`. So the failures of a rack share their reviews.
-REST_S = 0.1
-
-#: If a review ends this much later than it was due, this process has stood still.
-STALL_S = 4.0
-
-#: A follower whose response is overdue by this time may have lost its agents.
-LOST_S = 1.0
+#: The longest and the shortest pause between reviews. The failures of a rack share their reviews.
+REVIEW_S, REST_S = 1.0, 0.1
 
 _RUNNING = (MemberStatus.ALIVE, MemberStatus.LEAVING)
+_LOST = (MemberStatus.FAILED, MemberStatus.REAPED)
 
 
 @dataclass(slots=True)
 class _Absence:
-    """Times are monotonic."""
-
     member: Member
-    since_s: float
-    #: The node is spared until this time, for this reason.
+    #: The node is spared until this monotonic time, for this reason.
     until_s: float = -math.inf
-    reason: AbsenceReason = "doubted"
-    #: The first and the last answer of an unbroken series.
-    first_answer_s: float = -math.inf
-    last_answer_s: float = -math.inf
-    reconnected_s: float = -math.inf
+    reason: AbsenceReason = "unknown"
+    #: ALIVE while the agent answers, the member's status once it is gone, otherwise None.
     verdict: MemberStatus | None = None
-
-    @property
-    def is_silent(self) -> bool:
-        """Whether its status was concluded from silence. The others were announced."""
-        return self.member.status in (MemberStatus.FAILED, MemberStatus.REAPED)
+    #: Gossip is not asked to look for the member again before this time.
+    next_search_s: float = -math.inf
 
     @property
     def is_spared(self) -> bool:
         return self.verdict in (None, MemberStatus.ALIVE) and self.member.status not in _RUNNING
 
-    @property
-    def needs_review(self) -> bool:
-        """Whether the verdict may still change. A node that has failed can be forced to leave."""
-        return self.is_silent or self.member.status not in (*_RUNNING, self.verdict)
-
-    def spare(self, until_s: float, reason: AbsenceReason) -> None:
-        if until_s > self.until_s:
-            self.until_s, self.reason = until_s, reason
+    def needs_ping(self, now: float) -> bool:
+        """An agent that has announced a restart may answer only because it is still stopping."""
+        is_restarting = self.reason == "restarting" and now < self.until_s
+        return self.member.status in _LOST and not is_restarting
 
     def answered(self, now: float) -> None:
-        if self.reason == "restarting" and now < self.until_s:
-            return  # it may still be stopping
         if self.reason != "no-gossip" and self.member.status is MemberStatus.FAILED:
             logger.warning("member answers, but not over gossip: member=%s", self.member.name)
-        if now - self.last_answer_s > RECONNECT_S:
-            self.first_answer_s = now
-        self.last_answer_s = now
-        self.until_s, self.reason = max(self.until_s, now + RECONNECT_S), "no-gossip"
-
-    def verdict_at(self, now: float) -> MemberStatus | None:
-        if now < self.until_s:
-            # A failed node recovers only after its agent had the time to write its checks.
-            is_steady = self.last_answer_s >= self.first_answer_s + RECONNECT_S > -math.inf
-            return MemberStatus.ALIVE if is_steady else None
-        if self.is_silent and now < self.last_answer_s + ORPHAN_GRACE_S:
-            return MemberStatus.FAILED  # an orphan that has answered fails before it is removed
-        return self.member.status
+        self.until_s, self.reason = now + ANSWER_LASTS_S, "no-gossip"
 
 
 @dataclass(eq=False)
@@ -143,67 +79,60 @@ class Liveness:
 
     consensus: ClusterConsensus
     pool: MemberPool
-    #: Returns, for each member that has a connection to any server, whether it answers.
-    ping: Callable[[Sequence[Member]], Awaitable[Mapping[str, bool]]]
+    #: Returns the names of the members that answer any server.
+    ping: Callable[[Sequence[Member]], Awaitable[Collection[str]]]
     monotonic: Callable[[], float] = time.monotonic
 
     def __post_init__(self) -> None:
         #: Each member whose verdict has changed.
         self.verdicts = Publisher[Member]()
         self._absent: dict[str, _Absence] = {}
-        #: Failed members that only gossip has seen again, and the time when it is believed.
-        self._returning: dict[str, tuple[Member, float]] = {}
-        self._leads_since_s = self._rumours_until_s = -math.inf
-        self._cut_off_since_s: float | None = None
+        self._own_restart_ends_s = -math.inf
         self._wake = asyncio.Event()
 
-    # What gossip and operators say
+    # What gossip, agents and operators say
 
     def member_changed(self, member: Member) -> None:
         known, now = self._absent.get(member.name), self.monotonic()
         if known and known.member == member:
             return
-        self._note_return(member, known)
-        if known and member.status is MemberStatus.ALIVE:
-            if known.member.status is MemberStatus.FAILED and is_server(member.tags):
-                self._rumours_until_s = now + RUMOURS_S
+        if member.status is MemberStatus.ALIVE:
             known = None
-        # A reaped member goes at once, unless it has answered lately: then it becomes an orphan.
-        has_answered = known is not None and now < known.last_answer_s + ORPHAN_GRACE_S
-        if not (has_answered if member.status is MemberStatus.REAPED else _needs_verdict(member)):
+        grace_s = restart_grace_s(member.tags)
+        if member.status is MemberStatus.REAPED:  # it becomes an orphan only if it answers
+            needs_verdict = known is not None and known.verdict is MemberStatus.ALIVE
+        else:
+            needs_verdict = member.status is MemberStatus.FAILED or grace_s > 0
+        if not needs_verdict:
             self._absent.pop(member.name, None)
             return
         if known is None:
-            known = self._absent[member.name] = _Absence(member, now)
-            if grace_s := restart_grace_s(member.tags):
-                known.spare(now + grace_s, "restarting")
-            elif now < self._rumours_until_s:
-                known.spare(now + REFUTATION_S, "doubted")
+            known = self._absent[member.name] = _Absence(member)
+            if grace_s:
+                known.until_s, known.reason = now + grace_s, "restarting"
         known.member = member
-        self._wake.set()
-
-    def _note_return(self, member: Member, known: _Absence | None) -> None:
-        """An outdated report repeats what is known. Anything new comes from a running agent."""
-        before, until_s = self._returning.pop(member.name, (None, self.monotonic() + RETURN_S))
-        if known and known.member.status is MemberStatus.FAILED:
-            before = replace(known.member, status=MemberStatus.ALIVE)
-        if member == before and not is_consul(member.tags):
-            self._returning[member.name] = member, until_s
-            self._wake.set()
+        self._review_again(known)
 
     def set_orphans(self, orphans: Sequence[Member]) -> None:
         """Replace the nodes that only the catalog has. Their status is REAPED."""
-        before, now = self._absent, self.monotonic()
+        before = self._absent
         self._absent = {
             name: each
             for name, each in before.items()
             if each.member.status is not MemberStatus.REAPED
         }
+        until_s = max(self.monotonic() + RECONNECT_S, self._own_restart_ends_s)
         for member in orphans:
-            new = _Absence(member, now, now + ORPHAN_GRACE_S, "unknown")
-            known = self._absent[member.name] = before.get(member.name, new)
+            known = self._absent[member.name] = before.get(member.name, _Absence(member, until_s))
             known.member = member
-            self._wake.set()
+            self._review_again(known)
+
+    def returned_from_restart(self, grace_left_s: float) -> None:
+        """This server has announced its own restart, and has forgotten who else did.
+
+        So the orphans share the rest of its grace.
+        """
+        self._own_restart_ends_s = self.monotonic() + grace_left_s
 
     def end_grace(self, name: str) -> None:
         """An operator has said that an agent does not return from its restart."""
@@ -215,23 +144,34 @@ class Liveness:
         """Help gossip to find a failed member that has called, given by its name and address."""
         (name, address), now = agent, self.monotonic()
         known = self._absent.get(name)
-        if known is None or now < known.reconnected_s + RECONNECT_S:
+        if known is None or now < known.next_search_s:
             return
         if known.member.status is MemberStatus.FAILED and known.member.address == address:
-            known.reconnected_s = now
+            known.next_search_s = now + ANSWER_LASTS_S
             self.pool.reconnect(known.member)
+
+    def agent_reported(self, name: str) -> None:
+        """Ping a failed node again. A running agent reports whenever it reaches the leader anew."""
+        if (known := self._absent.get(name)) and known.verdict is MemberStatus.FAILED:
+            self._review_again(known)
+
+    def _review_again(self, absence: _Absence) -> None:
+        if absence.verdict is not MemberStatus.ALIVE:
+            absence.verdict = None
+        self._wake.set()
 
     # What the leader believes
 
     def verdict(self, member: Member) -> MemberStatus | None:
         """The status that the catalog should show, or None if the node stays as it is."""
         if member.status in _RUNNING:
-            return None if member.name in self._returning else member.status
+            return member.status
         if known := self._absent.get(member.name):
             return known.verdict
         if member.status is MemberStatus.REAPED:
             return member.status if self.consensus.may_judge.is_set() else None
-        return None if _needs_verdict(member) else member.status
+        is_outdated = member.status is MemberStatus.FAILED or restart_grace_s(member.tags)
+        return None if is_outdated else member.status
 
     def spared(self) -> list[AbsentNode]:
         """The nodes that gossip misses, and that the leader does not take for gone."""
@@ -243,126 +183,47 @@ class Liveness:
         ]
 
     async def run(self) -> None:
-        """Review the absent nodes until cancelled. Sleeps while there are none."""
-        self._leads_since_s, self._cut_off_since_s = self.monotonic(), None
+        """Review the spared nodes until cancelled. Sleeps while there are none."""
         self._allow_reconnects()
         try:
             while True:
-                pause_s = self._pause_s()
-                due_s = self.monotonic() + pause_s
-                if tens := (len(self._absent) + len(self._returning)) // 10:
-                    await asyncio.sleep(rest_s := min(REVIEW_S, tens * REST_S))
-                    pause_s -= rest_s
-                await (
-                    self._wake.wait() if math.isinf(pause_s) else is_set_within(self._wake, pause_s)
-                )
                 self._wake.clear()
-                await self.review(min(due_s, self.monotonic()))
+                await self.review()
+                await asyncio.sleep(REST_S)
+                if ends_s := [each.until_s for each in self._spared()]:
+                    await is_set_within(self._wake, min(REVIEW_S, min(ends_s) - self.monotonic()))
+                else:
+                    await self._wake.wait()
         finally:
             self.set_orphans(())
             for each in self._absent.values():
-                if each.is_silent:  # the next leader may learn more
-                    each.verdict, each.first_answer_s = None, -math.inf
-                    each.last_answer_s = -math.inf
+                if each.member.status is MemberStatus.FAILED:  # the next leader may learn more
+                    each.verdict = None
 
-    def _pause_s(self) -> float:
-        if self._returning or any(each.is_spared for each in self._absent.values()):
-            return REVIEW_S
-        has_failed = any(each.needs_review for each in self._absent.values())
-        return FAILED_REVIEW_S if has_failed else math.inf
-
-    async def review(self, due_s: float) -> None:
-        """Ping the silent nodes, and publish the verdicts that change."""
-        absent = [each for each in self._absent.values() if each.needs_review]
-        answers = await self._gather_evidence([each for each in absent if each.is_silent])
-        self._doubt_if_server_lost()
-        now = self.monotonic()
-        if now > due_s + STALL_S or not self.consensus.may_judge.is_set():
+    async def review(self) -> None:
+        """Ping the spared nodes that gossip has lost, and publish the verdicts that change."""
+        spared, began_s = self._spared(), self.monotonic()
+        answering = await self.ping([each.member for each in spared if each.needs_ping(began_s)])
+        if not self.consensus.may_judge.is_set():  # a leader on a log engine is cut off
             self._allow_reconnects()
-        for each in absent:
+        for each in spared:
             if self._absent.get(each.member.name) is not each:
                 continue  # it has returned meanwhile
-            if answers.get(each.member.name):
-                each.answered(now)
-            if (verdict := each.verdict_at(now)) is not each.verdict:
-                each.verdict = verdict
-                self.verdicts.publish(each.member)
-        await self._confirm_returns()
+            if each.member.name in answering:
+                each.answered(self.monotonic())
+                self._decide(each, MemberStatus.ALIVE)
+            elif began_s >= each.until_s:
+                self._decide(each, each.member.status)
 
-    async def _confirm_returns(self) -> None:
-        """Gossip agrees, so an answer counts from any address, as through a NAT."""
-        answers = await self.ping(
-            [replace(each, address="") for each, _ in self._returning.values()]
-        )
-        for name, (member, until_s) in list(self._returning.items()):
-            if answers.get(name) or self.monotonic() >= until_s:
-                del self._returning[name]
-                self.verdicts.publish(member)
+    def _decide(self, absence: _Absence, verdict: MemberStatus) -> None:
+        if verdict is not absence.verdict:
+            absence.verdict = verdict
+            self.verdicts.publish(absence.member)
 
-    async def _gather_evidence(self, silent: Sequence[_Absence]) -> Mapping[str, bool]:
-        """Ping the silent nodes. If one is about to fail, also find out how the others are."""
-        asked, lately_s = [each.member for each in silent], self.monotonic() - STALL_S
-        if not any(each.is_spared and each.last_answer_s < lately_s for each in silent):
-            self._cut_off_since_s = None
-            return await self.ping(asked)
-        running = [each for each in self.pool.members() if each.status is MemberStatus.ALIVE]
-        clients = [m for m in running if is_client(m.tags) and m.name not in self._absent]
-        connected = [each for each in clients if not is_consul(each.tags)]
-        sample = connected[:: len(connected) // SAMPLE_MAX + 1]
-        answers = await self.ping(asked + sample)
-        share = sum(not answers.get(each.name) for each in sample) / max(1, len(sample))
-        self._doubt_if_many(len(running), share * len(connected), silent)
-        if 2 * len(connected) >= len(clients):  # otherwise the pings say too little
-            self._doubt_if_cut_off(
-                [answers.get(m.name) for m in asked + sample if is_client(m.tags)]
-            )
-        return answers
+    def _spared(self) -> list[_Absence]:
+        return [each for each in self._absent.values() if each.is_spared]
 
     def _allow_reconnects(self) -> None:
         """This server could not have heard the agents until now."""
-        for each in self._absent.values():
-            if each.is_spared:
-                each.spare(self.monotonic() + RECONNECT_S, each.reason)
-
-    def _doubt_if_many(self, running: int, unanswered: float, silent: Sequence[_Absence]) -> None:
-        """Failures trickle in, so suspects count too, or the running members that miss a ping."""
-        start_s = self.monotonic() - DOUBT_S
-        recent = [each for each in silent if each.since_s > start_s and each.reason != "restarting"]
-        failed = [each for each in recent if each.member.status is MemberStatus.FAILED]
-        suspects = sum(name not in self._absent for name in self.pool.suspects())
-        missing = len(failed) + max(suspects, unanswered)
-        if missing >= max(MANY_MIN, MANY_SHARE * (running + len(failed))):
-            for each in failed:
-                if each.is_spared and each.reason == "doubted":
-                    each.spare(each.since_s + DOUBT_S, "doubted")
-            for each in silent:  # gossip gave its verdict on these long ago
-                if each.is_spared and each.reason == "no-gossip":
-                    each.spare(each.last_answer_s + DOUBT_S, each.reason)
-
-    def _doubt_if_cut_off(self, answers: Sequence[bool | None]) -> None:
-        """A killed client has no connection (None). Behind a partition, it has a silent one."""
-        now = self.monotonic()
-        if any(answers):
-            self._cut_off_since_s = None
-        elif self._cut_off_since_s is None and answers.count(False) >= MANY_MIN:
-            self._cut_off_since_s = now
-        if self._cut_off_since_s is not None:
-            for each in self._spared_clients():
-                each.spare(min(now + DOUBT_S, self._cut_off_since_s + CUT_OFF_S), "doubted")
-
-    def _doubt_if_server_lost(self) -> None:
-        """The clients of a lost server cannot be pinged before they have changed to another."""
-        now = self.monotonic()
-        silences_s = (view.silence_ms / 1000 for view in self.consensus.followers().values())
-        lost_at_s = [now - silence_s for silence_s in silences_s if silence_s >= LOST_S]
-        for each in self._spared_clients() if lost_at_s else ():
-            heard_s = max(each.since_s, each.last_answer_s, self._leads_since_s)
-            each.spare(min(max(lost_at_s), heard_s) + DOUBT_S, each.reason)
-
-    def _spared_clients(self) -> list[_Absence]:
-        unannounced = (each for each in self._absent.values() if each.reason != "restarting")
-        return [each for each in unannounced if each.is_spared and is_client(each.member.tags)]
-
-
-def _needs_verdict(member: Member) -> bool:
-    return member.status is MemberStatus.FAILED or restart_grace_s(member.tags) > 0
+        for each in self._spared():
+            each.until_s = max(each.until_s, self.monotonic() + RECONNECT_S)

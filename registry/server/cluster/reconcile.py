@@ -37,7 +37,7 @@ from registry.membership.merge_rules import ForeignServers
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
 from registry.raft.messages import Configuration
 from registry.runtime.tasks import is_set_within, task_group
-from registry.server.cluster.liveness import ORPHAN_GRACE_S, Liveness
+from registry.server.cluster.liveness import Liveness
 from registry.server.consensus import ClusterConsensus
 from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.members import (
@@ -78,6 +78,9 @@ RETRY_S = 2.0
 #: On a log engine, all servers may have been replaced. Until the first client agent has found the
 #: new ones, but at most for this time, the grace of the clients' nodes does not begin.
 FIRST_CLIENT_WAIT_S = 30 * 60.0
+
+#: An agent finds replaced servers within this time. Until then it cannot renew its sessions.
+FIND_SERVERS_S = 120.0
 
 #: How many members may have unhandled events. Events beyond it are dropped, and the next pass
 #: handles those members.
@@ -513,7 +516,7 @@ class Reconciler:
         if not self.consensus.configuration.segment.name:
             return {}
         known, reader = {fold(member.name) for member in self.pool.members()}, self.machine.reader
-        return {node: ORPHAN_GRACE_S for node in nodes if _is_orphan(reader, node, known)}
+        return {node: FIND_SERVERS_S for node in nodes if _is_orphan(reader, node, known)}
 
     async def absent_nodes(self, call: AbsentNodesCall) -> list[AbsentNode]:
         if not self.consensus.is_leader:

@@ -41,10 +41,6 @@ class MemberPool(Protocol):
         """All members, including this server and those that failed or left recently."""
         ...
 
-    def suspects(self) -> Sequence[str]:
-        """The names of the members that are alive, but have missed a probe."""
-        ...
-
     def reconnect(self, member: Member) -> None:
         """Exchange states with a failed member soon, if it answers."""
         ...

@@ -51,9 +51,6 @@ class FakeGossip:
     def members(self) -> Sequence[Member]:
         return self.pool.members()
 
-    def suspects(self) -> list[str]:
-        return list(self.pool.suspects())
-
     def reconnect(self, member: Member) -> None: ...
 
     async def force_leave(self, name: str) -> None:

@@ -66,7 +66,6 @@ class FakePool:
         self.by_name = {member.name: member for member in members}
         #: Names passed to `force_leave`.
         self.forced: list[str] = []
-        self.suspected: list[str] = []
 
     def members(self) -> list[Member]:
         return list(self.by_name.values())
@@ -74,9 +73,6 @@ class FakePool:
     def put(self, member: Member) -> Member:
         self.by_name[member.name] = member
         return member
-
-    def suspects(self) -> list[str]:
-        return self.suspected
 
     def reconnect(self, member: Member) -> None: ...
 

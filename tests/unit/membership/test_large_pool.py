@@ -121,7 +121,6 @@ def test_a_reply_has_each_earlier_change() -> None:
         change()
         reply = ask(core)
         assert reply.nodes == core.swim.nodes != before
-        assert core.swim.suspects == [n.name for n in reply.nodes if n.state is NodeState.SUSPECT]
         state, members = messages.decode(reply.user_state), core.serf.members
         assert isinstance(state, messages.State)
         assert list(state.status_times) == [each.name for each in members]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from registry.server.cluster.liveness import ORPHAN_GRACE_S
+from registry.server.cluster.reconcile import FIND_SERVERS_S
 from registry.state.catalog.commands import Register
 from registry.state.sessions import SessionCreate
 from registry.values.catalog import SERF_CHECK_ID, Check
@@ -30,7 +30,7 @@ async def test_only_sessions_of_missing_agents_get_more_time(
         await old.driver.transfer()
         timers = new.server.sessions.timers
         await until(lambda: len(timers) == 2)
-        limit_s = min(timers._deadlines.values()) + ORPHAN_GRACE_S / 2
+        limit_s = min(timers._deadlines.values()) + FIND_SERVERS_S / 2
         assert [
             nodes[key] for key, due_s in timers._deadlines.items() if due_s > limit_s
         ] == awaited

@@ -178,8 +178,8 @@ async def overview(request: ApiRequest) -> OverviewObject:
 async def absent_nodes(request: ApiRequest) -> list[AbsentNode]:
     """List the nodes that are healthy in the catalog although gossip misses them.
 
-    The agent is `restarting`, or answers the servers but has `no-gossip`. Or its failure is
-    `doubted`, or it is `unknown` to the leader's gossip.
+    The agent is `restarting`, or answers the servers but has `no-gossip`. Or it is `unknown`
+    to a new leader, and still has time to connect.
     """
     request.declare(subjects.of_paths("/v1/agent/members", "/v1/catalog/nodes"))
     return await request.agent.backend.ask(AbsentNodesCall())

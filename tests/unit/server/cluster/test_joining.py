@@ -58,9 +58,6 @@ class SharedPool(FakePool):
         for server in self.listeners:
             server.member_changed(member)
 
-    def suspects(self) -> list[str]:
-        return []
-
     def reconnect(self, member: Member) -> None: ...
 
     async def force_leave(self, name: str) -> None:

@@ -10,11 +10,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from registry.raft.shell.reports import FollowerView
-from registry.server.cluster.liveness import Liveness
+from registry.server.cluster.liveness import ANSWER_LASTS_S, Liveness
 from registry.values.members import Member, MemberStatus
 from support.agents.local_agent import running
-from support.gossip.pool import FakePool, client_member, server_member
+from support.gossip.pool import FakePool, client_member
+from support.timing.waiting import until
 
 ALIVE, LEFT = MemberStatus.ALIVE, MemberStatus.LEFT
 FAILED, REAPED = MemberStatus.FAILED, MemberStatus.REAPED
@@ -25,21 +25,14 @@ class Fleet:
 
     def __init__(self) -> None:
         self.now = 0
-        self.lost_at: int | None = None
         self.answering: set[str] = set()
-        self.silent: set[str] = set()  # they have a connection
         self.may_judge = asyncio.Event()
         self.may_judge.set()
         self.pool = FakePool(*map(client_member, "abcdefghijklmnopqrst"))
         self.liveness = Liveness(cast("Any", self), self.pool, self.ping, lambda: self.now)
 
-    def followers(self) -> dict[str, FollowerView]:
-        silence_s = 0 if self.lost_at is None else self.now - self.lost_at
-        return {"follower": FollowerView(1, 1, silence_s * 1000, True)}
-
-    async def ping(self, members: Sequence[Member]) -> dict[str, bool]:
-        connected = (self.answering | self.silent) & {member.name for member in members}
-        return {name: name in self.answering for name in connected}
+    async def ping(self, members: Sequence[Member]) -> set[str]:
+        return self.answering & {member.name for member in members}
 
     def report(self, name: str, status: MemberStatus, **tags: str) -> Member:
         member = self.pool.put(client_member(name, status, tags=tags))
@@ -48,7 +41,7 @@ class Fleet:
 
     async def seconds_until(self, member: Member, *verdicts: MemberStatus) -> int | None:
         for seconds in range(300):
-            await self.liveness.review(self.now)
+            await self.liveness.review()
             if self.liveness.verdict(member) in verdicts:
                 return seconds
             self.now += 1
@@ -60,86 +53,51 @@ def fleet() -> Fleet:
     return Fleet()
 
 
-@pytest.mark.parametrize(
-    ("failed", "suspected", "seconds"),
-    [("", "", 0), ("b", "c", 0), ("bcd", "", 20), ("", "bcd", 20)],
-)
-async def test_only_many_failures_are_doubted(
-    fleet: Fleet, failed: str, suspected: str, seconds: int
-) -> None:
-    fleet.pool.suspected = list(suspected)
-    member, *_ = [fleet.report(name, FAILED) for name in f"a{failed}"]
-    assert await fleet.seconds_until(member, FAILED) == seconds
+@pytest.mark.parametrize("names", ["a", "abcd", "abcdefghijklmnopqrst"])
+async def test_silent_nodes_fail_at_once_however_many_they_are(fleet: Fleet, names: str) -> None:
+    members = [fleet.report(name, FAILED) for name in names]
+    await fleet.liveness.review()
+    assert {fleet.liveness.verdict(each) for each in members} == {FAILED}
 
 
-@pytest.mark.parametrize(
-    ("answering", "is_cut", "seconds"),
-    [(19, True, 0), (9, True, 20), (0, False, 20), (0, True, 120)],
-)
-async def test_the_first_failure_is_judged_by_the_pings_of_the_others(
-    fleet: Fleet, answering: int, is_cut: bool, seconds: int
-) -> None:
-    names = [fleet.report(name, ALIVE, ft_level="1").name for name in fleet.pool.by_name]
-    fleet.answering, fleet.silent = set(names[:answering]), set(names if is_cut else ())
-    assert await fleet.seconds_until(fleet.report("t", FAILED), FAILED) == seconds
-
-
-async def test_a_node_without_gossip_shares_the_doubt_of_many(fleet: Fleet) -> None:
+async def test_a_node_stays_while_it_answers(fleet: Fleet) -> None:
     member, fleet.answering = fleet.report("a", FAILED), {"a"}
     assert await fleet.seconds_until(member, FAILED) is None
+    assert [(each.node, each.reason) for each in fleet.liveness.spared()] == [("a", "no-gossip")]
     fleet.answering = set()
-    for name in "bcde":
-        fleet.report(name, FAILED)
-    assert await fleet.seconds_until(member, FAILED) == 19
+    assert await fleet.seconds_until(member, FAILED) == ANSWER_LASTS_S - 1
 
 
-async def test_old_failures_and_restarts_cause_no_doubt(fleet: Fleet) -> None:
-    for name in "bcde":
-        fleet.report(name, FAILED)
-    fleet.now += 20
-    for name in "fghi":
-        fleet.report(name, FAILED, restart="30")
-    assert await fleet.seconds_until(fleet.report("a", FAILED), FAILED) == 0
+async def test_a_failed_node_is_back_when_it_reports_and_answers(fleet: Fleet) -> None:
+    member = fleet.report("a", FAILED)
+    for fleet.answering, verdict in ((set(), FAILED), ({"a"}, ALIVE)):
+        fleet.liveness.agent_reported("a")
+        assert await fleet.seconds_until(member, verdict) == 0
 
 
-async def test_a_doubt_outlasts_the_return_of_the_others(fleet: Fleet) -> None:
-    member, *_ = [fleet.report(name, FAILED) for name in "abcd"]
-    await fleet.liveness.review(0)
-    for name in "bcd":
-        fleet.report(name, ALIVE)
-    assert [(each.node, each.reason) for each in fleet.liveness.spared()] == [("a", "doubted")]
-    assert await fleet.seconds_until(member, FAILED) == 20
-
-
-@pytest.mark.parametrize(("lost_at", "seconds"), [(-5, 15), (-60, 0)])
-async def test_the_clients_of_a_lost_server_get_time(
-    fleet: Fleet, lost_at: int, seconds: int
+@pytest.mark.parametrize(
+    ("answering", "own_grace_s", "seconds"), [("", 0, 2), ("z", 0, None), ("", 20, 20)]
+)
+async def test_an_orphan_goes_once_it_had_the_time_to_connect(
+    fleet: Fleet, answering: str, own_grace_s: int, seconds: int | None
 ) -> None:
-    fleet.lost_at = lost_at
-    assert await fleet.seconds_until(fleet.report("a", FAILED), FAILED) == seconds
-
-
-@pytest.mark.parametrize(("after_s", "seconds"), [(59, 4), (60, 0)])
-async def test_a_member_has_time_to_refute_a_rumour(
-    fleet: Fleet, after_s: int, seconds: int
-) -> None:
-    for status in (FAILED, ALIVE):
-        fleet.liveness.member_changed(server_member("z", status))
-    fleet.now += after_s
-    assert await fleet.seconds_until(fleet.report("a", FAILED), FAILED) == seconds
-
-
-async def test_an_answer_does_not_shorten_a_grace(fleet: Fleet) -> None:
+    fleet.answering = set(answering)
+    fleet.liveness.returned_from_restart(own_grace_s)
     fleet.liveness.set_orphans([orphan := client_member("z", REAPED)])
-    fleet.answering = {"z"}
-    await fleet.liveness.review(0)
-    fleet.answering = set()
-    assert await fleet.seconds_until(orphan, FAILED, REAPED) == 120
+    assert await fleet.seconds_until(orphan, REAPED) == seconds
+
+
+async def test_a_new_leader_lets_agents_connect(fleet: Fleet) -> None:
+    member = fleet.report("a", FAILED)
+    fleet.liveness.ping = ping = AsyncMock(return_value=())
+    async with running(fleet.liveness):
+        await until(lambda: ping.called)
+        assert await fleet.seconds_until(member, FAILED) == 2
 
 
 async def test_a_forced_leave_ends_the_grace_of_an_agent_that_answered(fleet: Fleet) -> None:
     fleet.answering = {fleet.report("a", FAILED, restart="30").name}
-    await fleet.liveness.review(0)
+    await fleet.liveness.review()
     member = fleet.report("a", LEFT, restart="30")
     fleet.liveness.end_grace("a")
     assert fleet.liveness.verdict(member) is LEFT
@@ -154,14 +112,8 @@ async def test_the_verdict_follows_the_last_report_in_the_end(tags: dict[str, st
         for status, seconds in history:
             member = fleet.report("a", status, **tags)
             fleet.now += seconds
-            await fleet.liveness.review(fleet.now)
+            await fleet.liveness.review()
         assert await fleet.seconds_until(member, member.status) is not None, history
-
-
-async def test_a_leader_that_wakes_lets_agents_connect(fleet: Fleet) -> None:
-    member, fleet.now = fleet.report("a", FAILED), 100
-    await fleet.liveness.review(due_s=1)
-    assert await fleet.seconds_until(member, FAILED) == 10
 
 
 async def test_a_node_stays_while_it_answers_also_after_it_was_reaped(fleet: Fleet) -> None:
@@ -171,8 +123,7 @@ async def test_a_node_stays_while_it_answers_also_after_it_was_reaped(fleet: Fle
         assert await fleet.seconds_until(member, FAILED, REAPED) is None
     fleet.liveness.set_orphans([member])
     fleet.answering = set()
-    assert await fleet.seconds_until(member, FAILED) == 9
-    assert await fleet.seconds_until(member, REAPED) == 110
+    assert await fleet.seconds_until(member, REAPED) == ANSWER_LASTS_S - 1
 
 
 @pytest.mark.parametrize("status", [LEFT, FAILED])
@@ -185,27 +136,13 @@ async def test_a_grace_begins_with_its_announcement(
     assert await fleet.seconds_until(fleet.report("a", status, restart=tag), status) == seconds
 
 
-@pytest.mark.parametrize(
-    ("answering", "news", "seconds"), [("a", {}, 0), ("", {}, 60), ("", {"build": "new"}, 0)]
-)
-async def test_a_return_needs_more_than_an_old_report(
-    fleet: Fleet, answering: str, news: dict[str, str], seconds: int
-) -> None:
-    await fleet.seconds_until(fleet.report("a", FAILED, ft_level="1"), FAILED)
-    fleet.answering = set(answering)
-    for _ in range(2):  # each pass repeats it
-        member = fleet.report("a", ALIVE, ft_level="1", **news)
-    assert await fleet.seconds_until(member, ALIVE) == seconds
-
-
 async def test_the_failures_of_a_rack_share_their_reviews(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for pause in ("REST_S", "REVIEW_S"):
-        monkeypatch.setattr(f"{Liveness.__module__}.{pause}", 3600)
+    monkeypatch.setattr(f"{Liveness.__module__}.REST_S", 3600)
     fleet.liveness.ping = ping = AsyncMock(return_value={})
     async with running(fleet.liveness):
         for number in range(100):
             fleet.report(f"rack{number}", FAILED)
             await asyncio.sleep(0)
-    assert ping.call_count == 2 * 10  # only the first ten had a review each
+    assert ping.call_count == 1

@@ -24,7 +24,7 @@ from registry.raft.membership import (
 )
 from registry.raft.messages import Configuration, Peer, Segment, VotingRole
 from registry.server.cluster import reconcile
-from registry.server.cluster.liveness import ORPHAN_GRACE_S, Liveness
+from registry.server.cluster.liveness import RECONNECT_S, Liveness
 from registry.server.cluster.reconcile import (
     FIRST_CLIENT_WAIT_S,
     LocalServerFacts,
@@ -82,7 +82,7 @@ class PromptReconciler(Reconciler):
 
     async def handle(self, member: Member) -> bool:
         self.liveness.member_changed(member)
-        await self.liveness.review(self.monotonic())
+        await self.liveness.review()
         return await super().handle(member)
 
 
@@ -119,11 +119,8 @@ class Cluster:
         self.configuration = replace(following, index=self.configuration.index + 1)
         self.changes.append(change)
 
-    def followers(self) -> dict[str, Any]:
-        return {}
-
-    async def ping(self, members: object) -> dict[str, bool]:
-        return dict.fromkeys(self.answering, True)
+    async def ping(self, members: object) -> list[str]:
+        return self.answering
 
     def reconciler(self, pool: FakePool, **options: Any) -> Reconciler:
         options = {"on_server_added": lambda: None, "change_error": lambda change: None} | options
@@ -315,15 +312,13 @@ async def test_a_leader_that_is_cut_off_postpones_verdicts(
     assert cluster.status("c") == "passing"
 
 
-async def test_a_failed_node_recovers_by_answering_steadily(cluster: Cluster) -> None:
-    clock, seen = [0.0], []
-    reconciler = cluster.reconciler(FakePool(), monotonic=lambda: clock[0])
+async def test_a_failed_node_recovers_by_answering(cluster: Cluster) -> None:
+    reconciler = cluster.reconciler(FakePool())
     await reconciler.handle(client_member("c"))
-    for clock[0] in (0, 1, 6, 11):
+    for cluster.answering, status in (([], "critical"), (["c"], "passing")):
+        reconciler.liveness.agent_reported("c")
         await reconciler.handle(client_member("c", FAILED))
-        seen.append(cluster.status("c"))
-        cluster.answering = ["c"]
-    assert seen == [*["critical"] * 3, "passing"]
+        assert cluster.status("c") == status
 
 
 async def test_a_failed_member_becomes_critical_and_keeps_its_data(cluster: Cluster) -> None:
@@ -521,7 +516,7 @@ class TestAfterATakeover:
             clock[0] = FIRST_CLIENT_WAIT_S
         await reconciler.pass_over_all()
         assert cluster.nodes() == ["a", "c", "d"]
-        clock[0] += ORPHAN_GRACE_S
+        clock[0] += RECONNECT_S
         await reconciler.pass_over_all()
         assert cluster.nodes() == (["a", "c"] if does_one_arrive else ["a"])
 
@@ -533,14 +528,8 @@ class TestPasses:
         assert cluster.barriers == 1
         assert cluster.nodes() == ["a", "b", "c"]
 
-    async def test_nodes_that_are_not_members_for_a_long_time_are_removed(
-        self, cluster: Cluster
-    ) -> None:
-        """The number of passes does not matter.
-
-        After a restart of all servers, gossip finds the agents one by one, while failed passes are
-        repeated every 2 s.
-        """
+    async def test_nodes_that_are_not_members_are_removed(self, cluster: Cluster) -> None:
+        """The agents get the time to reconnect, whatever the number of passes."""
         clock = [0.0]
         pool = FakePool(FACTS.as_member(), client_member("c"), server_member("b", address="::2"))
         reconciler = cluster.reconciler(pool, monotonic=lambda: clock[0])
@@ -550,7 +539,7 @@ class TestPasses:
             Register(node="web", address="1.1.1.1", checks=(Check(name="ping", status="passing"),))
         )
         del pool.by_name["b"], pool.by_name["c"]
-        for clock[0] in (1.0, 3.0, 63.0, ORPHAN_GRACE_S):
+        for clock[0] in (1.0, 1.1, 1.2, RECONNECT_S):
             await reconciler.pass_over_all()
             assert cluster.nodes() == ["a", "b", "c", "outside", "web"]
         clock[0] += 1.0
@@ -569,7 +558,7 @@ class TestPasses:
         member = pool.by_name.pop("c")
         await reconciler.pass_over_all()
         pool.put(member)
-        clock[0] = ORPHAN_GRACE_S
+        clock[0] = RECONNECT_S
         await reconciler.pass_over_all()
         del pool.by_name["c"]
         await reconciler.pass_over_all()
@@ -729,7 +718,7 @@ class TestAfterConsul:
         clock = [0.0]
         pool = FakePool(FACTS.as_member())
         reconciler = restored.reconciler(pool, monotonic=lambda: clock[0], interval_s=3600)
-        for clock[0] in (0.0, 100 * ORPHAN_GRACE_S):
+        for clock[0] in (0.0, 100 * RECONNECT_S):
             await reconciler.pass_over_all()
         assert restored.nodes() == ["a", "c", "d", "old"]
         async with asyncio.TaskGroup() as group:
@@ -739,7 +728,7 @@ class TestAfterConsul:
             await until(lambda: "old" not in restored.nodes())
             running.cancel()
         assert restored.nodes() == sorted({"a", "c", "d", client})
-        clock[0] += ORPHAN_GRACE_S
+        clock[0] += RECONNECT_S
         await reconciler.pass_over_all()
         assert restored.nodes() == ["a", client]
 
