@@ -225,6 +225,7 @@ class AgentNode:
                 await role.stop(leave=self._leaving)
                 if self._leaving:
                     if not is_kept:  # otherwise the servers must learn of programs that stop too
+                        parts.local.expect_restart(0)
                         await parts.sync.stop()
                     await role.pools.leave()
             if self._leaving:

@@ -1,5 +1,8 @@
 """Stores the states of all checks, so that a restart of the agent changes none of them.
 
+After an announced restart, checks go on where they were. After any other start the programs may
+have ended with the agent, so the checks run at once.
+
 The file `check-states` has one line of JSON for each change; the last line of a check counts. Lines
 are not synced: the system's cache outlives the process, and after a reboot no state is trusted.
 """
@@ -125,7 +128,10 @@ class CheckStates:
             check.progress = CheckProgress(
                 ran_at, state.successes, state.failures, state.extensions
             )
-            if check.definition.ttl_ns and wall <= state.returns_by and state.status != CRITICAL:
+            was_announced = wall <= state.returns_by
+            if check.definition.interval_ns and not was_announced:
+                _verify_now(check, now)
+            elif check.definition.ttl_ns and was_announced and state.status != CRITICAL:
                 _extend_ttl(check, now)
 
     def expect_restart(self, grace_s: float) -> None:
@@ -180,6 +186,14 @@ class CheckStates:
             failures=progress.failures,
             extensions=progress.extensions,
         )
+
+
+def _verify_now(check: LocalCheck, now: float) -> None:
+    """Make the check due, and let its first failure count whatever its thresholds say."""
+    progress, overdue_at = check.progress, now - period_s(check.definition)
+    if progress.ran_at is not None:
+        progress.ran_at = min(progress.ran_at, overdue_at)
+        progress.failures = check.definition.failures_before_critical
 
 
 def _extend_ttl(check: LocalCheck, now: float) -> None:

@@ -292,10 +292,8 @@ class LocalState:
             pass
 
     def expect_restart(self, grace_s: float) -> None:
-        """Keep the stored states of the checks valid while the agent restarts."""
+        """Keep the stored states of the checks valid for as long as the catalog keeps the node."""
         self._states.expect_restart(grace_s)
-        for check in self.checks.values():  # a program may stop together with the agent
-            check.run_early(self.clock.monotonic())
 
     def mark_removed(self, service_id: str, name: str) -> None:
         """Make the next sync remove a service that this agent does not have from the catalog."""

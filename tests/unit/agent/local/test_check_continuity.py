@@ -60,6 +60,7 @@ class Host:
 
     async def disturb(self, how: str, check: CheckDefinition) -> None:
         if how == "restart":
+            self.local.expect_restart(30)
             await self.restart()
         else:
             await self.define(replace(check, notes="new") if how == "edit" else check, port=1)
@@ -116,6 +117,18 @@ async def test_counters_stay(host: Host, how: str) -> None:
     assert statuses == "ccpppc"
 
 
+@pytest.mark.parametrize("status", ["passing", "critical"])
+async def test_checks_run_at_once_after_a_crash(host: Host, status: str) -> None:
+    async with started(host):
+        await host.define(probe(failures_before_critical=3))
+        await host.clock.advance(2)
+        host.status = status
+        await host.restart(1)
+        assert host.state[0] == "passing", "a program that has survived must not flap"
+        await host.clock.advance(0.1)
+        assert host.state == (status, "run 2")
+
+
 @pytest.mark.parametrize(("down_s", "status"), [(25, "passing"), (31, "critical")])
 async def test_a_ttl_outlasts_an_announced_restart(host: Host, down_s: int, status: str) -> None:
     async with started(host):
@@ -149,7 +162,7 @@ async def test_the_deadline_of_a_ttl_stays(host: Host, how: str) -> None:
         await host.define(ttl("c", 600))
         host.local.update_ttl("c", "passing", "fine")
         await host.clock.advance(500)
-        await host.disturb(how, ttl("c", 600))
+        await (host.restart() if how == "restart" else host.disturb(how, ttl("c", 600)))
         await host.clock.advance(99)
         assert host.state == ("passing", "fine")
         for _ in range(2):
