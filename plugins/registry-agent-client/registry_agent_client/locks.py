@@ -6,7 +6,7 @@ count the TTL of its session from a moment after it has sent a renewal. With the
     last good renewal is sent      the lock counts as lost      the session may expire
     0 s                            11 s                         15 s
 
-The session has no checks, so gossip cannot end it earlier. If an operator ends it, the lock delay
+The session ends earlier if its node leaves or fails, or if an operator ends it. Then the lock delay
 of one TTL keeps the next holder waiting until that deadline has passed.
 """
 
@@ -64,7 +64,7 @@ class _Session:
 
     async def create(self) -> None:
         ttl = api_duration(self.ttl_s)
-        fields = {"Name": self._name, "TTL": ttl, "LockDelay": ttl, "Checks": []}
+        fields = {"Name": self._name, "TTL": ttl, "LockDelay": ttl}
         created = await self._connection.send("PUT", "/v1/session/create", body=fields)
         self.id, self.safe_until = decode(created, _Created).id, -math.inf
 

@@ -10,7 +10,7 @@ Each renewal moves it, and it holds even while this process is paused (`registry
     last good renewal is sent      SIGTERM   SIGKILL   the session may expire
     0 s                            11 s      14 s      15 s
 
-The session has no checks, so gossip cannot end it earlier. If an operator ends it, the lock delay
+The session ends earlier if its node leaves or fails, or if an operator ends it. Then the lock delay
 of one TTL keeps the next holder waiting until that deadline has passed.
 """
 
@@ -106,11 +106,7 @@ def lock(call: Invocation) -> int:
         raise CommandError("Lock setup failed: missing prefix")
     call.agent_facts()
     name = call["name"] or f"Lock for '{' '.join(words)}' at '{given_prefix}'"
-    session: dict[str, object] = {
-        "Name": name,
-        "Checks": [],
-        "LockDelay": f"{SESSION_TTL_SECONDS}s",
-    }
+    session: dict[str, object] = {"Name": name, "LockDelay": f"{SESSION_TTL_SECONDS}s"}
     # These blocks start before the session exists, so that a signal cannot leave a session behind.
     # SIGINT is set explicitly, because shells make background programs ignore it.
     with (

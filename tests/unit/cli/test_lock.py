@@ -248,6 +248,15 @@ def test_a_lost_lock_stops_the_program(agent: AgentProcess, limit: int) -> None:
     assert (process.returncode, out, err) == (1, "stopped\n", STOPPED + LOST)
 
 
+def test_the_session_ends_with_its_node_and_delays_the_next_holder(agent: AgentProcess) -> None:
+    with held_elsewhere(agent, "-shell=false", "-name=tied", "tied", *UNTIL_TERMINATED) as process:
+        assert first_line(process) == "held\n"
+        [mine] = [each for each in sessions(agent.client) if each["Name"] == "tied"]
+        process.terminate()
+        process.communicate(timeout=30)
+    assert (mine["NodeChecks"], mine["TTL"], mine["LockDelay"]) == (["serfHealth"], "15s", 15e9)
+
+
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_stops_the_program(agent: AgentProcess, number: signal.Signals) -> None:
     name = f"signal-{number.name}"
