@@ -159,7 +159,8 @@ def test_the_api_server_accepts_the_documented_values(release: Release, names: l
     for each in objects:
         response = try_to_create(release.kube, each)
         assert (response.status_code, response.headers.get("Warning")) == (201, None), response.text
-    release.kube.create_account(release.namespace, "registry-server")
+    for account in ("registry-server", "registry-client"):
+        release.kube.create_account(release.namespace, account)
     for each in pods:
         response = try_to_create(release.kube, each)
         assert response.status_code == 201, response.text
@@ -396,15 +397,16 @@ def form_a_cluster_and_lose_it(chart: Installed) -> None:
     assert_is_secured(chart, first, client)
     chart.admin(first, "release", "set", "web", "-secret", "password=hunter2")
 
-    # The next pod on a node is the same agent.
+    # The next pod on a node is the same agent. No controller has written the status of the
+    # DaemonSet, so the hook takes the end of the pod for an update.
+    session = chart.call(client, "PUT /v1/session/create").json()["ID"]
     before = client.run("cat", "/consul/data/node-id")
-    client.process.terminate()
-    client.process.wait()
-    kubelet.kill(client)
+    kubelet.delete(client)
     client = kubelet.start("DaemonSet", "registry-client", "registry-client-b4m9q")
     kubelet.wait_until_ready(client)
     assert client.run("cat", "/consul/data/node-id") == before
     chart.wait_for_address(first, f"{CLIENT_NODE}.node.consul", client.host.address)
+    assert chart.call(client, f"GET /v1/session/info/{session}").json()
 
     web = {"Name": "web", "Address": "192.0.2.7"}
     assert chart.call(client, "PUT /v1/agent/service/register", body=web).is_success
@@ -417,7 +419,10 @@ def form_a_cluster_and_lose_it(chart: Installed) -> None:
 
     kubelet.wait_for(have_meta, "the agents have written their nodes")
 
-    # Beside a dead server the hook waits, but not when the quorum is lost.
+    # Beside a dead server the hook waits, but not when the quorum is lost. Outside an update, it
+    # announces no restart, so the server runs on.
+    status = path_of("apps/v1", chart.release.namespace, "statefulsets/registry-server/status")
+    chart.release.kube.call("PATCH", status, {"status": {"observedGeneration": 1}})
     kubelet.kill(others[0])
     with first.spawn(*first.pre_stop) as hook:
         assert next(hook.stdout).startswith("No")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import runpy
 import socket
 from unittest.mock import Mock
@@ -52,4 +53,32 @@ def test_a_refusal_alone_is_not_the_end_of_the_release(
 ) -> None:
     error = dns_error and socket.gaierror(dns_error, "")
     monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=error))
-    assert HOOK["replicas_in"](status, b"", "service") == wanted
+    assert HOOK["workload_in"](status, b"", "service") == (
+        None if wanted is None else (wanted, False)
+    )
+
+
+OLD_PODS = {"currentRevision": "a", "updateRevision": "b"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "status", "is_restart"),
+    [
+        pytest.param("DaemonSet", {"updatedNumberScheduled": 3}, False, id="a deleted node"),
+        pytest.param("DaemonSet", {"updatedNumberScheduled": 2}, True, id="an update of clients"),
+        pytest.param("StatefulSet", {}, False, id="a drained node"),
+        pytest.param("StatefulSet", OLD_PODS, True, id="an update of servers"),
+        pytest.param("StatefulSet", {"observedGeneration": 1}, True, id="the status lags"),
+        pytest.param("Deployment", {"observedGeneration": 1}, False, id="the name changes"),
+    ],
+)
+def test_only_an_update_is_a_restart(
+    kind: str, status: dict[str, object], is_restart: bool
+) -> None:
+    found = {
+        "kind": kind,
+        "metadata": {"generation": 2},
+        "spec": {"replicas": 3},
+        "status": {"observedGeneration": 2, "desiredNumberScheduled": 3, **status},
+    }
+    assert HOOK["workload_in"](200, json.dumps(found).encode(), "service") == (3, is_restart)

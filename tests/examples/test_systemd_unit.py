@@ -51,5 +51,6 @@ def test_the_unit_is_hardened(tmp_path: Path) -> None:
 def test_the_unit_agrees_with_the_program() -> None:
     settings = dict(re.findall(r"^(\w+)=(.*)", UNIT, re.M))
     assert int(settings["TimeoutStopSec"]) > REACTION_S + LEAVING_S
+    assert (settings["RestartKillSignal"], settings.get("KillSignal")) == ("SIGUSR2", None)
     assert settings["ExecStart"].endswith(f" -config-dir={CONFIG_DIR} -data-dir={DATA_DIR}")
     assert Path("/var/lib", settings["StateDirectory"].split()[0]) == DATA_DIR

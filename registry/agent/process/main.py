@@ -95,30 +95,27 @@ def _signals(
     config = node.config
     caught = False
 
-    def end(reason: str, stop: Callable[[], None], limit_s: float) -> None:
+    def begin(stop: Callable[[], None], limit_s: float) -> None:
+        watchdog.exit_after(REACTION_S, "its event loop is stuck, perhaps because of the disk")
+        loop.call_soon_threadsafe(watchdog.exit_after, limit_s, _HANGS)
+        loop.call_soon_threadsafe(stop)
+
+    def end(reason: str, *, leave: bool) -> None:
         nonlocal caught
         if caught:
             # A second signal means that the user does not want to wait. All acknowledged writes are
             # on disk.
             watchdog.exit_now(f"Caught second signal, exiting immediately: reason={reason}")
         caught = True
-
-        def begin() -> None:
-            watchdog.exit_after(limit_s, _HANGS)
-            stop()
-
-        watchdog.exit_after(REACTION_S, "its event loop is stuck, perhaps because of the disk")
-        loop.call_soon_threadsafe(begin)
-
-    def stop_by(reason: str, *, leave: bool) -> None:
-        end(reason, partial(node.stop, reason, leave=leave), LEAVING_S if leave else STOPPING_S)
+        begin(partial(node.stop, reason, leave=leave), LEAVING_S if leave else STOPPING_S)
 
     return {
-        signal.SIGINT: lambda: stop_by("interrupt", leave=not config.skip_leave_on_interrupt),
-        signal.SIGTERM: lambda: stop_by("terminated", leave=config.leave_on_terminate),
+        signal.SIGINT: lambda: end("interrupt", leave=not config.skip_leave_on_interrupt),
+        signal.SIGTERM: lambda: end("terminated", leave=config.leave_on_terminate),
         signal.SIGHUP: lambda: loop.call_soon_threadsafe(node.reload_wanted.set),
         signal.SIGUSR1: lambda: loop.call_soon_threadsafe(node.dump_metrics, sys.stderr),
-        signal.SIGUSR2: lambda: end("restart", node.stop_for_restart, STOPPING_S),
+        # Not a first signal for `end`: Kubernetes sends SIGTERM after the hook that sends this one.
+        signal.SIGUSR2: lambda: begin(node.stop_for_restart, STOPPING_S),
     }
 
 

@@ -281,10 +281,10 @@ def test_an_agent_started_like_in_compose_files(tmp_path: Path) -> None:
         assert (config_view["Datacenter"], config_view["NodeName"]) == ("here", "n1")
         assert stat.S_IMODE((tmp_path / "etc" / "local.json").stat().st_mode) == 0o600
         assert any((tmp_path / "volume").iterdir())
-        process.send_signal(signal.SIGTERM)
+        process.send_signal(signal.SIGUSR2)
         status, output = ended(process)
     assert status == 0, output
-    assert "Gracefully shutting down agent: reason=terminated" in output
+    assert "Gracefully shutting down agent: reason=restart" in output
 
 
 def test_an_unusable_configuration_directory_is_reported(

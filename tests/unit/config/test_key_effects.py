@@ -45,8 +45,8 @@ class FakeNode:
     def exit_after(self, seconds: float, reason: str) -> None:
         """The test needs no time limit."""
 
-    def call_soon_threadsafe(self, call: Callable[[], None]) -> None:
-        call()
+    def call_soon_threadsafe(self, call: Callable[..., None], *arguments: object) -> None:
+        call(*arguments)
 
 
 @pytest.mark.parametrize("leaves", [True, False])

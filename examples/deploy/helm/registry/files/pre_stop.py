@@ -1,16 +1,19 @@
-"""The preStop hook of a server: returns when the pod may stop. The caller limits its time.
+"""The preStop hook of an agent: returns when the pod may stop. The caller limits its time.
 
-    pre_stop.py statefulsets|deployments NAME.NAMESPACE.svc.DOMAIN. PAUSE_SECONDS
+    pre_stop.py statefulsets|deployments|daemonsets NAME.NAMESPACE.svc.DOMAIN. PAUSE_SECONDS
 
-A pod is not told why it ends, so the hook reads the wanted number of servers from its workload.
-A server that will not return gives up its vote. Any other waits for a yes of `ok-to-stop`, unless
-none can come.
+A pod is not told why it ends, so the hook reads its workload. A server that will not return gives
+up its vote. Any other server waits for a yes of `ok-to-stop`, unless none can come.
+
+In a rolling update, the hook then announces a restart. Otherwise, as in the drain of a node, the
+agent gets only SIGTERM, which is a stop.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import signal
 import socket
 import ssl
 import sys
@@ -19,13 +22,14 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from registry.client import Client, Settings
 from registry.errors import RegistryError
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 RECOVERY_TOKEN = Path("/etc/registry/keys/recovery-token")
+PID_FILE = Path("/tmp/agent.pid")
 TIMEOUT_S = 5
 #: Longer than an election. Without a leader after that, there are no writes to protect.
 LEADERLESS_S = 10
@@ -34,6 +38,12 @@ LEADERLESS_S = 10
 class Voter(NamedTuple):
     name: str
     is_healthy: bool
+
+
+class Workload(NamedTuple):
+    #: The wanted number of pods; 0 if the workload is deleted.
+    replicas: int
+    is_updating: bool = False
 
 
 def next_step(
@@ -56,8 +66,8 @@ def _ordinal(name: str) -> int:
     return int(number) if number.isdecimal() else -1
 
 
-def wanted_servers(plural: str, service: str) -> int | None:
-    """Return the replicas of the workload: 0 if it is deleted, None if Kubernetes does not say."""
+def read_workload(plural: str, service: str) -> Workload | None:
+    """Return the workload of this pod, or None if Kubernetes does not say."""
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
     name, namespace, _ = service.split(".", 2)
     with suppress(OSError, HTTPException):
@@ -69,16 +79,35 @@ def wanted_servers(plural: str, service: str) -> int | None:
         with closing(HTTPSConnection(host, port, timeout=TIMEOUT_S, context=trust)) as connection:
             connection.request("GET", path, headers=headers)
             response = connection.getresponse()
-            return replicas_in(response.status, response.read(), service)
+            return workload_in(response.status, response.read(), service)
     return None
 
 
-def replicas_in(status: int, body: bytes, service: str) -> int | None:
+def workload_in(status: int, body: bytes, service: str) -> Workload | None:
     if status == 200:
-        found = json.loads(body)
-        return 0 if "deletionTimestamp" in found["metadata"] else int(found["spec"]["replicas"])
+        return _workload_of(json.loads(body))
     # The permission goes with the release. But a refusal has other causes too, so DNS must agree.
-    return 0 if status == 404 or (status in (401, 403) and _is_unknown(service)) else None
+    is_deleted = status == 404 or (status in (401, 403) and _is_unknown(service))
+    return Workload(0) if is_deleted else None
+
+
+def _workload_of(found: Any) -> Workload:
+    metadata, status = found["metadata"], found["status"]
+    if "deletionTimestamp" in metadata:
+        return Workload(0)
+    if found["kind"] == "DaemonSet":
+        replicas, updated = (
+            status["desiredNumberScheduled"],
+            status.get("updatedNumberScheduled", 0),
+        )
+        has_old_pods = updated < replicas
+    else:
+        replicas = found["spec"]["replicas"]
+        has_old_pods = status.get("currentRevision") != status.get("updateRevision")
+    # The controller deletes the first pod before it writes the status.
+    is_changed = status.get("observedGeneration", 0) < metadata["generation"]
+    # The next pod of a Deployment has another name, so it is no restart of this agent.
+    return Workload(replicas, found["kind"] != "Deployment" and (is_changed or has_old_pods))
 
 
 def _is_unknown(host: str) -> bool:
@@ -107,13 +136,14 @@ def try_to_finish(own: str, wanted: int | None) -> bool:
     return step != "wait"
 
 
-def main(plural: str, service: str, pause_s: str) -> None:
-    time.sleep(int(pause_s))  # the Services drop this pod
+def wait_for_turn(plural: str, service: str) -> None:
+    """Return when this server may stop."""
     answered_s = time.monotonic()
-    while (wanted := wanted_servers(plural, service)) != 0:
+    while (workload := read_workload(plural, service)) is None or workload.replicas:
+        # The pods of a Deployment have no order, and each leaves on SIGTERM.
+        wanted = workload.replicas if workload and plural == "statefulsets" else None
         try:
-            # The pods of a Deployment have no order, and each leaves on SIGTERM.
-            if try_to_finish(os.environ["POD_NAME"], wanted if plural == "statefulsets" else None):
+            if try_to_finish(os.environ["POD_NAME"], wanted):
                 return
             answered_s = time.monotonic()
         except RegistryError as error:
@@ -122,6 +152,16 @@ def main(plural: str, service: str, pause_s: str) -> None:
                 return
         time.sleep(1)
     print("All servers stop.")
+
+
+def main(plural: str, service: str, pause_s: str) -> None:
+    time.sleep(int(pause_s))  # the Services drop this pod
+    if plural != "daemonsets":
+        wait_for_turn(plural, service)
+    workload = read_workload(plural, service)
+    if workload and workload.is_updating:
+        with suppress(OSError):  # the agent has ended already
+            os.kill(int(PID_FILE.read_text()), signal.SIGUSR2)
 
 
 if __name__ == "__main__":

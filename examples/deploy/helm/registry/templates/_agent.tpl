@@ -137,6 +137,8 @@ name: registry
 args:
   - agent
   - -config-dir=/etc/registry/config
+  {{- /* For the preStop hook. */}}
+  - -pid-file=/tmp/agent.pid
   {{- if $isServer }}
   - -node=$(POD_NAME)
   {{- end }}
@@ -189,9 +191,7 @@ volumeMounts:
   {{- if and $usesPostgres $values.postgres.caSecret.name }}
   - {name: postgres, mountPath: /etc/registry/postgres, readOnly: true}
   {{- end }}
-  {{- if $isServer }}
   - {name: hook, mountPath: /etc/registry/hook, readOnly: true}
-  {{- end }}
   {{- if and $isServer $values.backup.existingClaim }}
   - {name: backups, mountPath: /backups}
   {{- end }}
@@ -245,10 +245,8 @@ volumeMounts:
     secretName: {{ quote $values.postgres.caSecret.name }}
     items: [{key: {{ quote $values.postgres.caSecret.key }}, path: ca.crt}]
 {{- end }}
-{{- if $isServer }}
 - name: hook
   configMap: {name: {{ include "registry.name" $ }}-hook}
-{{- end }}
 {{- if and $isServer $values.backup.existingClaim }}
 - name: backups
   persistentVolumeClaim: {claimName: {{ quote $values.backup.existingClaim }}}

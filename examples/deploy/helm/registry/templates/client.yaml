@@ -1,5 +1,11 @@
 {{- if .Values.client.enabled }}
 {{- $role := list $ "client" }}
+{{- $name := printf "%s-client" (include "registry.name" .) }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "registry.metadata" (list $ "client" "-client") | nindent 2 }}
+---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -14,7 +20,8 @@ spec:
     spec:
       {{- include "registry.podDefaults" . | nindent 6 }}
       {{- include "registry.scheduling" .Values.client | nindent 6 }}
-      automountServiceAccountToken: false
+      serviceAccountName: {{ $name }}
+      automountServiceAccountToken: true
       initContainers:
         - {{ include "registry.configure" $role | indent 10 | trim }}
         {{- if .Values.client.hostPath }}
@@ -39,6 +46,17 @@ spec:
             failureThreshold: 200
           readinessProbe:
             {{- include "registry.probe" (list $ "/v1/agent/version") | nindent 12 }}
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - timeout
+                  - "10"
+                  - python3
+                  - /etc/registry/hook/pre_stop.py
+                  - daemonsets
+                  - {{ $name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}.
+                  - "0"
       volumes:
         {{- include "registry.volumes" $role | nindent 8 }}
 {{- end }}
