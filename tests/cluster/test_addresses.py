@@ -115,9 +115,13 @@ def test_a_cluster_continues_after_all_addresses_changed(
 
 
 def stop_all(cluster: AgentCluster, *, kill: bool) -> None:
-    """Stop all agents at the same time, as a shutdown of the host does."""
+    """Stop all agents at the same time, for a restart or by a power failure."""
     with ThreadPoolExecutor() as threads:
-        list(threads.map(AgentProcess.kill if kill else AgentProcess.stop, cluster.agents))
+        list(
+            threads.map(
+                AgentProcess.kill if kill else AgentProcess.stop_for_restart, cluster.agents
+            )
+        )
 
 
 def wait_for_write(cluster: AgentCluster, key: str) -> None:

@@ -70,7 +70,7 @@ def test_instances_belong_to_no_agent(tmp_path: Path, stack: ExitStack) -> None:
     wait_until(lambda: statuses(first) == expected, "the drain through the other agent", seconds=90)
     assert len(send(first, "GET", "apps/delta").content) < 200
 
-    first.stop()
+    first.stop_for_restart()
     first.start()
     assert statuses(first, "apps/delta") == statuses(first) == expected
 

@@ -147,7 +147,7 @@ async def test_writes_continue_after_a_leader_is_killed(cluster: AgentCluster, s
 async def test_a_rolling_restart_costs_clients_at_most_a_retry(
     cluster: AgentCluster, say: Say
 ) -> None:
-    """Agents get SIGTERM, as from a service manager: servers remain members, client agents leave.
+    """Agents get SIGUSR2, as from `systemctl restart`: servers remain members, client agents leave.
 
     A leader transfers its leadership first, so no request has to wait for an election timeout.
     """
@@ -160,7 +160,7 @@ async def test_a_rolling_restart_costs_clients_at_most_a_retry(
             for agent in (*cluster.followers(), *cluster.clients, leader):
                 was_leader = agent is await asyncio.to_thread(cluster.leader)
                 began = time.monotonic()
-                assert await asyncio.to_thread(agent.stop) == 0
+                assert await asyncio.to_thread(agent.stop_for_restart) == 0
                 if was_leader:
                     await _all_write_again(load, time.monotonic())
                     pauses.append(_longest_pause(load, began))

@@ -152,7 +152,7 @@ def test_an_agent_gives_its_last_answers_after_a_restart(tmp_path: Path) -> None
         eventually(lambda: PASSWORD.encode() in cached(agent, "web").body, "the server's rows")
 
         # With a server, stored views are replaced although no client asks for them.
-        agent.stop()
+        agent.stop_for_restart()
         assert b"host1" in stored(agent)
         put(server, "catalog/deregister", Node="host1")
         agent.start()
@@ -219,7 +219,7 @@ def test_unused_tokens_are_revalidated(tmp_path: Path) -> None:
         eventually(lambda: records() == [1, 1, 2], "the file")
         server.client.delete(f"/v1/acl/token/{tokens[0]['AccessorID']}")
         eventually(lambda: records() == [0, 1, 2], "the end of a kept grant")
-        agent.stop()
+        agent.stop_for_restart()
         agent.start()
         put(server, f"acl/policy/{policy['ID']}", Name="a", Rules="")
         eventually(lambda: records() == [0, 0, 2], "the end of a stored grant")

@@ -377,7 +377,6 @@ def test_agents_and_servers_are_lost_and_replaced(cluster: AgentCluster, tmp_pat
         both = {leader.name: "left", "client1": "left"}
         wait_until(lambda: both.items() <= statuses(last).items(), "both have left")
         wait_until(lambda: serf_health(last, leader.name) == "", "it is out of the catalog")
-        command(last, "force-leave", "client1")  # ends its grace
         wait_until(lambda: serf_health(last, "client1") == "", "so is the client")
         assert last.client.kv_get("kept") == b"here"
     finally:

@@ -242,7 +242,7 @@ class OnEachEngine:
             scene.engine.server.stop()
             try:
                 with ThreadPoolExecutor() as threads:
-                    assert set(threads.map(AgentProcess.stop, cluster.agents)) == {0}
+                    assert set(threads.map(AgentProcess.stop_for_restart, cluster.agents)) == {0}
                 for agent in reversed(cluster.agents):
                     agent.start(wait=False)
                 wait_until(

@@ -50,7 +50,7 @@ def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Pa
         assert_equal_stores(cluster.servers)
 
         for server in others:
-            server.stop()
+            server.stop_for_restart()
             new.install(server)
             server.start()
         make_leader(cluster, others[1])

@@ -41,7 +41,7 @@ SEED = seed_from("REGISTRY_UPGRADE_SEED")
 
 CONFIG = {
     "encrypt": "A" * 43 + "=",
-    "leave_on_terminate": False,  # a client that leaves ends its sessions
+    "restart_grace": "10m",  # no busy machine needs this long
     # A short log, so that the versions also send snapshots to each other.
     "raft_snapshot_threshold": 16,
     "raft_snapshot_interval": "200ms",
@@ -93,7 +93,8 @@ class Upgrade:
                 await self.load.progress()
                 async with self.load.full_speed() if IS_LONG else nullcontext():
                     is_killed = IS_LONG and self.rng.random() < 0.25
-                    assert not await asyncio.to_thread(agent.kill if is_killed else agent.stop)
+                    end = agent.kill if is_killed else agent.stop_for_restart
+                    assert not await asyncio.to_thread(end)
                 version.install(agent)
                 await asyncio.to_thread(self._start, agent)
                 await asyncio.to_thread(agent.client.kv_put, "watched", value)
