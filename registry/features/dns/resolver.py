@@ -231,7 +231,7 @@ def _reverse(question: Question, rules: Rules, address: str) -> Steps[Reply | No
     named += [(each, "service") for each in owners.services]
     for name, kind in named:
         if target := records.name_below(_wire(rules.domains[0]), name, kind, rules.datacenter):
-            pointer = records.name_record(ASKED, 0, RdataType.PTR, target)
+            pointer = records.name_record(ASKED, rules.node_ttl, RdataType.PTR, target)
             return Reply([AnswerRecord(pointer)], is_reusable=True)
     return None
 

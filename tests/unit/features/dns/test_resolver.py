@@ -444,7 +444,8 @@ def test_name_servers(replica: Replica) -> None:
     ],
 )
 def test_reverse_lookups(core: DnsCore, name: str, target: str) -> None:
-    assert core.answer(name, "PTR") == [f"{name} 0 PTR {target}"]
+    core.configured(node_ttl_ns=7 * SECOND)
+    assert core.answer(name, "PTR") == [f"{name} 7 PTR {target}"]
 
 
 def test_an_unknown_address_is_left_to_recursors(core: DnsCore) -> None:
