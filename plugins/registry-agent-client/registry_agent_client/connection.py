@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import os
 from collections.abc import Container, Mapping
+from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import quote
 
@@ -33,7 +34,7 @@ REQUESTS_MAX = 16
 
 #: The API gives these permanent errors the status 500.
 _PERMANENT = ("Invalid Session TTL", "No path to datacenter")
-_NOT_MODIFIED = 304
+_NOT_MODIFIED, _FORBIDDEN = 304, 403
 _NO_LEADER = "the agent has no contact with a leader"
 
 
@@ -44,7 +45,7 @@ class Connection:
         self.address = address or environment.variable("HTTP_ADDR") or environment.DEFAULT_ADDRESS
         self.timeout_s = timeout_s
         self._url, self._unix_socket = environment.parse_address(self.address)
-        self._headers = environment.credentials(token)
+        self.credentials = environment.Credentials(token)
         self._scope = environment.scope()
         self._extensions = {"sni_hostname": environment.variable("TLS_SERVER_NAME") or None}
         self._tls = environment.tls_context(self._url)
@@ -72,7 +73,7 @@ class Connection:
             raise Forked
 
     def after_fork(self) -> None:
-        """Take a new pool. It reads no file again: a worker may have given up its privileges."""
+        """Take a new pool, with the loaded TLS files: a worker may have given up its privileges."""
         forks.inherited.append(self._transport)
         self._create_pool()
         self._pid = os.getpid()
@@ -105,17 +106,25 @@ class Connection:
         self.validate_process()
         self._pid = os.getpid()
         given = {name: value for name, value in (parameters or {}).items() if value is not None}
-        request = httpx.Request(
+        create_request = partial(
+            httpx.Request,
             method,
             self._url + path,
             params=self._scope | given,
-            headers={**self._headers, "If-None-Match": etag} if etag else self._headers,
             content=body if isinstance(body, bytes) else msgspec.json.encode(body),
             extensions=self._extensions,
         )
+
+        async def exchange_with(token: str) -> httpx.Response:
+            headers = self.credentials.headers(token) | ({"If-None-Match": etag} if etag else {})
+            return await self._exchange(create_request(headers=headers))
+
         try:
             async with asyncio.timeout(timeout_s):
-                response = await self._exchange(request)
+                response = await exchange_with(token := self.credentials.token())
+                # A blocking read can outlast its token. A refused request has changed nothing.
+                if response.status_code == _FORBIDDEN and self.credentials.token() != token:
+                    response = await exchange_with(self.credentials.token())
         except httpx.ConnectError as error:
             raise NotApplied(
                 f"cannot connect to the agent at {self.address} ({error}); "

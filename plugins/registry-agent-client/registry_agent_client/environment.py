@@ -40,21 +40,43 @@ def parse_address(address: str) -> tuple[str, str | None]:
     )
 
 
-def credentials(token: str) -> dict[str, str]:
-    """Return the headers of every request. A given token wins over the environment."""
-    if not token and (path := variable("HTTP_TOKEN_FILE")):
+class Credentials:
+    """The token and the password of requests. A given token wins over the environment."""
+
+    def __init__(self, token: str) -> None:
+        self._file = "" if token else variable("HTTP_TOKEN_FILE")
+        self._token = _valid(token or self._read_file() or variable("HTTP_TOKEN"))
+        self._user_and_password = variable("HTTP_AUTH")
+
+    def token(self) -> str:
+        """Return the token that is in the file now, or else the last one.
+
+        The file may be empty or missing while it is replaced, and a worker may have given up the
+        privilege to read it.
+        """
+        with suppress(ValueError):
+            self._token = _valid(self._read_file()) or self._token
+        return self._token
+
+    def headers(self, token: str) -> dict[str, str]:
+        headers = {"X-Consul-Token": token} if token else {}
+        if self._user_and_password:
+            encoded = base64.b64encode(self._user_and_password.encode()).decode()
+            headers["Authorization"] = f"Basic {encoded}"
+        return headers
+
+    def _read_file(self) -> str:
         try:
-            token = Path(path).read_text("utf-8", "replace").strip()
+            return Path(self._file).read_text("utf-8", "replace").strip() if self._file else ""
         except OSError as error:
-            raise ValueError(f"cannot read the token file {path}: {error.strerror}") from error
-    headers = {}
-    if token := token or variable("HTTP_TOKEN"):
-        if not (token.isascii() and token.isprintable()) or token != token.strip():
-            raise ValueError("the ACL token contains invalid characters")
-        headers["X-Consul-Token"] = token
-    if user_and_password := variable("HTTP_AUTH"):
-        headers["Authorization"] = f"Basic {base64.b64encode(user_and_password.encode()).decode()}"
-    return headers
+            text = f"cannot read the token file {self._file}: {error.strerror}"
+            raise ValueError(text) from error
+
+
+def _valid(token: str) -> str:
+    if not (token.isascii() and token.isprintable()) or token != token.strip():
+        raise ValueError("the ACL token contains invalid characters")
+    return token
 
 
 def tls_context(url: str) -> ssl.SSLContext:

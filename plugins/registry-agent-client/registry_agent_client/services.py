@@ -115,6 +115,8 @@ class Registration:
         self._deregister_path = path_of("/v1/agent/service/deregister", service.id)
         self._outage = Outage(f"keep the service {service.id} registered")
         self._is_registered = False
+        #: The agent writes the instance to the catalog with the token of its registration.
+        self._registered_with = ""
         self._output = ""
         self._is_due, self._next_beat = asyncio.Event(), asyncio.Event()
 
@@ -188,9 +190,10 @@ class Registration:
 
     async def _beat(self) -> None:
         update = await self._health()
-        if self._is_registered and await self._update(update):
+        token = self._connection.credentials.token()
+        if self._is_registered and await self._update(update) and token == self._registered_with:
             return
-        self._is_registered = False
+        self._is_registered, self._registered_with = False, token
         await self._register(update["Status"])
         if self.service.wait_for_port:  # a check that exists keeps its status
             await self._update(update)

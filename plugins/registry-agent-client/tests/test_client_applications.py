@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import httpx
 import pytest
@@ -124,6 +125,29 @@ def test_a_weak_token_deregisters_and_a_revoked_one_shows(tmp_path: Path) -> Non
             found.instances()
             master.delete(f"/v1/acl/token/{token.accessor}")
             wait_until(lambda: "403" in found.error, "the refusal", seconds=90)
+
+
+def test_a_rotated_token_file_is_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with guarded_thread(tmp_path, "test-node", "-dev") as agent:
+        master = Client(Settings(address=agent.address, token=ROOT))
+        rules = 'service "web" { policy = "write" } node_prefix "" { policy = "read" }'
+        old, new = agent.issue(rules), agent.issue(rules)
+        (file := tmp_path / "token").write_text(old.secret)
+        monkeypatch.setenv("REGISTRY_HTTP_TOKEN_FILE", str(file))
+        health = Mock(return_value=True)
+        with (
+            SyncRegistry(agent.address) as registry,
+            registry.service("web", ttl="3s", check=health),
+        ):
+            found = registry.discover("web")
+            wait_until(found.instances, "the instance")
+            file.write_text(new.secret)
+            master.delete(f"/v1/acl/token/{old.accessor}")
+            health.return_value = False
+            wait_until(lambda: not found.instances(), "the failed check")
+            health.return_value = True
+            wait_until(found.instances, "the recovery")
+            assert found.error == ""
 
 
 def test_the_settings_of_the_readme(agent: Client, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -68,9 +68,13 @@ def test_the_order_of_tokens(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) ->
         ("CONSUL_HTTP_TOKEN_FILE", str(tmp_path / "token"), "file"),
     ]:
         monkeypatch.setenv(name, value)
-        assert environment.credentials("") == {"X-Consul-Token": expected}
-    assert environment.credentials("given") == {"X-Consul-Token": "given"}
+        assert environment.Credentials("").token() == expected
+    assert environment.Credentials("given").token() == "given"
+    running = environment.Credentials("")
+    (tmp_path / "token").write_text("")
+    assert running.token() == "file"
     (tmp_path / "token").unlink()
+    assert running.token() == "file"
     with pytest.raises(ValueError, match="cannot read the token file"):
         Registry()
 
