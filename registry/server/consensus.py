@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from registry.raft.membership import ConfigChange, Seal
-from registry.raft.messages import AnyMessage, Configuration, LogPosition, Segment
+from registry.raft.messages import AnyMessage, Configuration, Entry, LogPosition, Segment
 from registry.raft.ready import RoleChange
 from registry.raft.shell.reports import EngineHealth, FollowerView, LogStatus
 from registry.values.publisher import Publisher
@@ -132,6 +132,7 @@ class ClusterConsensus(Consensus, Protocol):
     def commit_position(self) -> LogPosition: ...
     @property
     def durable_position(self) -> LogPosition: ...
+    def stored_entries(self, first: int, max_bytes: int) -> list[Entry]: ...
     def followers(self) -> dict[str, FollowerView]: ...
     def statistics(self) -> dict[str, str]: ...
 

@@ -207,9 +207,9 @@ class _Prepared(NamedTuple):
 class StateMachine:
     """Applies committed entries to the store.
 
-    It belongs to the thread that writes the store. Only `dump` and `prepare` may run in other
-    threads. A crash during `install` can leave an empty state with an `applied_index` of 0; then
-    the snapshot must be installed again.
+    It belongs to the thread that writes the store. Only `dump`, `prepare` and `topics_of` may
+    run in other threads. A crash during `install` can leave an empty state with an `applied_index`
+    of 0; then the snapshot must be installed again.
     """
 
     def __init__(
@@ -385,6 +385,17 @@ class StateMachine:
             self.journal.batch_written()
         if tx.touched:
             self._publish(frozenset(tx.touched))
+
+    def topics_of(
+        self, entries: Sequence[LogEntry], state: Snapshot, throttle: Throttle
+    ) -> set[Topic]:
+        """The topics that these entries would touch after `state`. It may run in any thread."""
+        tx = Transaction(ThrottledReader(state, throttle))
+        for entry in throttle.through(each for each in entries if each.kind == COMMAND):
+            if parse_switch(entry.data) is not None:
+                return {ALL}
+            self._run_command(tx, entry)
+        return set(tx.touched)
 
     # Slow commands
 

@@ -11,10 +11,10 @@ from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.check_states import _extend_ttl
 from registry.agent.local.state import LocalState
 from registry.agent.local.sync_reports import SyncReports
-from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.remote import RemoteView, RemoteViews
+from registry.agent.views.restart_age import RestartAge
 from registry.agent.views.waiting import wait_at_any_age
 from registry.features.dns.messages import encode_reply
 from registry.features.queries.lookup import find_instances
@@ -265,14 +265,14 @@ DISCOVERY_RULES = {
         [(AgentSyncs.report, "not epoch.needs_sync_after(call.synced)", "epoch == call.synced")],
         "server/cluster/test_agent_syncs.py::test_a_sync_counts_although_a_drain_has_changed_since",
     ),
-    "stored-warmth": Rule(
-        "a server that crashes just after a restore misjudges its state",
-        [(LastContact._note_changes, "request(AT_ONCE)", "request(CHANGED)")],
-        f"{_LOCAL}::test_a_loss_of_records_and_its_end_are_stored_at_once",
+    "lost-revocation": Rule(
+        "a token works again at a server that has lost its revocation in a power failure",
+        [(RestartAge._may_lack_revocation, "PERMISSIONS_TOPIC in topics", "False")],
+        "agent/views/test_restart_age.py::test_a_state_that_may_lack_a_revocation_does_not_answer",
     ),
     "stored-contact": Rule(
         "a server that restarts in an outage does not serve its state",
-        [(LastContact.load, "stored.contact_at_s", "None")],
+        [(RestartAge.load, "time.monotonic() - age_s", "None")],
         with_fault("restart_in_outage"),
     ),
     "query-views": Rule(

@@ -28,8 +28,8 @@ from registry.agent.self_checks.runner import SelfChecks
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.agent.telemetry.slow_collector import SlowCollector
-from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
+from registry.agent.views.restart_age import RestartAge
 from registry.calls.findings import (
     AllFindingsCall,
     AllProfilesCall,
@@ -171,9 +171,7 @@ class ServerRole(AgentRole):
             self.server.cache_validator,
             config.performance.view_cache_mb << 20,
             metrics,
-            LastContact(data_dir, store, self.server.cache_validator, self.server.driver)
-            if data_dir
-            else None,
+            RestartAge(machine, self.server.driver),
         )
         metrics.collectors.append(views.set_gauges)
         self.pools.member_changes.subscribe(self.server.member_changed)

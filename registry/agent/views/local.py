@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from registry.agent.protocols import Backend
 from registry.agent.views.cache import CachedView, ViewCache
 from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
-from registry.agent.views.last_contact import LastContact
+from registry.agent.views.restart_age import RestartAge
 from registry.agent.views.table import ViewKey
 from registry.agent.views.view import AGE_S_MIN, View
 from registry.errors import NoLeader
@@ -87,29 +87,21 @@ class LocalViews(ViewCache[LocalView]):
         server: CacheValidator,
         bytes_max: int,
         recorder: Recorder,
-        last_contact: LastContact | None = None,
+        restart_age: RestartAge | None = None,
     ) -> None:
         super().__init__(backend, bytes_max, recorder)
         self.server = server
         self._by_topic = TopicIndex(LocalView.outdate)
         server.machine.topics.indexes.append(self._by_topic)
-        self._last_contact, self._has_waited_in_vain = last_contact, False
+        self._restart_age, self._has_waited_in_vain = restart_age, False
 
     async def start(self) -> None:
-        if self._last_contact is not None:
-            await self._last_contact.load()
-
-    async def run(self) -> None:
-        if self._last_contact is not None:
-            await self._last_contact.run()
-
-    async def stop(self) -> None:
-        if self._last_contact is not None:
-            await self._last_contact.saver.stop()
+        if self._restart_age is not None:
+            await self._restart_age.load()
 
     def restart_age_s(self) -> float | None:
         """The age of the state, if it may answer although no leader was heard since the start."""
-        return None if self._last_contact is None else self._last_contact.age_s()
+        return None if self._restart_age is None else self._restart_age.age_s()
 
     def stored_grant(self, token: str) -> tuple[Grant, float] | None:
         if (age_s := self.restart_age_s()) is None:

@@ -19,8 +19,6 @@ class Pace(NamedTuple):
     bytes_per_s: int
 
 
-#: For a small file that a rare event has made false.
-AT_ONCE: Final = Pace(0.0, 1 << 20)
 #: A token has changed, or an outage has begun.
 URGENT: Final = Pace(0.1, 1 << 20)
 CHANGED: Final = Pace(1.0, 32 << 10)

@@ -38,7 +38,7 @@ BYTES_MAX: Final = 8 << 20
 #: An older view is not used: by then its addresses may belong to other programs.
 AGE_S_MAX: Final = 24 * 3600.0
 #: If the clock was set back by more than this, the ages are unknown.
-_CLOCK_STEP_S: Final = 60.0
+CLOCK_STEP_S: Final = 60.0
 _FORMAT: Final = b"views 1\n"
 
 
@@ -61,8 +61,6 @@ class StoredViews(msgspec.Struct):
     views: dict[bytes, dict[bytes, Known]] = {}
     #: Each with the time at which it was current.
     grants: dict[bytes, tuple[Grant, float]] = {}
-    #: When a server last heard a leader (`last_contact.py`).
-    contact_at_s: float | None = None
     #: Of the agent's own services. Without them, it would add a drained instance to its views.
     adjustments: dict[str, Adjustment] = {}
 
@@ -90,7 +88,6 @@ class _File(msgspec.Struct):
     position: int
     grants: list[bytes]
     views: list[bytes]
-    contact_age_s: float | None
     adjustments: dict[str, Adjustment] = {}
 
 
@@ -132,10 +129,7 @@ def _encode(stored: StoredViews, owner: str, throttle: Throttle) -> bytes:
     grants = (_Grant(token, it, now_s - at_s) for token, (it, at_s) in stored.grants.items())
     views = (_record(token, known, now_s, throttle) for token, known in _by_priority(stored))
     fitting = _fitting(grants, BYTES_MAX // 8, throttle), _fitting(views, BYTES_MAX, throttle)
-    age_s = None if stored.contact_at_s is None else now_s - stored.contact_at_s
-    body = msgpack.encode(
-        _File(owner, wall_s, stored.position, *fitting, age_s, stored.adjustments)
-    )
+    body = msgpack.encode(_File(owner, wall_s, stored.position, *fitting, stored.adjustments))
     return _FORMAT + checksum(body) + body
 
 
@@ -182,12 +176,10 @@ def _decode(content: bytes, owner: str, throttle: Throttle) -> StoredViews:
     file = msgpack.decode(body, type=_File)
     if file.owner != owner:
         raise ValueError("they are from another cluster, or different ACL settings")
-    if (passed_s := time.time() - file.written_at_s) < -_CLOCK_STEP_S:
+    if (passed_s := time.time() - file.written_at_s) < -CLOCK_STEP_S:
         raise ValueError("the clock was set back, so their age is unknown")
     stored, written_at_s = StoredViews(file.position), time.monotonic() - max(0, passed_s)
     stored.adjustments = file.adjustments
-    if file.contact_age_s is not None and file.contact_age_s + passed_s <= AGE_S_MAX:
-        stored.contact_at_s = written_at_s - file.contact_age_s
     for raw in throttle.through(file.grants):
         grant = msgpack.decode(raw, type=_Grant)
         if grant.age_s + passed_s <= AGE_S_MAX:

@@ -17,7 +17,7 @@ from typing import Any
 from registry.errors import NotLeader, Rejected, TimedOut, TooLarge
 from registry.raft.core import RaftCore
 from registry.raft.membership import ChangeRejected, ConfigChange, Seal
-from registry.raft.messages import AnyMessage, Configuration, EntryKind, LogPosition, Segment
+from registry.raft.messages import AnyMessage, Configuration, Entry, EntryKind, LogPosition, Segment
 from registry.raft.ready import RaftRole
 from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction
@@ -456,6 +456,12 @@ class RaftDriver:
         """Whether this server was never part of a cluster: no log, snapshot or vote (R-55)."""
         core = self._state.core
         return self._log.is_empty and self._commit.is_idle and not (core.term or core.last_index)
+
+    def stored_entries(self, first: int, max_bytes: int) -> list[Entry]:
+        """The entries from `first` on, cut off at `max_bytes`. Empty unless the log has `first`."""
+        if first < self._log.first_index():
+            return []
+        return self._log.entries(first, self._log.last_index() + 1, max_bytes)
 
     def followers(self) -> dict[str, FollowerView]:
         """The leader's view of each peer in the configuration; empty on other servers."""

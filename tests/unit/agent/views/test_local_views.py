@@ -5,26 +5,17 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator
-from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
-from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
-from registry.agent.views.saving import AT_ONCE
-from registry.agent.views.stored import ViewFile
 from registry.features.queries.state import ExecuteQuery
-from registry.runtime.background import Throttle
 from registry.server.catalog_trust import CatalogTrust
 from registry.server.server import Server
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import ServiceHealth
-from registry.state.catalog.records import WARM_TOPIC
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
-from registry.state.topics import ALL
-from registry.storage.memory import MemoryStore
 from registry.values.catalog import Service
 from registry.values.recorder import NullRecorder
 from support.agents.servers import cluster_of
@@ -96,32 +87,3 @@ async def test_a_view_keeps_its_instances_while_the_catalog_warms_up(server: Ser
 async def test_an_unknown_prepared_query_waits_for_the_warm_up(server: Server) -> None:
     begin_warm_up(server)
     assert server.cache_validator.reads.may_lack_records(ExecuteQuery(name="web"))
-
-
-class CountingStore(MemoryStore):
-    syncs = 0
-
-    def sync(self) -> None:
-        self.syncs += 1
-
-
-@pytest.mark.parametrize("has_lost_records", [False, True])
-async def test_only_a_durable_and_whole_state_may_answer_after_a_restart(
-    server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_lost_records: bool
-) -> None:
-    monkeypatch.setattr(LastContact, "_owner", lambda self: "cluster")
-    begin_warm_up(server).lost_at_s = 1.0 if has_lost_records else None
-    store = CountingStore()
-    await LastContact(tmp_path, store, server.cache_validator, server.driver)._save()
-    stored = ViewFile(tmp_path).read("cluster", Throttle())
-    assert (store.syncs, stored.contact_at_s is None) == (1, has_lost_records)
-
-
-async def test_a_loss_of_records_and_its_end_are_stored_at_once(
-    server: Server, tmp_path: Path
-) -> None:
-    contact = LastContact(tmp_path, MemoryStore(), server.cache_validator, server.driver)
-    for topic in (ALL, WARM_TOPIC):
-        contact.saver = saver = Mock()
-        server.cache_validator.machine.topics.publish(frozenset({topic}))
-        saver.request.assert_called_once_with(AT_ONCE)
