@@ -137,8 +137,11 @@ class Unavailable(RegistryError):
     """The request is valid but cannot be served now. It may succeed when repeated."""
 
 
-#: The cause of a `NoLeader` that concerns only the catalog: there is a leader.
-WARMING_UP = "the servers wait until the agents have synced their services"
+class CatalogCold(Unavailable):
+    """The servers have lost data, and the catalog may still lack what the agents know."""
+
+    def __init__(self) -> None:
+        super().__init__("the servers wait until the agents have synced their services; try again")
 
 
 class NoLeader(Unavailable):

@@ -243,7 +243,6 @@ class AgentParts:
             tokens.reported,
             lambda: role.former_index,
         )
-        pools.member_changes.subscribe(self._reports.member_changed)
         self._reports.is_unknown.subscribe(lambda _: pools.introduce())
         if config.acl.enabled:
             tokens.listeners += [self.sync.trigger_full, self.sync.blocked_changed.set]

@@ -17,8 +17,6 @@ REPORT_WAIT_S: Final = 60.0
 #: The blocked records in one report, and the length of each of their texts.
 BLOCKED_MAX, TEXT_MAX = 32, 256
 
-#: The absent agents that a report names, and that the leader waits for.
-ABSENT_MAX: Final = 32
 
 #: The agents that sync per second when all have to. A smaller fleet syncs at once.
 SYNCS_PER_S: Final = 200
@@ -36,16 +34,19 @@ def spread_s(nodes: int) -> float:
 class Epoch(msgspec.Struct, frozen=True, array_like=True):
     """Changes whenever the catalog may have lost records of a node, or an adjustment changes."""
 
-    #: New for each leadership, after each restore, and when lost tokens are back.
+    #: New for each leadership, and after each loss of data.
     id: str = ""
     #: The `create_index` of the node; 0 if the catalog lacks it.
     node_index: int = 0
     #: Changes with `OwnRecords.adjustments`; 0 if the node has never had one.
     adjusted_index: int = 0
+    #: The last change of access control, if the agent has reported an unknown token; else 0.
+    acl_index: int = 0
 
     def needs_sync_after(self, synced: Epoch) -> bool:
         """A change of adjustments needs none."""
-        return (self.id, self.node_index) != (synced.id, synced.node_index)
+        may_have_token = self.acl_index not in (0, synced.acl_index)
+        return may_have_token or (self.id, self.node_index) != (synced.id, synced.node_index)
 
 
 class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
@@ -80,8 +81,6 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
     proof: AgentProof = AgentProof()
     synced: Epoch = Epoch()
     blocked: tuple[BlockedRecord, ...] = ()
-    #: Agents that may return soon. Gossip tells a blank server only of those that are alive.
-    absent: tuple[str, ...] = ()
     #: Those that the agent has, for `registry.agent.self_checks.tokens`.
     tokens: dict[TokenKind, str] = msgspec.field(default_factory=dict)
     #: The highest index that the agent has seen in a former cluster, or 0.
@@ -144,23 +143,11 @@ class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_lik
         ]
 
 
-class Warm(msgspec.Struct, frozen=True, array_like=True):
-    """What a follower needs to end its own warm-up."""
+class CheckLossCall(LeaderCall[int], frozen=True, array_like=True):
+    """Makes the leader record a loss of data if there was one. Returns its applied log index."""
 
-    #: The index of the leader's state.
-    index: int = 0
-    #: The leader still waits for the agents after a loss. The follower must ask again.
-    has_loss: bool = False
-
-
-class WarmUpCall(LeaderCall[Warm], frozen=True, array_like=True):
-    """Waits until the leader's catalog has warmed up."""
-
-    method = "warm-up"
-    takes_s = REPORT_WAIT_S
+    method = "check-loss"
     authorize = needs("operator", "write")
 
     #: The cluster of an agent that has called the asking server, if that was not its own.
     former_cluster: str = ""
-    #: A follower that has restarted since a loss does not know of it, and would give up too soon.
-    knows_loss: bool = False

@@ -23,9 +23,9 @@ from registry.calls.credentials import ServerTokenCall
 from registry.calls.log_engines import MigrateCall, MovedCall, SealCall
 from registry.calls.syncs import (
     BlockedRecordsCall,
+    CheckLossCall,
     OwnRecordsCall,
     SyncReportCall,
-    WarmUpCall,
     WithdrawCall,
 )
 from registry.membership.addresses import format_address
@@ -41,7 +41,6 @@ from registry.server.acl.server_tokens import ServerTokens
 from registry.server.acl.settings import AclSettings
 from registry.server.acl.stored_grants import StoredGrants
 from registry.server.acl.unchecked import UncheckedCalls
-from registry.server.catalog_trust import CatalogTrust
 from registry.server.change_feed import ChangeFeed
 from registry.server.cluster.agent_pings import AgentPings
 from registry.server.cluster.agent_syncs import AgentSyncs
@@ -53,7 +52,8 @@ from registry.server.cluster.peer_verifier import PeerVerifier
 from registry.server.cluster.readiness import ReadinessProbe
 from registry.server.cluster.reconcile import Reconciler
 from registry.server.cluster.rejoin import Rejoin
-from registry.server.cluster.warm_up import WarmUp
+from registry.server.cluster.warm_up import warm_up
+from registry.server.cold_catalog import ColdCatalog
 from registry.server.datacenters import DatacenterClients
 from registry.server.digests.comparer import Comparer
 from registry.server.digests.local import LocalDigests
@@ -93,6 +93,7 @@ from registry.server.views.subscriptions import Subscriptions
 from registry.server.writing.authorization import Authorization, admit_without_token
 from registry.server.writing.levels import FeatureLevels
 from registry.server.writing.missing import refusing_steps
+from registry.server.writing.new_nodes import wait_for_node
 from registry.server.writing.proposals import Proposer
 from registry.server.writing.reencryption import reencryption
 from registry.server.writing.retries import retry_step
@@ -106,7 +107,7 @@ from registry.state.kv import KeyCommand
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
 from registry.state.recent import LEADERSHIP
-from registry.state.sessions import SessionRenew
+from registry.state.sessions import SessionCreate, SessionRenew
 from registry.state.topics import ALL
 from registry.storage.store import Store
 
@@ -197,6 +198,7 @@ def build_server(
             cluster.liveness.run,
             cluster.reconciler.run,
             cluster.reconciler.follow_restores,
+            partial(warm_up, state, host.gossip, cluster.syncs),
             cluster.autopilot.run,
             core.feed.lead,
             partial(drop_abandoned, machine, state.propose),
@@ -250,8 +252,7 @@ def build_server(
             leader.run,
             cluster.bootstrap.run,
             cluster.rejoin.run,
-            cluster.warm_up.run,
-            cluster.warm_up.hint_late_agents,
+            partial(core.cold.run, own_token),
             core.feed.run,
             subscriptions.run,
             core.datacenters.run,
@@ -284,6 +285,7 @@ def _write_steps(
     prepared = tuple(kind for step in preparations for kind in step.commands)
     missing = refusing_steps(SCHEMA.needed_steps, [*guards, *preparations], core.network.hello.node)
     validation = Validation(validators=lambda: core.plugins.validators, authorize=access.first_step)
+    for_node = partial(wait_for_node, core.machine, core.members.pool)
     return [
         retry_step(SCHEMA.commands),
         access.first_step,
@@ -292,6 +294,7 @@ def _write_steps(
         WriteStep("validate", (KeyCommand,), validation.run),
         *guards,
         *preparations,
+        WriteStep("wait for the node", (SessionCreate,), for_node),
         WriteStep("renew in memory", (SessionRenew,), sessions.renew),
     ]
 
@@ -334,7 +337,10 @@ class _Core:
         self.count_query = recorder.counter("rpc.query").add
         self.feed = ChangeFeed(machine, self.proposer.propose, host.plugins.sinks, host.show_record)
         self.plugins = host.plugins
-        self.trust = CatalogTrust()
+        self.cold = ColdCatalog(
+            machine, driver, self.forwarding, self.proposer.propose, settings.is_recovered
+        )
+        network.hellos.subscribe(self.cold.agent_called)
 
     def admit(self, request: object, consistency: str) -> None:
         self.host.limit(request, consistency, self.driver.is_leader)
@@ -494,7 +500,7 @@ def _reads(core: _Core, authorizer: Authorizer | None) -> tuple[Reads, Replicate
         acl_mode_check=core.acl_mode_check,
         has_own_checks=core.host.has_own_checks,
         caches=core.caches,
-        trust=core.trust,
+        cold=core.cold,
     )
     return reads, ReplicatedState(
         core.machine, reads.admit, core.proposer.propose, core.datacenters
@@ -575,19 +581,7 @@ class _Cluster:
             ask=lambda address: core.peers.ask_at(address, PeersCall()),
             replace_former=self.rejoin.replace_former,
         )
-        self.warm_up = WarmUp(
-            facts.node_name,
-            driver,
-            state,
-            core.host.gossip,
-            core.forwarding,
-            own_token,
-            core.trust,
-        )
-        self.syncs = AgentSyncs(driver, state, self.warm_up, self.reconciler.member_changed)
-        core.machine.topics.listen(self.warm_up.state_changed)
-        network.hellos.subscribe(self.warm_up.agent_called)
-        members.changes.subscribe(self.warm_up.member_changed)
+        self.syncs = AgentSyncs(driver, state, self.reconciler.member_changed)
         members.changes.subscribe(self.syncs.member_changed)
         self.verifier.confirmed.subscribe(lambda _: self.reconciler.request_pass())
         self.liveness.verdicts.subscribe(self.reconciler.member_changed)
@@ -624,7 +618,7 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
         OwnRecordsCall: cluster.syncs.own_records,
         WithdrawCall: cluster.syncs.withdraw,
         BlockedRecordsCall: cluster.syncs.blocked_records,
-        WarmUpCall: cluster.warm_up.answer,
+        CheckLossCall: core.cold.check_loss,
         LeavingCall: core.departure.answer,
         **({ServerTokenCall: access.authorizer.server_tokens.answer} if access.authorizer else {}),
     }

@@ -32,6 +32,8 @@ class ServerSettings:
     #: These two decide whether the server starts in quarantine; see `registry.raft.shell.startup`.
     reuses_id: bool = False
     born_at: int = 0
+    #: Whether `peers.json` was applied at this start, which may have lost entries.
+    is_recovered: bool = False
     hold_timeout_s: float = 7.0
     #: Used until an operator sets other values for the whole cluster.
     autopilot: AutopilotSettings = DEFAULT_SETTINGS

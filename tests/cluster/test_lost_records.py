@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
-from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+import signal
 from pathlib import Path
 
 import pytest
@@ -85,53 +84,55 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
         wait_until(lambda: read(server, "operator/findings") == [], "its end")
 
 
-def test_a_blank_server_waits_for_blocked_and_restarting_agents(tmp_path: Path) -> None:
-    config = RARE_SYNCS | {"acl": {"enabled": True}, "restart_grace": "10m"}
-    config |= {"performance": {"rpc_hold_timeout": "2s"}}
-    cluster = AgentCluster(tmp_path, servers=1, clients=2, config=config)
-    server, blocked, restarting = cluster.agents
+def test_a_blank_server_that_has_lost_a_token(tmp_path: Path) -> None:
+    acl = {"enabled": True, "default_policy": "deny"}
+    cluster = AgentCluster(tmp_path, servers=1, clients=1, config=RARE_SYNCS | {"acl": acl})
+    server, agent = cluster.agents
     tokens = {"initial_management": ROOT, "default": ROOT}
     server.write_config("tokens.json", {"acl": {"tokens": tokens}})
-    members = partial(read, blocked, "agent/members")
-    with ThreadPoolExecutor(1) as threads, cluster:
+    secret = "22222222-2222-3333-4444-555555555555"
+    plain, agent.client = agent.client, Client(Settings(address=agent.http_address, token=ROOT))
+
+    def create_token() -> None:
         wait_until(lambda: read(server, "acl/token/self"), "access control")
-        body = json.dumps({"ServiceIdentities": [{"ServiceName": "web"}]}).encode()
-        token = server.client.put("/v1/acl/token", body=body).json()["SecretID"]
-        register(Client(Settings(address=blocked.http_address, token=token)), "a")
-        wait_for_passing(server, "a")
+        token = {"SecretID": secret, "Policies": [{"Name": "global-management"}]}
+        server.client.put("/v1/acl/token", body=json.dumps(token).encode())
 
-        wait_until(lambda: len(members()) == 3, "all members")
-        restarting.stop()
-        wait_until(lambda: any("restart" in each["Tags"] for each in members()), "the restart")
-        server.kill()
-        shutil.rmtree(server.data_dir)
-        server.start()
-        wait_until(lambda: read(server, "acl/token/self"), "access control")
-        server.client.put("/v1/kv/key", body=b"new")
-        watch = threads.submit(server.client.get, "/v1/kv/key", {"index": 1 << 40, "wait": "10m"})
-
-        warning = "tokens are lost"
-        wait_until(lambda: warning in server.log_path.read_text(), server.log_tail, seconds=60)
-        with pytest.raises(ApiError, match="the servers wait"):
-            server.client.get("/v1/health/service/web")
-        assert "registry snapshot save" in command(server, "status", status=3)
-        assert watch.result(60).json()[0]["Key"] == "key"
-
-        for step in ("save", "restore"):  # the way out without a former snapshot
-            command(server, "snapshot", step, str(tmp_path / "now.snap"))
-        warning = f"some agents have not synced: agents=1 first={restarting.name}"
-        wait_until(lambda: warning in server.log_path.read_text(), server.log_tail, seconds=60)
-        wait_until(lambda: read(server, "catalog/services"), "discovery")
+    with cluster:
+        create_token()
+        agent.write_config("tokens.json", {"acl": {"tokens": {"default": secret}}})
+        agent.client.put("/v1/agent/reload")
+        agent.client = plain
+        register(agent.client, "a")
+        with always(1, [agent], over_dns):
+            server.kill()
+            shutil.rmtree(server.data_dir)
+            server.start()
+            wait_until(lambda: "lost-data" in str(read(server, "operator/findings")), "the notice")
+            wait_until(lambda: over_http(server) == 0, "an answer without the refused service")
+            assert f"token of {agent.name} does not exist" in command(server, "status", status=3)
+            with pytest.raises(ApiError, match="ACL not found"):
+                agent.client.get("/v1/health/service/other", {"cached": True})
+        create_token()
+        wait_until(lambda: over_http(server) == over_dns(agent) == 1, "the service", seconds=5)
 
 
-def test_a_restore_waits_for_a_restarting_agent(tmp_path: Path) -> None:
-    with AgentCluster(tmp_path, servers=1, clients=1, config={"restart_grace": "10m"}) as cluster:
-        server, restarting = cluster.agents
-        command(server, "snapshot", "save", str(tmp_path / "snapshot"))
-        restarting.stop()
-        command(server, "snapshot", "restore", str(tmp_path / "snapshot"))
-        warning = f"some agents have not synced: agents=1 first={restarting.name}"
-        wait_until(lambda: warning in server.log_path.read_text(), server.log_tail, seconds=60)
+def test_a_frozen_agent_delays_discovery_after_a_restore(tmp_path: Path) -> None:
+    config = {"performance": {"rpc_hold_timeout": "1s"}, "gossip_lan": {"suspicion_mult": 100}}
+    with AgentCluster(tmp_path, servers=3, clients=2, config=config) as cluster:
+        client, frozen = cluster.clients
+        assert frozen.process is not None
+        command(client, "snapshot", "save", str(tmp_path / "snapshot"))
+        frozen.process.send_signal(signal.SIGSTOP)
+        try:
+            command(client, "snapshot", "restore", str(tmp_path / "snapshot"))
+            for agent in (*cluster.servers, client):
+                with pytest.raises(ApiError, match="the servers wait") as raised:
+                    agent.client.get("/v1/health/service/web")
+                assert "No cluster leader" not in raised.value.text
+            wait_until(lambda: over_http(client) == 0, "discovery", seconds=20)
+        finally:
+            frozen.process.send_signal(signal.SIGCONT)
 
 
 def test_followers_deny_nothing_after_a_restore(tmp_path: Path) -> None:

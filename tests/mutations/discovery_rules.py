@@ -27,9 +27,11 @@ from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.cluster.former_indexes import FormerIndexes
 from registry.server.cluster.liveness import Liveness
 from registry.server.cluster.reconcile import Reconciler
-from registry.server.cluster.warm_up import WarmUp
+from registry.server.cluster.warm_up import _wait_for_agents, warm_up
+from registry.server.cold_catalog import ColdCatalog
 from registry.server.reading.reads import Reads
-from registry.server.views.subscriptions import _Subscription
+from registry.server.views.subscriptions import Subscriptions, _Subscription
+from registry.state.backup.restore import Restores
 from registry.state.catalog.fail_open import _last_good, mark_failing_open
 from registry.state.catalog.history import update_histories
 
@@ -37,7 +39,7 @@ _REMOTE = "agent/views/test_remote_views.py"
 _LOCAL = "agent/views/test_local_views.py"
 _WITHOUT_TOKEN = "../cluster/test_lost_records.py::test_a_dead_service_leaves_without_any_token"
 _FORMER = "server/cluster/test_former_indexes.py"
-_INDEXES = "server/cluster/test_lost_indexes.py"
+_WARM_UP = "server/cluster/test_warm_up.py"
 _LIVENESS = "server/cluster/test_liveness.py"
 
 
@@ -95,33 +97,29 @@ DISCOVERY_RULES = {
     ),
     "warm-up-restore": Rule(
         "a restored catalog is served before the agents have synced",
-        [(WarmUp.state_changed, "ALL in topics", "False")],
+        [(Restores._finish, "is_cold=True", "is_cold=False")],
         with_fault("older_snapshot"),
     ),
     "warm-up-blank": Rule(
         "a blank server answers the agents of its former cluster before they have synced",
-        [(WarmUp.agent_called, "not hello.server_id", "False")],
+        [(ColdCatalog.agent_called, "self._reveals_rebuild(cluster)", "False")],
         with_fault("emptied_servers", servers=1),
     ),
-    "warm-up-first-call": Rule(
-        "blank servers that elect a leader before any agent calls deny all services",
-        [(WarmUp._warm_up, "await self._wait_for_first_call()", "pass")],
-        "server/cluster/test_warm_up.py::test_a_blank_leader_waits_for_a_first_call",
-    ),
     "warm-up-first-data": Rule(
-        "a wiped server that has a leader, but none of its entries yet, denies all services",
-        [(WarmUp._wait_after_start, "self.consensus.is_leader", "True")],
-        "server/cluster/test_warm_up.py::test_a_blank_follower_waits_for_its_first_data",
+        "a wiped server that has a leader, but few of its entries yet, denies all services",
+        [(ColdCatalog.__post_init__, "is_blank or self.is_recovered", "self.is_recovered")],
+        f"{_WARM_UP}::test_a_blank_server_waits_for_its_data_and_a_restarted_one_for_nobody",
     ),
     "lost-tokens": Rule(
-        "blank servers deny the services whose tokens they have lost",
-        [(WarmUp._wait_for_limit, "await self._wait_for_tokens()", "pass")],
-        "server/cluster/test_warm_up.py::test_lost_tokens_hold_restarted_servers",
+        "an agent drops its last answers when blank servers do not know its token",
+        [(Subscriptions.awaits_token, "not view.is_of_former_cluster", "True")],
+        f"{_REMOTE}::test_a_view_of_a_former_cluster_stays_until_its_token_exists_again",
     ),
     "tokens-back": Rule(
-        "the first agents whose tokens are back end the wait for all",
-        [(WarmUp._wait_for_tokens, "self._begin()", "pass")],
-        "server/cluster/test_warm_up.py::test_all_sync_again_when_most_tokens_are_back",
+        "an agent notices late that its lost token exists again",
+        [(AgentSyncs._epoch, "self._lacks_token(name)", "False")],
+        "server/cluster/test_agent_syncs.py"
+        "::test_an_agent_with_an_unknown_token_syncs_when_tokens_change",
     ),
     "unknown-syncs": Rule(
         "blank servers whose gossip is blocked lack the services of an agent that calls them",
@@ -135,13 +133,8 @@ DISCOVERY_RULES = {
     ),
     "warm-up-syncs": Rule(
         "a warm-up ends before the agents have synced",
-        [(WarmUp._lead, "not any(self._unsynced())", "True")],
-        with_fault("older_snapshot"),
-    ),
-    "warm-up-absent": Rule(
-        "blank servers deny the services of an agent that restarts",
-        [(WarmUp._lead, "any(self._unsynced())", "self._awaited")],
-        with_fault("emptied_in_restart", servers=1),
+        [(_wait_for_agents, "syncs.unsynced_agents()", "[]")],
+        f"{_WARM_UP}::test_a_restore_holds_discovery_until_each_live_agent_has_synced",
     ),
     "warm-up-reads": Rule(
         "reads do not wait for the end of a warm-up",
@@ -190,13 +183,8 @@ DISCOVERY_RULES = {
     ),
     "equal-index": Rule(
         "a watch sleeps if a blank server reaches exactly its index",
-        [(WarmUp._lead, "await self.state.propose(RaiseIndexes())", "pass")],
-        f"{_INDEXES}::test_a_watch_wakes_although_a_blank_server_had_reached_its_index",
-    ),
-    "late-hint": Rule(
-        "an agent of Consul that finds a blank server late waits for its periodic sync",
-        [(WarmUp.member_changed, "self._note_late(member)", "pass")],
-        f"{_INDEXES}::test_a_late_agent_without_reports_gets_a_hint",
+        [(warm_up, "await state.propose(RaiseIndexes())", "pass")],
+        f"{_WARM_UP}::test_a_watch_wakes_although_a_blank_server_had_reached_its_index",
     ),
     "saved-join": Rule(
         "a server that stops just after a join does not wait for that member at its next start",
@@ -289,11 +277,6 @@ DISCOVERY_RULES = {
         "a service stops failing open when the servers lose the history of its checks",
         [(_last_good, "_may_have_worked(row)", "False")],
         "state/catalog/test_fail_open.py::test_last_good_instances",
-    ),
-    "follower-loss": Rule(
-        "a follower that restarts after a loss ends its warm-up before the leader",
-        [(WarmUp._warm_up, "warm.has_loss", "False")],
-        with_fault("emptied_in_restart"),
     ),
     "token-waits-once": Rule(
         "each request of a known token waits for absent servers",

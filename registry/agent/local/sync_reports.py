@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -17,7 +16,6 @@ from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.calls.syncs import (
-    ABSENT_MAX,
     AgentProof,
     Epoch,
     OwnRecordsCall,
@@ -26,10 +24,8 @@ from registry.calls.syncs import (
     spread_s,
 )
 from registry.errors import RegistryError, Rejected, Unavailable
-from registry.membership.agent_tags import PROOF_TAG, is_client, restart_grace_s
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.tasks import task_group
-from registry.values.members import Member, MemberStatus
 from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.agent")
@@ -42,9 +38,6 @@ SYNC_AT_REFUSALS = 4
 
 #: If the leader knows no agent, about this many tell it the members after each round of refusals.
 INTRODUCERS = 3
-
-#: For this time, a failed client agent is reported as one that may return.
-RETURN_S = 30.0
 
 #: Each read of the adjustments costs the leader all records of this node.
 ADJUSTMENTS_PAUSE_S = 1.0
@@ -65,23 +58,6 @@ class SyncReports:
         #: Publishes when this agent should introduce itself to the servers' gossip.
         self.is_unknown = Publisher[None]()
         self._refusals = 0
-        #: The client agents that may return, and until when.
-        self._absent: dict[str, float] = {}
-
-    def member_changed(self, member: Member) -> None:
-        if member.status is MemberStatus.REAPED:
-            return  # gossip forgets all members when it follows blank servers
-        self._absent.pop(member.name, None)
-        has_failed = member.status is MemberStatus.FAILED
-        wait_s = restart_grace_s(member.tags) or (RETURN_S if has_failed else 0)
-        reports = is_client(member.tags) and PROOF_TAG in member.tags
-        if wait_s and reports and len(self.absent()) < ABSENT_MAX:
-            self._absent[member.name] = time.monotonic() + wait_s
-
-    def absent(self) -> tuple[str, ...]:
-        now = time.monotonic()
-        self._absent = {name: until_s for name, until_s in self._absent.items() if until_s > now}
-        return tuple(self._absent)
 
     async def run(self) -> None:
         synced, failures = Epoch(), 0
@@ -135,7 +111,6 @@ class SyncReports:
             proof=self.proof,
             synced=synced,
             blocked=self.sync.blocked,
-            absent=self.absent(),
             tokens=self.tokens(),
             former_index=self.former_index(),
         )

@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from registry.agent.autopilot import configured_autopilot
@@ -109,7 +110,7 @@ class ServerRole(AgentRole):
         self._has_withdrawn = False
         self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
         try:
-            machine = _open_state(config, node_id, data_dir, store)
+            machine, is_recovered = _open_state(config, node_id, data_dir, store)
             self.pools = _server_pools(config, node_id, data_dir, metrics)
             self._issuer = None
             if config.auto_encrypt.allow_tls:
@@ -126,6 +127,7 @@ class ServerRole(AgentRole):
                 accepting_foreign=self._foreign_tls.context,
             )
             settings = server_settings(config, node_id, data_dir, self.security, plugins)
+            settings = replace(settings, is_recovered=is_recovered)
             engines = _LogEngines(plugins, config.first_engine)
             host = Host(
                 gossip=ServerGossip(settings.facts.as_member(), self.pools),
@@ -309,8 +311,8 @@ def open_store(config: AgentConfig, data_dir: Path | None, plugins: Plugins) -> 
 
 def _open_state(
     config: AgentConfig, node_id: str, data_dir: Path | None, store: Store
-) -> StateMachine:
-    """Return the state in `store`, after a bootstrap or a recovery if one is due."""
+) -> tuple[StateMachine, bool]:
+    """Bootstrap or recover if that is due. Return the state, and whether it was recovered."""
     address = f"{config.advertise_addr}:{config.ports.server}"
     if data_dir is not None and stored_identity(store) is None:
         # If only the store was deleted, snapshots remain, perhaps from another cluster.
@@ -324,10 +326,11 @@ def _open_state(
     validate_state_level(store, f"data directory {data_dir}")
     skipped = read_skipped(data_dir / "raft") if data_dir else ()
     machine = StateMachine(store, skipped=skipped, report=log_failure)
-    if data_dir is not None:
-        recover_from_file(data_dir / "raft", store, machine, node_id)
-        _keep_consul_out(Path(config.data_dir))
-    return machine
+    if data_dir is None:
+        return machine, False
+    is_recovered = recover_from_file(data_dir / "raft", store, machine, node_id)
+    _keep_consul_out(Path(config.data_dir))
+    return machine, is_recovered
 
 
 def _keep_consul_out(data_dir: Path) -> None:

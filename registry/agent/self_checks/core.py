@@ -160,8 +160,8 @@ async def lost_data(server: Server, agent: AgentFacade) -> list[Finding]:
         "external instances and weights are gone, and all drains have ended. "
         "This notice lasts for an hour.",
         remedy="Run `registry snapshot restore`, or write them again. Agents log each lost "
-        "drain. If discovery waits for lost tokens, create them again. To end the wait without "
-        "them, run `registry snapshot save now.snap` and `registry snapshot restore now.snap`.",
+        "drain. An agent whose token is lost cannot register its services until the token "
+        "exists again.",
         is_public=True,
     )
     return [finding]

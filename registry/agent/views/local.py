@@ -2,7 +2,7 @@
 
 A write marks views as outdated by their topics, before any client can learn of it. The next `open`
 reads the query again. So a view is never behind the state, and one that is not used costs nothing.
-While the catalog warms up, views keep their last result.
+While the catalog is cold, views keep their last result.
 """
 
 from __future__ import annotations
@@ -167,11 +167,11 @@ class LocalViews(ViewCache[LocalView]):
         return view
 
     def _is_held(self, view: LocalView, permissions: object | None) -> bool:
-        """Whether a read would wait for the warm-up, and the token may see the last result."""
+        """Whether a read would wait for a cold catalog, and the token may see the last result."""
         reads, before = self.server.reads, view.read_with
         if not (reads.may_lack_records(view.query) and reads.may_answer(_STALE)):
             return False
-        if view.outdated_at_s + AGE_S_MIN < (reads.records_lost_at_s or 0):
+        if view.outdated_at_s + AGE_S_MIN < (reads.cold_since_s or 0):
             return False  # it had already missed a change
         if isinstance(permissions, ResolvedToken) and isinstance(before, ResolvedToken):
             return permissions.fingerprint() == before.fingerprint()

@@ -28,7 +28,7 @@ from registry.agent.views.stored import AGE_S_MAX, Known, StoredViews, ViewFile,
 from registry.agent.views.table import ViewKey
 from registry.agent.views.view import AGE_S_MIN, View
 from registry.config.values import AgentConfig
-from registry.errors import NoLeader, RegistryError, WaitedTooLong
+from registry.errors import CatalogCold, NoLeader, RegistryError, WaitedTooLong
 from registry.runtime.background import in_background
 from registry.runtime.tasks import task_group
 from registry.server.views.messages import Updates
@@ -58,7 +58,7 @@ class OutageViews(RemoteViews):
         cluster_id: Callable[[], str],
     ) -> None:
         super().__init__(backend, config.performance.view_cache_mb << 20, recorder, config.acl)
-        self._config, self._cluster_id = config, cluster_id
+        self._config, self.cluster_id = config, cluster_id
         self._file = ViewFile(data_dir) if data_dir and self._is_enabled else None
         #: What the last run has stored, until views have taken it or its token has changed.
         self._stored, self._stored_cluster = StoredViews(), cluster_id()
@@ -102,7 +102,7 @@ class OutageViews(RemoteViews):
     # Events of the subscription
 
     def _has_new_cluster(self) -> bool:
-        before, self._followed_cluster = self._followed_cluster, self._cluster_id()
+        before, self._followed_cluster = self._followed_cluster, self.cluster_id()
         return before not in ("", self._followed_cluster)
 
     def _take(self, answer: Updates) -> None:
@@ -144,7 +144,7 @@ class OutageViews(RemoteViews):
                 patience = group.create_task(self._end_slow_read(limit))
                 view = await super()._load(query, key)
                 patience.cancel()
-        except (NoLeader, WaitedTooLong, TimeoutError) as error:
+        except (NoLeader, CatalogCold, WaitedTooLong, TimeoutError) as error:
             if (loaded := self.find(query, key[1])) is not None:
                 return loaded
             if (known := self._stored_result(key)) is not None:
@@ -199,11 +199,11 @@ class OutageViews(RemoteViews):
     def _owner(self) -> str:
         acl = self._config.acl
         policy = acl.default_policy if acl.enabled else "off"
-        return f"{self._cluster_id()} {self._config.datacenter} {policy}"
+        return f"{self.cluster_id()} {self._config.datacenter} {policy}"
 
     def _stored_now(self) -> StoredViews:
-        if self._stored_cluster != self._cluster_id():
-            self._stored, self._stored_cluster = StoredViews(), self._cluster_id()
+        if self._stored_cluster != self.cluster_id():
+            self._stored, self._stored_cluster = StoredViews(), self.cluster_id()
         return self._stored
 
     def _own_tokens(self) -> list[str]:
@@ -255,7 +255,7 @@ class OutageViews(RemoteViews):
             for digest in self._stored.views.keys() - views.keys() - self._stored.grants.keys():
                 self._forget_digest(digest)
             self._saver.request(URGENT)
-            with suppress(NoLeader):
+            with suppress(NoLeader, CatalogCold):
                 for digest, of_token in views.items():
                     await self._open_all(list(of_token.values()), tokens[digest])
                     self._stored.views.pop(digest, None)
@@ -264,13 +264,13 @@ class OutageViews(RemoteViews):
         try:
             for known in stored:
                 await self.open(known.query, token)
-        except NoLeader:
+        except (NoLeader, CatalogCold):
             raise
         except RegistryError:  # for example a rate limit, which is better spent on requests
             self._forget_stored(token)
 
     async def _save(self) -> int:
-        if (file := self._file) is None or not self._cluster_id():
+        if (file := self._file) is None or not self.cluster_id():
             return 0
         stored = self._to_store()
         before, now = self._tokens_in_file, {*stored.views, *stored.grants}

@@ -17,6 +17,7 @@ import logging
 import math
 import random
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -71,6 +72,8 @@ class RemoteView(CachedView):
         self.position, self.size = position, version.size
         #: Whether the present subscription has made it current.
         self.is_confirmed = False
+        #: The id of the cluster from which `received` came; "" if unknown.
+        self.cluster = views.cluster_id()
         self.draft: Draft | None = None
         self._updated = asyncio.Event()
 
@@ -121,8 +124,14 @@ class RemoteView(CachedView):
             self._updated.set()
             self._updated = asyncio.Event()
 
+    @property
+    def is_of_former_cluster(self) -> bool:
+        """Such a view stays while the new servers do not know its token."""
+        return self.cluster not in ("", self._views.cluster_id())
+
     def as_follow(self) -> Follow:
-        return Follow(self.number, self.key[0], self.token, self.digest, self.position)
+        is_former = self.is_of_former_cluster
+        return Follow(self.number, self.key[0], self.token, self.digest, self.position, is_former)
 
     def add(self, piece: Piece) -> None:
         self.draft = self.draft or Draft(type(self.query), self.result.value)
@@ -137,6 +146,7 @@ class RemoteView(CachedView):
             )
         self.digest, self.position, self.terms = version.digest, current.position, current.terms
         self.draft, self.is_confirmed = None, True
+        self.cluster = self._views.cluster_id()
         self.wake_waiters()
 
     @property
@@ -157,6 +167,8 @@ class RemoteViews(ViewCache[RemoteView]):
         """`acl` has the limits of the ACL cache, which also hold for views in an outage."""
         super().__init__(backend, bytes_max, recorder)
         self._servers = backend
+        #: Returns the id of this agent's cluster; "" if unknown.
+        self.cluster_id: Callable[[], str] = str
         #: The highest age at which a view is served, for tokens without and with roles.
         self.ages_s_max = _ages_s_max(acl or Acl())
         #: Wakes the many waiters of one view over several iterations of the event loop.
@@ -194,7 +206,8 @@ class RemoteViews(ViewCache[RemoteView]):
         except TokenNotFound:
             if self._terms.pop(token, None) is not None:
                 for view in [each for each in self.table if each.token == token]:
-                    self.table.drop(view.key)
+                    if not view.is_of_former_cluster:
+                        self.table.drop(view.key)
             self.token_changes.publish(token)
             raise
 

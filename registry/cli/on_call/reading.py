@@ -12,7 +12,6 @@ from registry.cli.command import CommandError, Invocation
 from registry.cli.on_call.screen import plain, span
 from registry.cli.output import print_json, warn
 from registry.client import ApiError, Client, Response
-from registry.errors import WARMING_UP
 
 #: Exit statuses besides 0, and 1 for an error.
 OUTAGE, DEGRADED = 2, 3
@@ -72,7 +71,7 @@ class Reader:
             asked = {**(parameters or {}), "stale": not self.leader}
             answer = self._client.get(path, asked, timeout=TIMEOUT_S)
         except ApiError as error:
-            if not self.leader or "No cluster leader" not in error.text or WARMING_UP in error.text:
+            if not self.leader or "No cluster leader" not in error.text:
                 raise
             self.leader = ""
             return self.get(path, parameters)

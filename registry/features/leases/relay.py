@@ -2,7 +2,7 @@
 
 Servers that return blank or with an old state lack leases, and their holders only learn that at the
 next renewal. So the agent registers them again in its full sync, for which discovery waits
-(`registry.server.cluster.warm_up`). It uses the holder's token, and keeps nothing on disk.
+(`registry.state.data_loss`). It uses the holder's token, and keeps nothing on disk.
 """
 
 from __future__ import annotations

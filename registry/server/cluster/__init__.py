@@ -6,5 +6,5 @@ A server without a cluster joins or creates one (`bootstrap`, `rejoin`), and may
 servers. `liveness` decides when an absent node is gone, with the help of `agent_pings`.
 `readiness` says whether the cluster can rely on a server. An operator can continue a cluster that
 has lost its quorum for good (`recovery`). `agent_syncs` tells the agents when the catalog may lack
-their records, and `warm_up` holds discovery until they have written them.
+their records, and after a loss of data `warm_up` waits until they have written them.
 """

@@ -39,9 +39,10 @@ from registry.errors import NotLeader, Rejected, TooLarge
 from registry.membership.agent_tags import OUTDATED_TAG, PROOF_TAG, is_client, proof_tag
 from registry.runtime.tasks import is_set_within
 from registry.server.cluster.former_indexes import FormerIndexes
-from registry.server.cluster.warm_up import SYNC_ROUND_TOPIC, WarmUp
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState
+from registry.state.acl.grants import PERMISSIONS_TOPIC
+from registry.state.acl.tables import acl_index
 from registry.state.base import Command, ReadOptions, WriteOrigin, max_index
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.records import (
@@ -58,6 +59,7 @@ from registry.state.catalog.records import (
     node_topic,
     services_of_node,
 )
+from registry.state.data_loss import last_loss
 from registry.state.limits import validate_command
 from registry.state.recent import LEADERSHIP
 from registry.storage.store import Reader
@@ -88,7 +90,6 @@ _AGENT_CHECK_TYPES = frozenset(
 class AgentSyncs:
     consensus: ClusterConsensus
     state: ReplicatedState
-    warm_up: WarmUp
     #: Makes the leader register a member.
     reconcile: Callable[[Member], None]
 
@@ -106,6 +107,10 @@ class AgentSyncs:
         self._connected: dict[str, object] = {}
         self._tokens: dict[str, dict[TokenKind, str]] = {}
         self._term, self._term_began_s = -1, 0.0
+        #: By node, the id of the last epoch in which its agent has synced.
+        self._synced_in: dict[str, str] = {}
+        #: Set when `unsynced_agents` may have changed.
+        self.changed = asyncio.Event()
 
     def member_changed(self, member: Member) -> None:
         known = self._members.get(member.name)
@@ -116,7 +121,9 @@ class AgentSyncs:
         if has_restarted or member.status is MemberStatus.REAPED:
             self._connected.pop(member.name, None)
             self._tokens.pop(member.name, None)
+            self._synced_in.pop(member.name, None)
         self._members[member.name] = member
+        self.changed.set()
         if member.status.is_gone:
             self._blocked.pop(member.name, None)
         if member.status is MemberStatus.REAPED:
@@ -133,7 +140,8 @@ class AgentSyncs:
         await self._former_indexes.note(call.former_index)
         epoch = self._epoch(name)
         if not epoch.needs_sync_after(call.synced):
-            self.warm_up.agent_synced(call)
+            self._synced_in[name] = epoch.id
+            self.changed.set()
         if epoch == call.synced:
             try:
                 await self._wait_for_change(name, REPORT_WAIT_S)
@@ -186,6 +194,12 @@ class AgentSyncs:
         """The names of the live agents whose report is overdue."""
         self._note_term()
         return [name for name, each in self._members.items() if self._is_silent(each)]
+
+    def unsynced_agents(self) -> list[str]:
+        """The live agents that have not synced since the last loss of data, or in this term."""
+        epoch_id = self._epoch_id()
+        live = (name for name, each in self._members.items() if _must_report(each))
+        return [name for name in live if self._synced_in.get(name) != epoch_id]
 
     def _unchecked(self) -> list[BlockedRecord]:
         judged = {*self.silent_agents(), *self._connected}
@@ -240,16 +254,27 @@ class AgentSyncs:
     def _epoch(self, name: str) -> Epoch:
         if not self.consensus.is_leader:
             raise NotLeader(self.consensus.leader_id)
-        machine = self.state.machine
-        node = get_node(machine.reader, name)
-        of_state = f"{self._run_id}/{self.consensus.term}/{machine.restore_index}"
-        of_state += f"/{self.warm_up.sync_round}"
-        adjusted_at = max_index(machine.reader, adjusted_index(name))
-        return Epoch(of_state, node.create_index if node else 0, adjusted_at)
+        reader = self.state.machine.reader
+        node = get_node(reader, name)
+        return Epoch(
+            id=self._epoch_id(),
+            node_index=node.create_index if node else 0,
+            adjusted_index=max_index(reader, adjusted_index(name)),
+            acl_index=acl_index(reader) if self._lacks_token(name) else 0,
+        )
+
+    def _epoch_id(self) -> str:
+        return f"{self._run_id}/{self.consensus.term}/{last_loss(self.state.machine.reader).index}"
+
+    def _lacks_token(self, name: str) -> bool:
+        _, records = self._blocked.get(name, (0.0, ()))
+        return any(each.cause == "unknown-token" for each in records)
 
     async def _wait_for_change(self, name: str, limit_s: float) -> None:
-        topics = node_topic(name), adjusted_topic(name), LEADERSHIP, SYNC_ROUND_TOPIC
-        with self.state.machine.topics.waiting(topics) as changed:
+        topics = [node_topic(name), adjusted_topic(name), LEADERSHIP]
+        if self._lacks_token(name):
+            topics.append(PERMISSIONS_TOPIC)
+        with self.state.machine.topics.waiting(tuple(topics)) as changed:
             await is_set_within(changed.event, limit_s)
 
 

@@ -51,7 +51,8 @@ from registry.server.restores import WriteCommand
 from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.queries import ListNodes
-from registry.state.catalog.records import fold, get_check, get_node, get_service
+from registry.state.catalog.records import WARM_TOPIC, fold, get_check, get_node, get_service
+from registry.state.data_loss import last_loss
 from registry.state.level import FEATURE_LEVEL, state_level
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL
@@ -414,9 +415,9 @@ class Reconciler:
             self._is_running = False
 
     async def follow_restores(self) -> None:
-        """Request a pass after each restore of the state, until cancelled."""
+        """Request a pass after each restore of the state and each cold period, until cancelled."""
         while True:
-            with self.machine.topics.waiting((ALL,)) as restored:
+            with self.machine.topics.waiting((ALL, WARM_TOPIC)) as restored:
                 await restored.event.wait()
             self.request_pass()
 
@@ -480,7 +481,8 @@ class Reconciler:
         old_servers = [node for node in old_servers if not self._is_peer(node.id)]
         has_switched = any(is_client(member.tags) for member in members)
         self._awaits_switch = not has_switched and 0 < len(old_servers) < len(unknown)
-        if self._awaits_switch:
+        # While the catalog is cold, running agents may still be on their way to these servers.
+        if self._awaits_switch or last_loss(self.machine.reader).is_cold:
             self.liveness.set_orphans(())
             return True
         now = self.monotonic()

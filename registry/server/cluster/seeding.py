@@ -28,6 +28,7 @@ from registry.server.skipping import log_failure
 from registry.state.backup.restore import PIECE_BYTES, StagePiece, SwitchState, chained
 from registry.state.backup.rows import RowReader
 from registry.state.base import Command
+from registry.state.data_loss import MarkWarm
 from registry.state.machine import SCHEMA, StateMachine, encode_command
 from registry.storage.store import Store
 
@@ -65,6 +66,7 @@ def seed_founder(store: Store, server_id: str, servers: tuple[Peer, ...], dump: 
     assert read_all is not None, "no other restore can come in between"
     read_all(Unthrottled())
     apply(SwitchState(digest=digest, highest_index=rows.highest_index))
+    apply(MarkWarm(loss_index=machine.restore_index))  # nothing is lost, so no read has to wait
     index = machine.applied_index
     first = Configuration(tuple(sorted(servers, key=lambda server: server.id)), index)
     identity = ServerIdentity(server_id, _PREFIX + uuid.uuid4().hex[:16])

@@ -7,6 +7,7 @@ of the query's topics changes. There is no polling: a sleeping read is one waite
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterable
 from typing import Any
 
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 
 from registry.acl.filtering import Filtered, FilteringPermissions
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.errors import WARMING_UP, NoLeader, NotLeader, RegistryError, StorageError, TooLarge
+from registry.errors import CatalogCold, NoLeader, NotLeader, RegistryError, StorageError, TooLarge
 from registry.raft.shell.reports import NEVER_MS
 from registry.runtime.background import in_background
 from registry.runtime.single_flight import SingleFlight
@@ -22,7 +23,7 @@ from registry.runtime.tasks import is_set_within
 from registry.server.acl.authorizer import Authorizer, ResolvedToken
 from registry.server.acl.filtering import filtered
 from registry.server.acl.mixed import AclModeCheck
-from registry.server.catalog_trust import CatalogTrust
+from registry.server.cold_catalog import ColdCatalog
 from registry.server.consensus import Consensus
 from registry.server.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.peers.fair_calls import continue_in_turn
@@ -34,7 +35,7 @@ from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.health import ChecksInState, NodeChecks
 from registry.state.catalog.queries import NodeServices
-from registry.state.catalog.records import get_node, shows_checks, shows_many_nodes
+from registry.state.catalog.records import WARM_TOPIC, get_node, shows_checks, shows_many_nodes
 from registry.state.freeze import FROZEN, GetFreeze
 from registry.state.kv import KvGet
 from registry.state.machine import StateMachine, encode_query
@@ -106,12 +107,12 @@ class Reads:
         acl_mode_check: AclModeCheck | None,
         has_own_checks: asyncio.Event | None,
         caches: Iterable[QueryCache] = (),
-        trust: CatalogTrust | None = None,
+        cold: ColdCatalog | None = None,
     ) -> None:
         """`access` is None while access control is off. Only then `acl_mode_check` matters.
 
         `has_own_checks` is not set while the catalog has states of this node's checks from before a
-        reboot. It is None if there is no agent, and so is `trust`.
+        reboot. It is None if there is no agent, and so is `cold`.
         """
         self._access = access
         self._acl_mode_check = acl_mode_check if access is None else None
@@ -128,7 +129,7 @@ class Reads:
         self.failures = Publisher[Exception]()
         #: The number of sleeping reads, for the metric `rpc.queries_blocking`.
         self.blocking = 0
-        self._has_own_checks, self._trust = has_own_checks, trust
+        self._has_own_checks, self._cold = has_own_checks, cold
 
     async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         """Answer `query`; with `options.min_index`, sleep until the index is above it.
@@ -235,7 +236,7 @@ class Reads:
         self, query: Query, options: ReadOptions, token: str, given: ResolvedToken | None = None
     ) -> ReadResult:
         access = self._access if given is None else None
-        # Both waits below need a leader, and the views of a restarted server do without one.
+        # This wait needs a leader, and the views of a restarted server do without one.
         may_wait = options.max_stale_ms != NEVER_MS
         own_checks = self._has_own_checks if may_wait and not self._machine.freeze.is_on else None
         if (
@@ -253,14 +254,8 @@ class Reads:
                 await continue_in_turn(query)
             if access is not None and access.needs_preparation(token):
                 await access.prepare_read(query, token)
-            if (
-                may_wait
-                and self.may_lack_records(query)
-                and self._waits_for_warm_up(query, options)
-            ):
-                assert self._trust is not None
-                if not await is_set_within(self._trust.is_warm, self._hold_timeout_s):
-                    raise NoLeader(WARMING_UP)
+            if self.may_lack_records(query) and self._waits_while_cold(query, options):
+                await self._wait_until_warm()
                 continue
             generation = self._machine.generation
             try:
@@ -359,16 +354,23 @@ class Reads:
         return _needs_leader(options) or freeze == self._freeze_at_start
 
     @property
-    def records_lost_at_s(self) -> float | None:
-        """Since when the catalog is known to be incomplete, until the agents have synced."""
-        return None if self._trust is None else self._trust.lost_at_s
+    def cold_since_s(self) -> float | None:
+        """The monotonic time since which the catalog is cold, or None if it is not."""
+        return self._cold.since_s if self._cold is not None and self._cold.is_cold else None
 
     def may_lack_records(self, query: Query) -> bool:
-        """Whether the query reads the catalog, and that is warming up."""
-        trust = self._trust
-        return trust is not None and not trust.is_warm.is_set() and self._reads_catalog(query)
+        """Whether the query reads the catalog, and that is cold."""
+        return self._cold is not None and self._cold.is_cold and self._reads_catalog(query)
 
-    def _waits_for_warm_up(self, query: Query, options: ReadOptions) -> bool:
+    async def _wait_until_warm(self) -> None:
+        """Raises `CatalogCold` after the hold time."""
+        ends_s = time.monotonic() + self._hold_timeout_s
+        while self.cold_since_s is not None:
+            with self._machine.topics.waiting((WARM_TOPIC,)) as changed:
+                if not await is_set_within(changed.event, ends_s - time.monotonic()):
+                    raise CatalogCold
+
+    def _waits_while_cold(self, query: Query, options: ReadOptions) -> bool:
         if options is _SHARED:
             return False  # subscriptions hold their updates themselves
         if isinstance(query, _OF_ONE_NODE):  # a sync reads its own node, and must not wait

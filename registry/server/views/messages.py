@@ -33,6 +33,8 @@ class Follow(msgspec.Struct, frozen=True, array_like=True):
     digest: bytes
     #: The index that a server's state must have reached, so that the view does not go back.
     position: int
+    #: Whether its result is from a cluster that these servers have replaced.
+    is_of_former_cluster: bool = False
 
 
 class FollowCall(msgspec.Struct, frozen=True, array_like=True):

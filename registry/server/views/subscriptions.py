@@ -92,6 +92,7 @@ class _FollowedView:
         self.id, self.token, self.caller = follow.view, follow.token, current_caller.get()
         #: What the agent has once it has received all updates.
         self.digest, self.position = follow.digest, follow.position
+        self.is_of_former_cluster = follow.is_of_former_cluster
         self.size = _VIEW_BYTES + len(follow.query) + len(follow.token) + len(follow.digest)
         self.followed_at_s = asyncio.get_running_loop().time()
         self.result: Audience | None = None
@@ -246,6 +247,9 @@ class _Subscription:
             self._behind[view] = None
             return iter(())
         self._behind.pop(view, None)
+        if self._hub.awaits_token(view):
+            return iter(())  # each change of permissions notifies it
+        view.is_of_former_cluster = False
         try:
             result = self._result_for_token(view)
         except RegistryError as error:
@@ -406,13 +410,24 @@ class Subscriptions:
         return not (waited_s > LOST_S and self._consensus.try_lease_read())
 
     def is_held(self, view: _FollowedView) -> bool:
-        """Whether the view keeps its result for a warm-up. A change of permissions ends that."""
+        """Whether the view keeps its result for a cold catalog. New permissions end that."""
         if not self._reads.may_lack_records(view.query):
             return False
         if self.access is None or view.own is None:
             return True
         now = self.access.resolved(view.token, ignores_token=True)
         return now.fingerprint() == view.own.fingerprint()
+
+    def awaits_token(self, view: _FollowedView) -> bool:
+        """Whether the view keeps the result of a former cluster, because its token was lost.
+
+        The anonymous token always exists, so a token without rules counts as lost too.
+        """
+        if self.access is None or not view.is_of_former_cluster:
+            return False
+        resolved = self.access.resolved(view.token, ignores_token=True)
+        has_rules = resolved.grant is not None and bool(resolved.grant.texts)
+        return not has_rules and resolved.permissions.hides_all("service")
 
     def _note_changes(self, topics: frozenset[Topic]) -> None:
         if WARM_TOPIC in topics:

@@ -16,7 +16,8 @@ Until they are done, the leader answers their stale reads.
 row `_SWITCHING` is written together with the deletion of the old state. A restart finds this row
 and repeats the switch.
 
-**The cluster keeps its id** (`registry.state.cluster`).
+**The cluster keeps its id** (`registry.state.cluster`). **The catalog is cold** until the agents
+have synced (`registry.state.data_loss`).
 
 **Indexes never fall.** Clients remember indexes, perhaps from another cluster from which the backup
 was taken. So the index of the switch, and all later ones, are higher than the index of the backup
@@ -46,6 +47,7 @@ from registry.state.cluster import (
     cluster_identity,
     restored_identity,
 )
+from registry.state.data_loss import LOSS_KEY, DataLoss
 from registry.state.freeze import FREEZE_KEY
 from registry.state.indexes import APPLIED, INDEXES_KEY, Indexes, last_indexes
 from registry.state.tables import PlainRows, any_row
@@ -271,6 +273,8 @@ class Restores:
         after.delete_range(_RESTORE_ROWS, _RESTORE_ROWS_STOP)
         after.put(APPLIED, encode_u64(switching.log_index))
         after.put(INDEXES_KEY, _encode(switching.indexes))
+        loss = DataLoss(cause="restore", index=switching.indexes.floor, is_cold=True)
+        after.put(LOSS_KEY, _encode(loss))
         identity = restored_identity(switching.identity, cluster_identity(self._store))
         if identity != ClusterIdentity():
             after.put(IDENTITY_KEY, _encode(identity))

@@ -226,7 +226,7 @@ def renewal_topic(name: str, service_id: str) -> Topic:
     return ("renewal", fold(name), fold(service_id))
 
 
-#: Published, by no command, when the warm-up of this server's catalog ends.
+#: Published when the catalog may no longer be cold (`registry.state.data_loss`).
 WARM_TOPIC: Topic = ("catalog-warm",)
 
 

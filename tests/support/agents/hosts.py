@@ -7,7 +7,6 @@ import random
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
-from unittest.mock import patch
 
 import msgspec
 
@@ -19,9 +18,7 @@ from registry.config.values import AgentConfig
 from registry.hooks import ExternalLog
 from registry.rpc.pool import RpcPoolSettings
 from registry.server.build import build_server
-from registry.server.catalog_trust import CatalogTrust
 from registry.server.cluster.reconcile import LocalServerFacts
-from registry.server.cluster.warm_up import WarmUp
 from registry.server.extensions import server_hook
 from registry.server.host import Host, ServerPlugins
 from registry.server.peers.members import MemberPool
@@ -105,21 +102,6 @@ async def _open_no_log(engine: str, name: str) -> ExternalLog:
     raise AssertionError(f"this test has no log engine {engine}")
 
 
-class _AlwaysWarm(WarmUp):
-    """Without agents, there is no sync to wait for."""
-
-    def __post_init__(self) -> None:
-        super().__post_init__()
-        self.trust.is_warm.set()
-        self.trust = CatalogTrust()  # the reads keep the warm one
-
-    async def run(self) -> None:
-        await asyncio.Event().wait()
-
-    hint_late_agents = run
-
-
-@patch("registry.server.build.WarmUp", _AlwaysWarm)
 def server_without_agent(
     settings: ServerSettings, store: Store, rng: random.Random | None = None, **of_host: Any
 ) -> Server:

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import AsyncIterator
 
 import pytest
 
 from registry.agent.views.local import LocalViews
 from registry.features.queries.state import ExecuteQuery
-from registry.server.catalog_trust import CatalogTrust
+from registry.server.cold_catalog import ColdCatalog
 from registry.server.server import Server
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import ServiceHealth
+from registry.state.catalog.records import WARM_TOPIC
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.values.catalog import Service
@@ -64,9 +66,11 @@ async def test_a_result_that_is_too_large_is_served_but_not_cached(server: Serve
     assert (view.use(view.result), len(views.table)) == (False, 0)
 
 
-def begin_warm_up(server: Server) -> CatalogTrust:
-    trust = server.cache_validator.reads._trust = CatalogTrust()
-    return trust
+def make_cold(server: Server) -> ColdCatalog:
+    cold = server.reads._cold
+    assert cold is not None
+    cold.is_cold, cold.since_s = True, time.monotonic()
+    return cold
 
 
 async def test_a_view_keeps_its_instances_while_the_catalog_warms_up(server: Server) -> None:
@@ -75,15 +79,17 @@ async def test_a_view_keeps_its_instances_while_the_catalog_warms_up(server: Ser
         Register(node="n", address="10.0.0.1", service=Service(id="web", name="web"))
     )
     (instance,) = (await views.open(query, "")).result.value
-    trust = begin_warm_up(server)
+    cold = make_cold(server)
     await server.write(Deregister(node="n"))
     held = await views.open(query, "")
     assert (held.result.value, held.age_s > 0) == ([instance], True)
-    trust.lost_at_s = math.inf  # so the view was outdated long before the loss
-    asyncio.get_running_loop().call_later(0.01, trust.is_warm.set)
+    cold.since_s = math.inf  # so the view was outdated long before the loss
+    asyncio.get_running_loop().call_later(
+        0.01, server.machine.topics.publish, frozenset({WARM_TOPIC})
+    )
     assert (await views.open(query, "")).result.value == []
 
 
 async def test_an_unknown_prepared_query_waits_for_the_warm_up(server: Server) -> None:
-    begin_warm_up(server)
+    make_cold(server)
     assert server.cache_validator.reads.may_lack_records(ExecuteQuery(name="web"))

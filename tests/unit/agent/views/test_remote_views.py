@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from itertools import cycle
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from msgspec.structs import replace
@@ -480,6 +480,31 @@ async def test_one_update_revokes_a_token_on_the_whole_agent(
         await until(lambda: changed)
         assert (changed, forgotten.use(forgotten.result)) == ([issued.secret], False)
         assert views.position > before
+
+
+async def test_a_view_of_a_former_cluster_stays_until_its_token_exists_again(
+    agent: Guarded,
+) -> None:
+    issued = await agent.issue(rules(key="a:read"))
+    async with views_of(agent) as views:
+        views.cluster_id = lambda: "former"
+        view = await followed(views, KEY, issued.secret)
+        views.cluster_id = lambda: "new"
+        with patch.object(views._servers, "connect", side_effect=Unavailable("rebuilt")):
+            assert views._subscription is not None
+            views._subscription._connection.close()
+            await until(lambda: not view.is_confirmed)
+            await agent.ok(f"DELETE acl/token/{issued.accessor}")
+        await followed(views, KEY, (await agent.issue(rules(key="a:read"))).secret)
+        with pytest.raises(TokenNotFound):
+            await views.open(KEYS, issued.secret)
+        assert (view.use(view.result), view.is_confirmed) == (True, False)
+
+        again = {"SecretID": issued.secret, "Policies": [{"ID": issued.policy}]}
+        accessor = (await agent.ok("PUT acl/token", body=again))["AccessorID"]
+        await until(lambda: view.is_confirmed)
+        await agent.ok(f"DELETE acl/token/{accessor}")
+        await until(lambda: view.is_dropped)
 
 
 async def test_a_view_of_a_new_token_waits_for_a_server_that_has_it(

@@ -14,6 +14,7 @@ from registry.calls.syncs import (
     AgentProof,
     BlockedRecord,
     BlockedRecordsCall,
+    Cause,
     OwnRecords,
     OwnRecordsCall,
     SyncReportCall,
@@ -23,6 +24,7 @@ from registry.errors import Rejected, TooLarge
 from registry.membership.agent_tags import OUTDATED_TAG, PROOF_TAG, proof_tag
 from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.host import ReplicatedState
+from registry.state.acl.setup import SetUpAcl
 from registry.state.catalog.commands import Register
 from registry.state.catalog.records import checks_of_node
 from registry.testing.consensus import InstantBackend
@@ -50,7 +52,7 @@ async def syncs() -> AgentSyncs:
         checks, service = (check("serfHealth"), check(name, name)), Service(name=name)
         await backend.write(Register(node="n1", address="10.0.0.1", service=service, checks=checks))
     state = ReplicatedState(backend.machine, AsyncMock(), backend.write, Mock())
-    syncs = AgentSyncs(Mock(), state, Mock(), Mock())
+    syncs = AgentSyncs(Mock(), state, Mock())
     for name in ("n1", "N1", "n2"):
         tags = {"id": "", PROOF_TAG: proof_tag(f"secret of {name}")}
         syncs.member_changed(Member(name, "10.0.0.1", 8301, tags))
@@ -161,14 +163,17 @@ async def test_an_agent_that_cannot_report_is_named(syncs: AgentSyncs) -> None:
 
 
 async def test_a_sync_counts_although_a_drain_has_changed_since(syncs: AgentSyncs) -> None:
-    syncs.warm_up = warm_up = Mock()
     epoch = await syncs.report(SyncReportCall(proof=OWN))
     call = SyncReportCall(proof=OWN, synced=replace(epoch, adjusted_index=7))
     assert await syncs.report(call) == epoch
-    warm_up.agent_synced.assert_called_once_with(call)
+    assert "n1" not in syncs.unsynced_agents()
 
 
-async def test_a_new_round_asks_for_a_sync(syncs: AgentSyncs) -> None:
-    epoch = await syncs.report(SyncReportCall(proof=OWN))
-    syncs.warm_up.sync_round = 1
-    assert (await syncs.report(SyncReportCall(proof=OWN))).needs_sync_after(epoch)
+@pytest.mark.parametrize("cause", ["unknown-token", "denied"])
+async def test_an_agent_with_an_unknown_token_syncs_when_tokens_change(
+    syncs: AgentSyncs, cause: Cause
+) -> None:
+    call = SyncReportCall(proof=OWN, blocked=(BlockedRecord("", "node", "n1", "", cause, ""),))
+    epoch = await syncs.report(call)
+    await syncs.state.propose(SetUpAcl())
+    assert (await syncs.report(call)).needs_sync_after(epoch) == (cause == "unknown-token")

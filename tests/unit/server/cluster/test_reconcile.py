@@ -39,6 +39,7 @@ from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_node, get_service
+from registry.state.data_loss import MarkCold, MarkWarm
 from registry.state.sessions import SessionCreate, SessionList
 from registry.testing.consensus import InstantBackend
 from registry.values.catalog import Check, Service
@@ -686,7 +687,16 @@ class TestAfterConsul:
             )
         dump = io.BytesIO(b"".join(write_dump(source.machine.reader)))
         assert await replace_state(cluster.backend.write, dump) is None
+        await cluster.backend.write(MarkWarm(loss_index=cluster.backend.machine.restore_index))
         return cluster
+
+    async def test_no_orphan_is_judged_while_the_catalog_is_cold(self, restored: Cluster) -> None:
+        await restored.backend.write(MarkCold(cause="rebuild"))
+        clock, pool = [0.0], FakePool(FACTS.as_member(), client_member("c"))
+        reconciler = restored.reconciler(pool, monotonic=lambda: clock[0])
+        for clock[0] in (0.0, 100 * RECONNECT_S):
+            await reconciler.pass_over_all()
+        assert restored.nodes() == ["a", "c", "d", "old"]
 
     @pytest.mark.parametrize("status", [ALIVE, LEAVING, FAILED, LEFT])
     async def test_a_consul_server_is_neither_peer_nor_node(

@@ -1,133 +1,162 @@
-"""When blank servers take themselves for a new cluster, and when they wait for lost tokens."""
+"""After a loss of data, discovery waits for the live agents. At other times it waits for nobody."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Any
-from unittest.mock import AsyncMock, Mock
+import io
+from collections.abc import AsyncIterator
+from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
-from registry.calls.syncs import Warm
-from registry.membership.agent_tags import PROOF_TAG
-from registry.server.catalog_trust import CatalogTrust
+from registry.calls.syncs import AgentProof, BlockedRecord, SyncReportCall
+from registry.errors import CatalogCold
+from registry.membership.agent_tags import CLIENT_ROLE, PROOF_TAG, proof_tag
+from registry.rpc.stream import Hello
+from registry.server import cold_catalog
 from registry.server.cluster import warm_up
-from registry.state.indexes import Indexes
-from registry.values.members import Member
-from support.agents.local_agent import running
-from support.timing.manual_clock import ManualClock
+from registry.server.restores import replace_state
+from registry.server.server import Server
+from registry.state.base import ReadOptions
+from registry.state.catalog.health import ServiceHealth
+from registry.state.cluster import cluster_identity
+from registry.state.data_loss import MarkCold, MarkWarm, last_loss
+from registry.state.kv import KvGet
+from registry.values.members import Member, MemberStatus
+from support.agents.servers import DATACENTER, cluster_of, steady_cluster_of
+from support.agents.state import newest_replica
+from support.timing.waiting import until
 
-NOW_MS = 10**12
+WEB, STALE = ServiceHealth(name="web"), ReadOptions(mode="stale")
+FORMER_AGENT = Hello(DATACENTER, "n1", former_cluster="former")
 
 
-@pytest.mark.parametrize(
-    ("cluster", "servers", "leads", "wait_s", "is_warm"),
-    [
-        ("", 3, True, 3600, False),
-        ("", 3, True, 0, True),
-        ("", 3, False, 3600, True),
-        ("", 1, True, 3600, True),
-        ("known", 3, True, 3600, True),
-    ],
-)
-async def test_a_blank_leader_waits_for_a_first_call(
-    monkeypatch: pytest.MonkeyPatch,
-    cluster: str,
-    servers: int,
-    leads: bool,
-    wait_s: float,
-    is_warm: bool,
-) -> None:
-    monkeypatch.setattr(warm_up, "FIRST_CALL_S", wait_s)
-    monkeypatch.setattr(warm_up, "AFTER_START_S", 3600)
-    monkeypatch.setattr(warm_up, "cluster_identity", lambda _: Mock(id=cluster))
-    consensus = AsyncMock(is_leader=leads, configuration=Mock(servers=range(servers)))
-    forwarding = Mock(to_leader=AsyncMock(return_value=Warm()))
-    state, trust = Mock(machine=Mock(index=1)), CatalogTrust()
-    warming = warm_up.WarmUp("s1", consensus, state, Mock(), forwarding, "", trust)
+@pytest.fixture(autouse=True)
+def _only_agents_end_a_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(warm_up, "ARRIVAL_S", 0)
+    monkeypatch.setattr(warm_up, "WAIT_S", 3600)
+
+
+@pytest.fixture
+async def server() -> AsyncIterator[Server]:
+    async with cluster_of(1) as cluster:
+        found = (await cluster.leader()).server
+        await found.read(WEB, STALE)
+        yield found
+
+
+def agent(name: str, status: MemberStatus = MemberStatus.ALIVE) -> Member:
+    tags = {"role": CLIENT_ROLE, "dc": DATACENTER, PROOF_TAG: proof_tag(name)}
+    return Member(name, "10.0.0.1", 8301, tags, status)
+
+
+async def report_sync(server: Server, name: str, *blocked: BlockedRecord) -> None:
+    proof = AgentProof(name, name)
+    epoch = await server.syncs.report(SyncReportCall(proof=proof, blocked=blocked))
+    call = SyncReportCall(proof=proof, synced=epoch, blocked=blocked)
     async with asyncio.TaskGroup() as group:
-        task = group.create_task(warming.run())
-        await ManualClock().settle()
-        task.cancel()
-    assert trust.is_warm.is_set() == is_warm
+        held = group.create_task(server.syncs.report(call))
+        await until(lambda: name not in server.syncs.unsynced_agents())
+        held.cancel()
 
 
-def report(server: warm_up.WarmUp, node: str, cause: str = "") -> None:
-    blocked = [Mock(service="", cause=cause)] if cause else []
-    server.agent_synced(Mock(proof=Mock(node=node), blocked=blocked, absent=()))
+async def restore(server: Server) -> None:
+    with closing(server.machine.snapshot()) as snapshot:
+        dump = b"".join(server.machine.dump(snapshot))
+    assert await replace_state(server.write, io.BytesIO(dump)) is None
 
 
-def restarted(patch: pytest.MonkeyPatch, **facts: Any) -> warm_up.WarmUp:
-    """A rebuilt server with four client agents. The usual bounds pass at once."""
-    indexes = facts.get("indexes", Indexes(NOW_MS))
-    patch.setattr(warm_up, "AFTER_START_S", 0)
-    patch.setattr(warm_up, "AFTER_LOSS_S", 0)
-    patch.setattr(warm_up, "now_ms", lambda: NOW_MS)
-    patch.setattr(warm_up, "cluster_identity", lambda _: Mock(id="new"))
-    patch.setattr(warm_up, "last_indexes", lambda _: indexes)
-    patch.setattr(warm_up, "acl_index", lambda _: facts.get("acl_index", 1))
-    patch.setattr(warm_up, "SERVICES", Mock(scan=lambda _: [Mock(id=facts.get("service", "db"))]))
-    patch.setattr(warm_up.WarmUp, "_wait_for_members", AsyncMock())
-    leads = facts.get("leads", True)
-    consensus = AsyncMock(is_leader=leads, configuration=Mock(servers=["s"]))
-    forwarding = Mock(to_leader=lambda _, lead, token: lead() if leads else asyncio.Future())
-    state, gossip = Mock(admit=AsyncMock(), machine=Mock(index=1)), Mock(members=list)
-    server = warm_up.WarmUp("s", consensus, state, gossip, forwarding, "", CatalogTrust())
-    for node in "sabcd":
-        server.member_changed(Member(node, "10.0.0.1", 8301, {PROOF_TAG: "x"}))
-        report(server, node)
-    for node in facts.get("refused", "ab"):
-        report(server, node, facts.get("cause", "unknown-token"))
-    return server
+def is_cold(server: Server) -> bool:
+    return server.reads.may_lack_records(WEB)
 
 
-async def is_held(server: warm_up.WarmUp) -> bool:
-    for _ in range(100):
-        await asyncio.sleep(0)
-    return not server.trust.is_warm.is_set()
+async def test_a_restore_holds_discovery_until_each_live_agent_has_synced(server: Server) -> None:
+    for name in ("synced", "refused", "failed"):
+        server.member_changed(agent(name))
+    await report_sync(server, "synced")
+    await restore(server)
+    assert len(server.syncs.unsynced_agents()) == 3
+    async with asyncio.TaskGroup() as group:
+        reading = group.create_task(server.read(WEB, STALE))
+        await server.read(KvGet(key=b"a"), STALE)
+        await report_sync(server, "synced")
+        await report_sync(server, "refused", BlockedRecord("", "node", "", "", "unknown-token", ""))
+        assert not reading.done()
+        server.member_changed(agent("failed", MemberStatus.FAILED))
+    assert reading.result().value == []
 
 
-@pytest.mark.parametrize(
-    ("facts", "holds"),
-    [
-        ({}, True),
-        ({"refused": "a", "service": "consul"}, True),
-        ({"refused": "", "leads": False}, True),
-        ({"refused": "a"}, False),
-        ({"refused": "", "service": "consul"}, False),
-        ({"cause": "denied"}, False),
-        ({"acl_index": 0}, False),
-        ({"indexes": Indexes()}, False),
-        ({"indexes": Indexes(NOW_MS, floor=NOW_MS)}, False),
-        ({"indexes": Indexes(NOW_MS - 3_600_000)}, False),
-    ],
-)
-async def test_lost_tokens_hold_restarted_servers(
-    monkeypatch: pytest.MonkeyPatch, facts: dict[str, Any], holds: bool
+async def test_a_silent_agent_holds_discovery_only_until_the_limit(
+    server: Server, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    server = restarted(monkeypatch, **facts)
-    async with running(server):
-        assert await is_held(server) == holds
+    monkeypatch.setattr(warm_up, "WAIT_S", 0.01)
+    server.member_changed(agent("silent"))
+    await restore(server)
+    await server.read(WEB, STALE)
+    assert "have not synced: agents=1 first=silent" in caplog.text
 
 
-async def test_all_sync_again_when_most_tokens_are_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    server = restarted(monkeypatch)
-    async with running(server):
-        assert await is_held(server)
-        monkeypatch.setattr(warm_up, "AFTER_LOSS_S", 3600)
-        report(server, "a")
-        assert await is_held(server)
-        assert server.sync_round == 1
-        report(server, "b")
-        assert not await is_held(server)
+async def test_all_servers_wait_after_a_former_agent_has_called_a_follower() -> None:
+    async with steady_cluster_of(3) as cluster:
+        leader, follower = (await cluster.leader()).server, (await cluster.follower()).server
+        servers = [each.server for each in cluster.members]
+        await until(lambda: not any(map(is_cold, servers)))
+        leader.member_changed(agent("n1"))
+        follower.network.hellos.publish(FORMER_AGENT)
+        assert is_cold(follower)
+        await until(lambda: all(last_loss(each.machine.reader).is_cold for each in servers))
+        assert all(map(is_cold, servers))
+        await report_sync(leader, "n1")
+        await until(lambda: not any(map(is_cold, servers)))
+        follower.network.hellos.publish(FORMER_AGENT)  # a rebuild counts once
+        assert not is_cold(follower)
 
 
-async def test_a_blank_follower_waits_for_its_first_data(monkeypatch: pytest.MonkeyPatch) -> None:
-    server = restarted(monkeypatch, leads=False, indexes=Indexes())
-    identity = Mock(id="")
-    monkeypatch.setattr(warm_up, "cluster_identity", lambda _: identity)
-    async with running(server):
-        assert await is_held(server)
-        identity.id = "known"
-        server.state_changed(frozenset())
-        assert not await is_held(server)
+async def test_a_watch_wakes_although_a_blank_server_had_reached_its_index(server: Server) -> None:
+    key = KvGet(key=b"a")
+    index = (await server.read(key, ReadOptions())).index
+    server.network.hellos.publish(FORMER_AGENT)
+    await server.read(WEB, STALE)
+    assert (await server.read(key, ReadOptions())).index > index
+
+
+async def test_only_a_former_agent_at_young_servers_begins_a_wait(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own = cluster_identity(server.machine.reader).id
+    server.network.hellos.publish(Hello(DATACENTER, "n1"))
+    server.network.hellos.publish(Hello(DATACENTER, "n1", cluster=own))
+    monkeypatch.setattr(cold_catalog, "time", Mock(monotonic=lambda: float("inf")))
+    server.network.hellos.publish(FORMER_AGENT)
+    assert not is_cold(server)
+
+
+async def test_a_blank_server_waits_for_its_data_and_a_restarted_one_for_nobody() -> None:
+    async with cluster_of(1) as cluster:
+        (member,) = cluster.members
+        assert is_cold(member.server)
+        await cluster.leader()
+        await cluster.kill(member)
+        cluster.restart(member)
+        member.server.member_changed(agent("silent"))
+        assert not is_cold(member.server)
+        await member.server.read(WEB, ReadOptions())
+
+
+async def test_a_read_that_has_waited_in_vain_does_not_blame_the_leader() -> None:
+    async with cluster_of(1, hold_timeout_s=0.05) as cluster:
+        server = (await cluster.leader()).server
+        server.member_changed(agent("silent"))
+        await server.proposer.propose(MarkCold(cause="recovery"))
+        with pytest.raises(CatalogCold) as raised:
+            await server.read(WEB, STALE)
+        assert "leader" not in str(raised.value)
+
+
+def test_the_end_of_one_wait_does_not_end_the_next() -> None:
+    replica = newest_replica()
+    replica.apply(MarkCold(cause="recovery"))
+    first = last_loss(replica.machine.reader)
+    replica.apply_all([MarkCold(cause="rebuild"), MarkWarm(loss_index=first.index)])
+    assert last_loss(replica.machine.reader).is_cold

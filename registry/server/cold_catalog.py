@@ -1,0 +1,123 @@
+"""Whether reads of this server's catalog must wait, and how the servers notice a loss of data.
+
+The state says whether the catalog is cold (`registry.state.data_loss`). But the state is late in
+three cases: this server has started blank, it was recovered by `peers.json`, or an agent of a
+former cluster has called it. The server then asks the leader, which records a loss if there was
+one. The catalog counts as cold here until this server has applied the index in the answer.
+
+A server that starts with its data asks nothing, and waits for nobody.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from dataclasses import dataclass
+from functools import partial
+
+from registry.calls.syncs import CheckLossCall
+from registry.errors import NotLeader, RegistryError, StorageError
+from registry.rpc.stream import Hello
+from registry.runtime.backoff import OUTAGE
+from registry.runtime.tasks import is_set_within
+from registry.server.consensus import ClusterConsensus
+from registry.server.peers.forwarding import Forwarding
+from registry.server.restores import WriteCommand
+from registry.state.catalog.records import WARM_TOPIC
+from registry.state.cluster import cluster_identity
+from registry.state.data_loss import MarkCold, last_loss
+from registry.state.machine import StateMachine
+from registry.state.topics import ALL, Topic
+
+#: Any caller can name a former cluster. So that counts only for this time after a blank start or
+#: a restore.
+REBUILD_S = 600.0
+
+#: A follower looks again after this time whether it has the leader's entries: not all have a topic.
+_BEHIND_S = 0.05
+
+
+@dataclass(eq=False)
+class ColdCatalog:
+    """`run` must be running."""
+
+    machine: StateMachine
+    consensus: ClusterConsensus
+    forwarding: Forwarding
+    propose: WriteCommand
+    #: Whether `peers.json` was applied at this start. False once a leader has been asked.
+    is_recovered: bool
+
+    def __post_init__(self) -> None:
+        is_blank = not cluster_identity(self.machine.reader).id
+        self._rebuild_ends_s = time.monotonic() + (REBUILD_S if is_blank else 0)
+        self._loss = last_loss(self.machine.reader)
+        self._former_cluster = ""
+        self._must_ask = asyncio.Event()
+        if is_blank or self.is_recovered:
+            self._must_ask.set()
+        self.is_cold = self._loss.is_cold or self._must_ask.is_set()
+        #: The monotonic time at which `is_cold` last became true.
+        self.since_s = time.monotonic()
+        self.machine.topics.listen(self._state_changed)
+
+    def _state_changed(self, topics: frozenset[Topic]) -> None:
+        if ALL not in topics and WARM_TOPIC not in topics:
+            return
+        before, self._loss = self._loss, last_loss(self.machine.reader)
+        if self._loss.cause == "restore" and self._loss.index != before.index:
+            self._rebuild_ends_s = time.monotonic() + REBUILD_S
+        if not self.is_cold:
+            self.since_s = time.monotonic()
+        self.is_cold = self._loss.is_cold or self._must_ask.is_set()
+
+    def agent_called(self, hello: Hello) -> None:
+        cluster = hello.former_cluster or hello.cluster
+        if not (hello.server_id or self._former_cluster) and self._reveals_rebuild(cluster):
+            self._former_cluster = cluster
+            self._must_ask.set()
+            self.machine.topics.publish(frozenset({ALL}))  # drops the cached answers
+
+    def _reveals_rebuild(self, cluster: str) -> bool:
+        if time.monotonic() >= self._rebuild_ends_s or self._loss.cause == "rebuild":
+            return False
+        return cluster not in ("", cluster_identity(self.machine.reader).id)
+
+    async def run(self, token: str) -> None:
+        while True:
+            await self._must_ask.wait()
+            call = CheckLossCall(former_cluster=self._former_cluster)
+            try:
+                index = await self._ask_leader(call, token)
+            except NotLeader:
+                return  # the server stops
+            while self.machine.applied_index < index:
+                with self.machine.topics.waiting((ALL,)) as replaced:
+                    await is_set_within(replaced.event, _BEHIND_S)
+            if self._former_cluster == call.former_cluster:  # else an agent has called meanwhile
+                self._former_cluster, self.is_recovered = "", False
+                self._must_ask.clear()
+                self.machine.topics.publish(frozenset({WARM_TOPIC}))
+
+    async def _ask_leader(self, call: CheckLossCall, token: str) -> int:
+        retries = itertools.count()
+        while True:
+            await self.consensus.wait_for_leader()
+            try:
+                here = partial(self.check_loss, call)
+                return await self.forwarding.to_leader(call, here, token=token)
+            except StorageError:
+                raise
+            except RegistryError:
+                await asyncio.sleep(OUTAGE.pause_s(next(retries)))
+
+    async def check_loss(self, call: CheckLossCall) -> int:
+        """Answer the call on the leader. Raises `NotLeader`."""
+        await self.consensus.read_barrier(False)
+        if self._reveals_rebuild(call.former_cluster):
+            await self.propose(MarkCold(cause="rebuild"))
+        elif self.is_recovered:
+            await self.propose(MarkCold(cause="recovery"))
+            self.is_recovered = False
+        return self.machine.applied_index

@@ -1,0 +1,38 @@
+"""Lets a new session wait until the leader has registered its node.
+
+The leader does that a moment after its first election, and after an agent has joined. A program
+that has waited for the leader, or for its agent, can be faster.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from registry.runtime.tasks import is_set_within
+from registry.server.peers.members import MemberPool
+from registry.server.writing.steps import Proceed, Write
+from registry.state.catalog.records import get_check, node_checks_topic
+from registry.state.machine import StateMachine
+from registry.state.sessions import SessionCreate
+from registry.values.catalog import SERF_CHECK_ID
+from registry.values.members import MemberStatus
+
+#: After this time the session is refused as usual.
+WAIT_S = 5.0
+
+
+async def wait_for_node(
+    machine: StateMachine, pool: MemberPool, write: Write, proceed: Proceed
+) -> Any:
+    assert isinstance(write.command, SessionCreate)
+    node, ends_s = write.command.node, time.monotonic() + WAIT_S
+    while get_check(machine.reader, node, SERF_CHECK_ID) is None and _is_alive(pool, node):
+        with machine.topics.waiting((node_checks_topic(node),)) as changed:
+            if not await is_set_within(changed.event, ends_s - time.monotonic()):
+                break
+    return await proceed(write)
+
+
+def _is_alive(pool: MemberPool, node: str) -> bool:
+    return any(each.name == node and each.status is MemberStatus.ALIVE for each in pool.members())
