@@ -14,16 +14,16 @@ from dns.rcode import Rcode
 from registry.runtime.tasks import is_set_within
 from simulation.cluster.agent import Agent
 from simulation.cluster.http import HttpClient, Reply
-from simulation.discovery.oracle import Duty, Oracle, State, is_up
+from simulation.discovery.oracle import BY_DNS, Duty, Oracle, State, is_up
 from simulation.discovery.programs import NETWORK, Program
 from simulation.discovery.site import Site
 from simulation.world.sockets import Socket
 
 _HEALTH = "/v1/health/service/{}?passing"
 
-#: These must be answered whatever happens to the servers.
+#: Once they were answered, these must be answered whatever happens to the servers.
 _QUESTIONS = (
-    "{}.service.consul",
+    BY_DNS,
     "{}.query.consul",
     f"{_HEALTH}&cached",
     "/v1/query/{}/execute?cached",
@@ -62,10 +62,14 @@ class Caller:
         self._site, self._oracle, self._agent, self._service = site, oracle, agent, service
         self._rng = site.scheduler.rng(f"caller {agent.name}")
         self._http, self._news = HttpClient(), asyncio.Event()
+        self._has_begun = False
         self._process: object = None
         self._tasks: list[asyncio.Task[None]] = []
         self._answers: dict[str, set[int]] = {}  # the last one to each question and watch
         self._indexes = dict.fromkeys(_WATCHES, 0)
+
+    def begin(self) -> None:
+        self._has_begun = True
 
     def _duties(self) -> list[tuple[Program, Duty]]:
         return [each for each in self._oracle.duties.items() if each[0].service == self._service]
@@ -73,15 +77,16 @@ class Caller:
     def look(self) -> None:
         """Follow the agent's restarts, and apply the duties whose bound has passed."""
         agent = self._agent
-        if (process := agent.process if agent.is_running else None) is not self._process:
+        process = agent.process if agent.is_running and self._has_begun else None
+        if process is not self._process:
             self._process = process
             self._reconnect()
         for program, duty in self._duties():
-            if agent not in duty.binds and self._oracle.waited_s(program, agent) > duty.bound_s:
+            if agent not in duty.binds and self._oracle.is_due(program, agent):
                 duty.binds.add(agent)
                 self._news.set()
-                for watch in _WATCHES:
-                    self._judge(watch, self._answers.get(watch, set()))
+                for watch in filter(self._answers.__contains__, _WATCHES):
+                    self._judge(watch, self._answers[watch])
 
     def difference(self) -> str:
         """The first way in which the last answers are not the truth, or ""."""
@@ -165,7 +170,7 @@ class Caller:
             if self._agent not in duty.binds and (self._agent, question) not in duty.binds_early:
                 continue
             if isinstance(answer, str):
-                if not duty.is_gone and self._must_answer():
+                if not duty.is_gone and question in self._answers and self._must_answer():
                     return "no answer", f"{answer} from {self._describe(question, program)}"
             elif duty.is_gone == (program.number in answer):
                 rule = "dead instance" if duty.is_gone else "missing instance"

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
 from simulation.cluster.agent import Agent
 from simulation.cluster.engine import Mishap
-from simulation.discovery.oracle import CHANGE_S
+from simulation.discovery.oracle import CHANGE_S, NEWS_S, TROUBLE_S
 from simulation.discovery.programs import FAILS_OPEN, SERVICES, Local
 from simulation.discovery.site import Site
 from simulation.faults.disks import wipe
@@ -18,12 +18,8 @@ from simulation.world.network import LinkFault
 
 SiteFault = Callable[[Site], Coroutine[None, None, None]]
 
-#: The manual's times: the default `restart_grace`, how long the servers doubt themselves, and how
-#: long they wait for the agents after a loss.
-_GRACE_S, _DOUBT_S, _WARM_UP_S = 30, 20, 15
-
 #: Long enough that a change at the start of a fault must show before its end.
-_LONG_S = CHANGE_S + 3
+_LONG_S = CHANGE_S + TROUBLE_S + NEWS_S
 
 _NO_GOSSIP = LinkFault(loss=1, port=8301)
 
@@ -32,12 +28,8 @@ def _between(some: Sequence[Agent], others: Sequence[Agent]) -> list[tuple[Agent
     return [*itertools.product(some, others), *itertools.product(others, some)]
 
 
-def _spare(site: Site, agents: Sequence[Agent], seconds: float) -> None:
-    site.spared_until_s |= dict.fromkeys(agents, site.scheduler.now_s + seconds)
-
-
 async def _terminate(site: Site, agent: Agent, *, is_restart: bool = False) -> None:
-    """Send SIGTERM, or SIGUSR2 for a restart, and wait for the end of the agent."""
+    """Send SIGUSR2 for a restart, or else SIGTERM to a client agent. Wait for the agent's end."""
     node, process = agent.node, agent.process
 
     async def error() -> str:
@@ -45,38 +37,65 @@ async def _terminate(site: Site, agent: Agent, *, is_restart: bool = False) -> N
 
     site.note("terminated", agent.name)
     if is_restart:
+        site.announced_s[agent] = site.scheduler.now_s
         process.call_soon(node.stop_for_restart)
     else:
+        site.left_s[process] = site.scheduler.now_s
         process.call_soon(lambda: node.stop("terminated", leave=node.config.leave_on_terminate))
     await site.within(90, "shutdown", error)
 
 
-async def _restart(site: Site, agent: Agent) -> None:
+async def _restart(site: Site, agent: Agent, *, is_announced: bool = True) -> None:
     await asyncio.sleep(site.rng.uniform(0, 3))
-    _spare(site, [agent], _GRACE_S)
-    await asyncio.gather(
-        _terminate(site, agent, is_restart=True), asyncio.sleep(site.rng.choice((0, 5, 15, 25)))
-    )
+    away = asyncio.sleep(site.rng.choice((0, 5, 15, 25)))
+    await asyncio.gather(_terminate(site, agent, is_restart=is_announced), away)
     agent.start()
     await asyncio.sleep(2)
-    _spare(site, [agent], 0)
+    site.announced_s.pop(agent, None)
 
 
 async def graceful_restarts(site: Site) -> None:
+    """Agents announce a restart, and return in time."""
     agents = site.some_clients(1, 2, 5) + site.rng.sample(site.servers, site.rng.randint(0, 1))
     await asyncio.gather(*(_restart(site, each) for each in agents))
 
 
-async def scaled_in(site: Site) -> None:
-    """An agent gets SIGTERM, and its host never returns."""
+async def failed_restart(site: Site) -> None:
+    """An agent announces a restart, but never returns."""
     (agent,) = site.some_clients(1)
     site.clients.remove(agent)
-    await _terminate(site, agent)
-    agent.has_power = False
+    await _terminate(site, agent, is_restart=True)
+
+
+async def rebooted(site: Site) -> None:
+    """Agents get SIGTERM, and return."""
+    agents = site.some_clients(1, 2, 5)
+    await asyncio.gather(*(_restart(site, each, is_announced=False) for each in agents))
+
+
+async def scaled_in(site: Site) -> None:
+    """Agents get SIGTERM, and their hosts never return."""
+
+    async def remove(agent: Agent) -> None:
+        site.clients.remove(agent)
+        await _terminate(site, agent)
+        agent.has_power = False
+
+    await asyncio.gather(*map(remove, site.some_clients(1, len(site.clients) // 2)))
+
+
+async def killed_agent(site: Site) -> None:
+    """An agent is killed, and returns much later. Its program may have died meanwhile."""
+    (agent,) = site.some_clients(1)
+    agent.crash(loses_power=False)
+    if site.rng.random() < 0.5:
+        site.kill_programs_of(agent)
+    await asyncio.sleep(site.rng.uniform(0, 30))
+    agent.start()
 
 
 async def half_lost(site: Site) -> None:
-    """Half of the hosts are really gone. No guard may hide that for long."""
+    """Half of the hosts are really gone."""
     for agent in site.some_clients(len(site.clients) // 2):
         site.clients.remove(agent)
         agent.crash(loses_power=True)
@@ -118,21 +137,17 @@ async def emptied_servers(site: Site) -> None:
 
 
 async def emptied_in_restart(site: Site) -> None:
-    """The emptied servers must wait for an agent that restarts. A follower restarts meanwhile."""
-
-    async def restart_follower() -> None:
-        await site.operator.define_all()
-        for server in [each for each in site.servers if each is not site.leader()][1:2]:
-            server.crash(loses_power=False)
-            server.start()
-
+    """The servers are emptied while an agent restarts. A follower restarts soon after them."""
     (agent,) = site.some_clients(1)
-    _spare(site, [agent], _GRACE_S)
-    await _terminate(site, agent)
+    await _terminate(site, agent, is_restart=True)
+    del site.announced_s[agent]  # the servers forget the announcement
     await _empty_servers(site, asyncio.sleep(0))
-    site.tester.call_later(_WARM_UP_S - 3, agent.start)
-    await asyncio.gather(restart_follower(), asyncio.sleep(_WARM_UP_S))
-    _spare(site, [agent], 0)
+    await site.operator.define_all()
+    for server in [each for each in site.servers if each is not site.leader()][1:2]:
+        server.crash(loses_power=False)
+        server.start()
+    await site.linger()
+    agent.start()
 
 
 async def missed_emptying(site: Site) -> None:
@@ -175,20 +190,23 @@ async def lost_witness(site: Site) -> None:
     server.start()
 
 
-async def short_split(site: Site) -> None:
-    """Half of the clients are cut off, but no longer than the servers doubt themselves."""
-    rack = site.some_clients(len(site.clients) // 2)
-    others = [each for each in site.agents if each not in rack]
-    _spare(site, rack, seconds := site.rng.uniform(0.6, 0.8) * _DOUBT_S)
-    with site.network.disturbed(_between(rack, others), CUT):
-        await asyncio.sleep(seconds - 0.01)
+async def _split(site: Site, clients: Sequence[Agent], seconds: float) -> None:
+    others = [each for each in site.agents if each not in clients]
+    site.isolated = set(clients)
+    with site.network.disturbed(_between(clients, others), CUT):
+        await asyncio.sleep(seconds)
+    site.isolated = set()
+    await asyncio.sleep(TROUBLE_S)  # another fault could keep some of them from returning
+
+
+async def rack_split(site: Site) -> None:
+    """Half of the clients are cut off from all other agents."""
+    await _split(site, site.some_clients(len(site.clients) // 2), site.rng.uniform(5, 40))
 
 
 async def long_split(site: Site) -> None:
     """The servers are cut off from all clients, until gossip has given up on the other side."""
-    _spare(site, site.clients, seconds := site.rng.uniform(35, 70))
-    with site.network.disturbed(_between(site.servers, site.clients), CUT):
-        await asyncio.sleep(seconds - 0.01)
+    await _split(site, site.clients, site.rng.uniform(35, 70))
 
 
 async def lonely_server(site: Site) -> None:
@@ -262,7 +280,7 @@ async def lost_prober(site: Site) -> None:
 
 
 async def lost_holders(site: Site) -> None:
-    """All leased programs are really gone. The servers doubt that for two minutes."""
+    """All leased programs are really gone."""
     for program in site.leased:
         site.set_killed(program, True)
 
@@ -270,10 +288,25 @@ async def lost_holders(site: Site) -> None:
 #: These set the state back, or read the drains. The operator does not work during them.
 EXCLUSIVE = emptied_servers, emptied_in_restart, missed_emptying, older_snapshot, redeployed
 
-#: Each fault with its relative frequency. One with 0 must be named in `--faults`.
+#: These touch no server and no link, so they lengthen no bound.
+ORDINARY = (
+    failed_restart,
+    rebooted,
+    scaled_in,
+    killed_agent,
+    half_lost,
+    deleted_token,
+    lost_database,
+    lost_holders,
+)
+
+#: Each fault with its relative frequency.
 DISCOVERY_FAULTS: dict[SiteFault, int] = {
     graceful_restarts: 3,
+    failed_restart: 1,
+    rebooted: 2,
     scaled_in: 1,
+    killed_agent: 1,
     half_lost: 1,
     restart_in_outage: 2,
     emptied_servers: 2,
@@ -282,7 +315,7 @@ DISCOVERY_FAULTS: dict[SiteFault, int] = {
     older_snapshot: 2,
     blocked_gossip: 1,
     lost_witness: 1,
-    short_split: 1,
+    rack_split: 1,
     long_split: 1,
     lonely_server: 2,
     deleted_token: 4,
@@ -290,5 +323,5 @@ DISCOVERY_FAULTS: dict[SiteFault, int] = {
     redeployed: 2,
     blind_prober: 1,
     lost_prober: 1,
-    lost_holders: 0,
+    lost_holders: 1,
 }

@@ -1,6 +1,8 @@
 """What discovery must answer, from the facts: which programs and agents run, and which links work.
 
-Of the product it asks only which server leads. It reads no check, member list or catalog.
+A node is gone when it says so, or when gossip has lost it and the servers cannot reach it either.
+So the oracle asks the product two things: which server leads, and whom its gossip has lost. It
+reads no check and no catalog.
 
 Each program has a *duty*: to be listed, or to be gone. A new duty *binds* the answers of an agent
 once that agent and the program's own have reached a leader for the duty's bound. It then binds
@@ -13,6 +15,7 @@ import math
 from dataclasses import dataclass, field
 from enum import Enum
 
+from registry.values.members import MemberStatus
 from simulation.checks.availability import is_sound
 from simulation.cluster.agent import Agent
 from simulation.discovery.programs import (
@@ -27,51 +30,62 @@ from simulation.discovery.programs import (
 )
 from simulation.discovery.site import Site
 
+#: What the leader knows reaches every caller in this time.
+NEWS_S = 3
+
+#: Each bound is longer by this time if the servers or the network had trouble: agents change to
+#: another server, and after a loss of data discovery waits for them.
+TROUBLE_S = 15
+
 #: A program has started or died beside a running agent.
-CHANGE_S = CHECK_INTERVAL_S + 15
+CHANGE_S = CHECK_INTERVAL_S + NEWS_S
 
-#: A program has died with its agent.
-LOSS_S = 60
+#: Gossip has lost a dead agent after this time, however many have died with it.
+GOSSIP_S = 45
 
-#: The same, if the leader has started since then and so has never known that agent.
-ORPHAN_S = 135
+#: Gossip has lost an agent, and the servers ping it.
+VERDICT_S = 2 + NEWS_S
 
-#: An agent is back, which the servers may have taken for dead.
-RETURN_S = 30
-
-#: A leased program has died. A new leader adds 10 s, and the clocks drift.
-LAPSE_S = TTL_S + 15
-
-#: The same, if a server does not reach the leader.
-MOVED_S = LAPSE_S + 20
-
-#: On a log engine that server may lead next, and then judges no silence for up to this time.
-_AFTER_CUT_S = 60
-
-#: The same, if at least `_MANY` leases were late together.
-DOUBTED_S, _MANY = LAPSE_S + 130, 3
+#: A leased program has died, alone or with others. The leader's clock may be slow.
+LAPSE_S = TTL_S + 1 + NEWS_S
 
 #: An external program has died, or was registered. Its first prober may be lost.
 PROBED_S = CHANGE_S + 15
+
+#: The default `restart_grace`, by the fastest and by the slowest clock.
+_GRACE_S_MIN, _GRACE_S_MAX = 28, 32
 
 _FIRST_CALL_S = 3
 
 #: Emptied servers elect a leader, and wait for the agents.
 _WARM_UP_S = 20
 
+#: The question whose answer must outlast a partition and its end.
+BY_DNS = "{}.service.consul"
+
 
 class State(Enum):
     WORKS = "works"
     FAILS_OPEN = "fails open"
     DEAD = "does not work"
-    LOST = "is lost with its agent"
-    UNSEEN = "has an agent that is down or cut off"
+    STOPPED = "has an agent that has left"
+    LOST = "has an agent that is down"
+    GIVEN_UP = "has an agent that is down, and that gossip has lost"
+    UNSEEN = "is cut off"
     STEERED = "is drained"
     CHANGING = "is being changed by the operator"
 
 
-_DEAD = State.DEAD, State.LOST
-_BOUNDS_S = {State.LOST: LOSS_S, State.UNSEEN: math.inf, State.CHANGING: math.inf}
+_WITHOUT_AGENT = State.STOPPED, State.LOST, State.GIVEN_UP
+_DEAD = State.DEAD, *_WITHOUT_AGENT
+_BOUNDS_S = {
+    State.STOPPED: NEWS_S,
+    State.LOST: GOSSIP_S,
+    State.GIVEN_UP: VERDICT_S,
+    State.STEERED: NEWS_S,
+    State.UNSEEN: math.inf,
+    State.CHANGING: math.inf,
+}
 
 
 @dataclass(eq=False)
@@ -81,9 +95,12 @@ class Duty:
     bound_s: float
     #: The agents whose answers it binds.
     binds: set[Agent] = field(default_factory=set)
-    #: The questions, with their agent, that have listed a new program. It binds them at once.
+    #: The questions, with their agent, that it binds at once: they have listed a new program, or
+    #: must keep their last answer.
     binds_early: set[tuple[Agent, str]] = field(default_factory=set)
     is_return: bool = False
+    #: The agents that knew of the program's death before its agent went down.
+    knew_dead: set[Agent] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         self.is_gone = self.state in (*_DEAD, State.STEERED)
@@ -115,6 +132,8 @@ class Oracle:
         self._heard_s = dict.fromkeys(site.leased, -math.inf)
         self._leadership: object = None
         self._looked_s = 0.0
+        #: The names that the last leader's gossip had as alive.
+        self._alive: set[str] = set()
 
     def look(self) -> None:
         """Compare the facts with those of the last call."""
@@ -129,6 +148,7 @@ class Oracle:
         self._started_s |= dict.fromkeys(down, now_s)
         self._follow_connections(down)
         self._follow_renewals(down)
+        self._follow_gossip()
         site.operator.look()
         has_lost_state = site.state_lost_at_s >= self._looked_s
         for program in site.instances:
@@ -137,17 +157,17 @@ class Oracle:
             if old is None or state is not old.state or (has_lost_state and state in _DEAD):
                 self.duties[program] = self._new_duty(program, old, state)
                 site.note("duties", f"{program} {state.value}")
-            elif self._is_on_orphan(program, old):
-                old.bound_s = ORPHAN_S
-            elif state is State.DEAD and isinstance(program, Leased):
-                old.bound_s = max(old.bound_s, self._lapse_s())
         self._looked_s = now_s
 
-    def waited_s(self, program: Program, asked: Agent) -> float:
-        """For how long nothing has kept the news of this program from that agent."""
-        connected_s = self._connected_s.get(asked, math.inf)
-        since_s = max(self.duties[program].since_s, self._reported_s(program), connected_s)
-        return self._looked_s - since_s
+    def is_due(self, program: Program, asked: Agent) -> bool:
+        """Whether the news of this program has had the duty's bound to reach that agent."""
+        duty = self.duties[program]
+        connected_s = max(self._reported_s(program), self._connected_s.get(asked, math.inf))
+        extra_s = 0 if self._is_calm(duty.since_s, connected_s) else TROUBLE_S
+        return self._looked_s > max(duty.since_s, connected_s) + duty.bound_s + extra_s
+
+    def _is_calm(self, at_s: float, connected_s: float = 0) -> bool:
+        return max(self._site.trouble_ends_s, connected_s) + TROUBLE_S < at_s
 
     def will_bind(self, program: Program) -> bool:
         """Whether the answers about a program must come true once the faults have ended."""
@@ -158,26 +178,10 @@ class Oracle:
             return any(each.is_serving for each in self._site.probers)
         return duty.is_gone or not isinstance(program, Local) or program.agent.is_serving
 
-    def _is_on_orphan(self, program: Program, duty: Duty) -> bool:
-        """Whether the leader never knew the agent, or knows its successor under another name."""
-        if duty.state is State.DEAD and isinstance(program, Local):
-            return bool(program.agent.keys["node_name"] != program.agent.name)
-        started_s = self._started_s.get(self._site.leader(), 0)
-        return duty.state is State.LOST and started_s >= duty.since_s
-
-    def _lapse_s(self) -> float:
-        site = self._site
-        if sum(site.scheduler.now_s > it.renewed_s + TTL_S * 0.4 for it in site.leased) >= _MANY:
-            return DOUBTED_S
-        are_there = all(each in self._connected_s and is_sound(each) for each in site.servers)
-        if are_there and not site.guests:
-            return LAPSE_S
-        return MOVED_S if site.servers[0].keys["log_engine"] == "raft" else MOVED_S + _AFTER_CUT_S
-
     def _reported_s(self, program: Program) -> float:
         """Since when the leader can learn the program's state."""
         state, connected_s = self.duties[program].state, self._connected_s
-        if state in (State.LOST, State.STEERED):
+        if state in (*_WITHOUT_AGENT, State.STEERED):
             return 0
         if isinstance(program, Local):
             return connected_s.get(program.agent, math.inf)
@@ -208,36 +212,52 @@ class Oracle:
     def _state(self, program: Program, down: set[Agent]) -> State:
         if program.traffic is Traffic.OFF:
             return State.STEERED
-        if not program.runs or (program.lacks_database and program.service != FAILS_OPEN):
-            return (
-                State.LOST if isinstance(program, Local) and program.agent in down else State.DEAD
-            )
+        is_dead = not program.runs or (program.lacks_database and program.service != FAILS_OPEN)
+        if isinstance(program, Local) and (state := self._absence(program.agent, down, is_dead)):
+            return state
+        if is_dead:
+            return State.DEAD
         if program.traffic is Traffic.CHANGING:
             return State.CHANGING
-        if self._is_unseen(program, down):
+        if self._is_unseen(program):
             return State.UNSEEN
         return State.FAILS_OPEN if program.lacks_database else State.WORKS
 
-    def _is_unseen(self, program: Program, down: set[Agent]) -> bool:
+    def _absence(self, agent: Agent, down: set[Agent], is_dead: bool) -> State | None:
+        """The state of a program whose agent is away. None if the agent makes no difference."""
+        site = self._site
+        if agent not in down:
+            return None
+        if self._is_restarting(agent, _GRACE_S_MAX):
+            return State.LOST if is_dead or not self._is_restarting(agent, _GRACE_S_MIN) else None
+        if (left_s := site.left_s.get(agent.process)) is not None and self._is_calm(left_s):
+            return State.STOPPED
+        if agent.is_running:  # it is stopping, has just started, or is outside the history
+            return State.LOST if is_dead else State.UNSEEN
+        return State.LOST if agent.keys["node_name"] in self._alive else State.GIVEN_UP
+
+    def _is_restarting(self, agent: Agent, grace_s: float) -> bool:
+        announced_s = self._site.announced_s.get(agent, -math.inf)
+        return self._site.scheduler.now_s < announced_s + grace_s
+
+    def _is_unseen(self, program: Program) -> bool:
         if isinstance(program, Leased):
             return self._site.scheduler.now_s > self._heard_s[program] + TTL_S * 0.9
-        if isinstance(program, Local) and not self._is_spared(program.agent):
-            return program.agent in down or self._is_cut_off(program.agent)
-        return False
-
-    def _is_spared(self, agent: Agent) -> bool:
-        return self._site.scheduler.now_s < self._site.spared_until_s.get(agent, 0)
+        return isinstance(program, Local) and self._is_cut_off(program.agent)
 
     def _follow_renewals(self, down: set[Agent]) -> None:
-        are_all_spared = all(map(self._is_spared, self._site.clients))
         for program, heard_s in self._heard_s.items():
             sent_s = [
                 at_s
                 for agent, at_s in program.tried_s.items()
-                if at_s >= self._looked_s
-                and (are_all_spared or not (agent in down or self._is_cut_off(agent)))
+                if at_s >= self._looked_s and not (agent in down or self._is_cut_off(agent))
             ]
             self._heard_s[program] = max(heard_s, program.renewed_s, *sent_s)
+
+    def _follow_gossip(self) -> None:
+        if leader := self._leader():
+            members = leader.server.members.pool.members()
+            self._alive = {each.name for each in members if each.status is MemberStatus.ALIVE}
 
     def _new_duty(self, program: Program, old: Duty | None, state: State) -> Duty:
         site = self._site
@@ -247,12 +267,20 @@ class Oracle:
         if state is State.FAILS_OPEN and any(
             each.service == FAILS_OPEN and not each.agent.is_serving for each in site.programs
         ):
-            duty.bound_s = LOSS_S  # until then, that instance counts for the healthy share
-        elif duty.is_gone:
-            if state in _DEAD and old.state in _DEAD and site.state_lost_at_s < self._looked_s:
-                duty.binds = old.binds
-        elif old.state not in (State.WORKS, State.FAILS_OPEN, State.DEAD):
-            duty.bound_s, duty.is_return = max(duty.bound_s, RETURN_S), True
+            duty.bound_s = GOSSIP_S  # until then, that instance counts for the healthy share
+        elif state in _DEAD:
+            if site.state_lost_at_s < self._looked_s:
+                duty.knew_dead = old.binds if old.state is State.DEAD else old.knew_dead
+                duty.binds = set(duty.knew_dead)
+                if state is State.GIVEN_UP and old.state in _WITHOUT_AGENT:
+                    duty.binds |= old.binds
+        elif state is State.UNSEEN:
+            if isinstance(program, Local) and not old.is_gone:
+                duty.binds_early = {(each, BY_DNS) for each in old.binds & site.isolated}
+        elif not duty.is_gone:
+            duty.is_return = old.state not in (State.WORKS, State.FAILS_OPEN, State.DEAD)
+            if old.state is State.UNSEEN:
+                duty.binds_early = old.binds_early
         return duty
 
     def _are_linked(self, one: Agent, other: Agent) -> bool:
@@ -276,7 +304,7 @@ class Oracle:
             if site.scheduler.now_s >= site.searches_until_s.get(each, 0)
         }
         for server in site.servers:
-            if site.scheduler.now_s > self._connected_s.get(server, math.inf) + CHANGE_S:
+            if site.scheduler.now_s > self._connected_s.get(server, math.inf) + _WARM_UP_S:
                 self._settled |= {server.process, server.disk}
 
     def _leader(self) -> Agent | None:

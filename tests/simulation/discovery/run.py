@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Sequence
 from typing import Any
 
@@ -10,8 +11,14 @@ from simulation.checks.availability import Availability
 from simulation.checks.logs import Logs
 from simulation.checks.recovery import Recovery
 from simulation.discovery.callers import Caller
-from simulation.discovery.faults import DISCOVERY_FAULTS, EXCLUSIVE, SiteFault, deleted_token
-from simulation.discovery.oracle import PROBED_S, Oracle
+from simulation.discovery.faults import (
+    DISCOVERY_FAULTS,
+    EXCLUSIVE,
+    ORDINARY,
+    SiteFault,
+    deleted_token,
+)
+from simulation.discovery.oracle import PROBED_S, TROUBLE_S, Oracle
 from simulation.discovery.programs import SERVICES
 from simulation.discovery.site import Site
 from simulation.faults import FAULTS, engines
@@ -24,7 +31,7 @@ from simulation.faults.starts import guarded_start, plain_start
 from simulation.world.scheduler import Scheduler
 
 _LOOK_S = 1
-_SETTLE_S = PROBED_S + 5
+_SETTLE_S = PROBED_S + TROUBLE_S + 2
 
 #: Probes take half of the CPU time. With a third of them, this verdict comes about as soon.
 _RARE_PROBES = {
@@ -34,7 +41,7 @@ _RARE_PROBES = {
 
 #: The least time for which a run goes on after its faults, and how often. A guard that only puts
 #: off a wrong answer shows in the longer ones.
-_AFTERMATH_S = {12: 85, 40: 12, 140: 3}
+_AFTERMATH_S = {12: 85, 40: 14, 140: 1}
 
 #: The bounds begin with a leader. This limit also ends a run in which none comes.
 _RECOVERY_S = 180
@@ -71,6 +78,13 @@ class DiscoveryRun:
         self._callers = [
             Caller(site, self._oracle, agent, _followed(at)) for at, agent in enumerate(site.agents)
         ]
+        for caller in self._callers:
+            caller.begin()
+        #: It begins during a fault, with questions that its agent has never been asked.
+        self._newcomer = Caller(
+            site, self._oracle, site.agents[-1], _followed(len(site.agents) + 1)
+        )
+        self._callers.append(self._newcomer)
 
     async def start(self) -> None:
         """Ends the scheduler's run when all answers are bound to list all programs."""
@@ -96,7 +110,11 @@ class DiscoveryRun:
             site.tester.call_later(rng.uniform(0, 4), site.change_a_program)
             if rng.random() < 0.3:
                 site.tester.call_later(rng.uniform(0, 4), site.change_one_without_agent)
+            site.tester.call_later(rng.uniform(0, 8), self._newcomer.begin)
+            if fault not in ORDINARY:
+                site.trouble_ends_s = math.inf
             await self._with_operator(fault)
+            site.trouble_ends_s = min(site.trouble_ends_s, site.scheduler.now_s)
             site.note("faults ended", fault.__name__)
         (aftermath_s,) = rng.choices(list(_AFTERMATH_S), list(_AFTERMATH_S.values()))
         site.tester.call_later(rng.uniform(0, aftermath_s - 6), site.change_a_program)

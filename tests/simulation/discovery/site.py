@@ -35,8 +35,14 @@ class Site(Cluster):
         self.operator = Operator(self)
         # A service that fails open may keep dead instances.
         self._mortal = [each for each in self.programs if each.service != FAILS_OPEN]
-        #: Until then the absence of an agent must not change any answer.
-        self.spared_until_s: dict[Agent, float] = {}
+        #: When each agent that is restarting has announced that.
+        self.announced_s: dict[Agent, float] = {}
+        #: When each process was told to leave.
+        self.left_s: dict[object, float] = {}
+        #: The client agents that are cut off from all servers.
+        self.isolated: set[Agent] = set()
+        #: The end of the last fault of servers or of the network; infinite while one lasts.
+        self.trouble_ends_s = -math.inf
         #: When all servers last started with empty disks.
         self.emptied_at_s = -math.inf
         #: When the servers last got an older state.
@@ -72,6 +78,11 @@ class Site(Cluster):
         program.is_killed = is_killed
         program.update_port()
 
+    def kill_programs_of(self, agent: Agent) -> None:
+        for program in self._mortal:
+            if program.agent is agent:
+                self.set_killed(program, True)
+
     def change_a_program(self) -> None:
         """Kill one, or start it again."""
         killed = [each for each in self._mortal if each.is_killed]
@@ -79,6 +90,5 @@ class Site(Cluster):
         self.set_killed(program, not program.is_killed)
 
     def change_one_without_agent(self) -> None:
-        """Three leases stay, since the servers doubt no smaller loss."""
-        program = self.rng.choice((self.leased[0], *self.external))
+        program = self.rng.choice((self.rng.choice(self.leased), *self.external))
         self.set_killed(program, isinstance(program, External) or not program.is_killed)
