@@ -70,7 +70,8 @@ class _Absence:
     def answered(self, now: float) -> None:
         if self.reason != "no-gossip" and self.member.status is MemberStatus.FAILED:
             logger.warning("member answers, but not over gossip: member=%s", self.member.name)
-        self.until_s, self.reason = now + ANSWER_LASTS_S, "no-gossip"
+        # An orphan may answer while it stops for a restart, so an answer shortens no grace.
+        self.until_s, self.reason = max(self.until_s, now + ANSWER_LASTS_S), "no-gossip"
 
 
 @dataclass(eq=False)

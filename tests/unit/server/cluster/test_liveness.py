@@ -87,6 +87,15 @@ async def test_an_orphan_goes_once_it_had_the_time_to_connect(
     assert await fleet.seconds_until(orphan, REAPED) == seconds
 
 
+async def test_an_orphan_that_answers_while_it_stops_keeps_the_grace(fleet: Fleet) -> None:
+    fleet.liveness.returned_from_restart(25)
+    fleet.liveness.set_orphans([orphan := client_member("z", REAPED)])
+    fleet.answering = {"z"}
+    await fleet.liveness.review()
+    fleet.answering = set()
+    assert await fleet.seconds_until(orphan, REAPED) == 25
+
+
 async def test_a_new_leader_lets_agents_connect(fleet: Fleet) -> None:
     member = fleet.report("a", FAILED)
     fleet.liveness.ping = ping = AsyncMock(return_value=())
