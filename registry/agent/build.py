@@ -233,6 +233,7 @@ class AgentParts:
             own_records=lambda: role.backend.ask(OwnRecordsCall(proof=self.proof)),
             withdraw=lambda call: role.backend.ask(replace(call, proof=self.proof)),
         )
+        self.sync.flushed.subscribe(role.views.note_own_change)
         self._reports = SyncReports(
             self.sync,
             role.backend,

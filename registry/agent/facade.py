@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, TypeVar
 
 from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
@@ -108,7 +109,8 @@ class AgentFacade:
     write: Callable[[Command], Awaitable[Any]] = field(init=False)
 
     def __post_init__(self) -> None:
-        self.read, self.write = self.backend.read, self.backend.write
+        self.read = partial(self.views.own_changes.read, self.backend)
+        self.write = self.backend.write
 
     @property
     def is_home(self) -> bool:

@@ -124,6 +124,8 @@ async def answer(
             aged = replace(view.result, last_contact_ms=int(AGE_S_MIN * 1000))
             view = View(views, query, token, aged)
     has_waited = options.min_index > 0 and view.result.index <= options.min_index
+    if not options.min_index and view.may_lack_own_change():
+        view = await view.with_own_changes()
     found = await wait_at_any_age(views, view, options)
     return await (from_view(found, has_waited) if isinstance(found, View) else from_server(found))
 

@@ -18,6 +18,9 @@ class Publisher(Generic[T]):
         """Call `subscriber` with each later event. Its errors are raised by `publish`."""
         self._subscribers.append(subscriber)
 
+    def unsubscribe(self, subscriber: Callable[[T], object]) -> None:
+        self._subscribers.remove(subscriber)
+
     def publish(self, event: T) -> None:
         for subscriber in self._subscribers:
             subscriber(event)

@@ -136,8 +136,10 @@ def test_an_agent_gives_its_last_answers_after_a_restart(tmp_path: Path) -> None
         assert dig(agent, "nothing.service") == "NXDOMAIN"
         assert b"pool" in agent.client.get("/v1/appconfig/shop").body
 
+        assert dig(agent, "v1.web.service") == {"10.0.0.1"}  # DNS follows the whole service
+
         # New questions fail, also about the agent's own services.
-        for name in ("mine.service", "v1.web.service", "other.service"):
+        for name in ("mine.service", "other.service"):
             assert dig(agent, name) == "SERVFAIL"
 
         # Local changes wait for the servers.

@@ -15,6 +15,7 @@ from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.restart_age import RestartAge
+from registry.agent.views.view import View
 from registry.agent.views.waiting import wait_at_any_age
 from registry.features.dns.messages import encode_reply
 from registry.features.queries.lookup import find_instances
@@ -226,6 +227,11 @@ DISCOVERY_RULES = {
         "a dead instance stays under its former name if the servers refuse the new one",
         [(LocalState._put_service, "before.definition.name)", "definition.name)")],
         _WITHOUT_TOKEN,
+    ),
+    "own-change": Rule(
+        "an agent's DNS lacks a registration that the agent has just confirmed",
+        [(View.may_lack_own_change, "if not own.recent:", "if True:")],
+        "agent/views/test_own_changes.py::test_a_confirmed_change_is_in_the_next_answer",
     ),
     "stale-watch-moves": Rule(
         "a stale watch sleeps on a server that is cut off",

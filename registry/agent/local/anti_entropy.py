@@ -78,6 +78,7 @@ from registry.values.catalog import (
 )
 from registry.values.durations import SECOND
 from registry.values.limits import LIST
+from registry.values.publisher import Publisher
 from registry.values.steering import as_registered, is_drain
 
 logger = logging.getLogger("registry.agent")
@@ -167,6 +168,9 @@ class AntiEntropy:
         self._node_in_sync = False
         self._full_began = -math.inf
         self._full_due = self._clock.monotonic()
+        self._flushing = 0  # callers that wait in `flush`
+        #: Publishes each write while a caller waits: the name of its service, or "" if unknown.
+        self.flushed = Publisher[str]()
         self._failures, self._logged_failure = 0, ""
         self.is_outage = False  # whether the last sync has found no leader
         self._unanswered = 0  # syncs that no server has answered
@@ -309,6 +313,7 @@ class AntiEntropy:
             max(FLUSH_S_MIN, each.ttl_ns / SECOND * share) for each in checks if each.ttl_ns
         )
         without_ttl_s = FLUSH_S_MIN if self.is_outage else None
+        self._flushing += 1
         try:
             async with asyncio.timeout(min(limits_s, default=without_ttl_s)):
                 await self.sync_changes(self._local.version)
@@ -316,6 +321,8 @@ class AntiEntropy:
             self._trigger_full_soon()  # the outcome of a write may be unknown
         except RegistryError as error:
             self._note_failure(error)
+        finally:
+            self._flushing -= 1
 
     def _note_failure(self, error: RegistryError) -> None:
         """Log each reason once, until a sync succeeds."""
@@ -652,6 +659,8 @@ class AntiEntropy:
             self._in_flight.discard(write)
         if isinstance(result, Refused):
             raise Rejected(result.reason)
+        if self._flushing:
+            self.flushed.publish(_service_name(command))
 
     async def _write_all(self, writes: Sequence[CatalogWrite]) -> None:
         """Run all writes, some of them concurrently. Raises the first error after all have run."""
@@ -673,6 +682,16 @@ class AntiEntropy:
                     group.create_task(work())
         if errors:
             raise errors[0]
+
+
+def _service_name(command: Command) -> str:
+    """The service that a write is about. A removal only names an id, so that gives ""."""
+    match command:
+        case Register(service=Service() as service):
+            return service.name
+        case Register(checks=[check, *_]):
+            return check.service_name
+    return ""
 
 
 def _is_undecided(checks: Sequence[LocalCheck]) -> bool:

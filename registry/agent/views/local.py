@@ -126,6 +126,10 @@ class LocalViews(ViewCache[LocalView]):
             return await super().read(query, token)
         return replace(result, last_contact_ms=int(age_s * 1000))
 
+    def note_own_change(self, service: str) -> None:
+        if not self.server.reads.may_answer(ReadOptions()):  # the leader has the change already
+            super().note_own_change(service)
+
     async def _load_once(self, query: Query, key: ViewKey) -> View:
         # A read that has begun may lack a write that the caller knows of.
         return await self._loads.queued(key, partial(self._load, query, key))

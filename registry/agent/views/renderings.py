@@ -44,7 +44,7 @@ class FromView:
 
     def use(self) -> bool:
         view, result = self._view(), self._result()
-        if view is None or result is None:
+        if view is None or result is None or view.may_lack_own_change():
             return False
         if view.use(result, CURRENT):  # the usual case, which needs only one look at the clock
             self.last_contact_ms = 0

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from registry.agent.protocols import Backend
 from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
+from registry.agent.views.own_changes import OwnChanges
 from registry.runtime.background import in_background
 from registry.runtime.single_flight import SingleFlight
 from registry.state.acl.grants import Grant
@@ -34,6 +35,8 @@ class View:
 
     #: Rises when a server finds that a waiting caller has the index of a lost state.
     index_resets = 0
+    #: When the leader last had the same rows, and the index of `result` then.
+    _compared_at_s, _compared_index = 0.0, 0
 
     def __init__(self, views: Views, query: Query, token: str, result: ReadResult) -> None:
         self.query, self.token, self.result = query, token, result
@@ -66,6 +69,29 @@ class View:
         """
         return False
 
+    def may_lack_own_change(self) -> bool:
+        """Whether this agent has just confirmed a change that may not have arrived here yet."""
+        own = self._views.own_changes
+        if not own.recent:
+            return False
+        # An update after the comparison may bring a state that a later change has already undone.
+        compared_at_s = self._compared_at_s if self._compared_index == self.result.index else 0
+        return own.changed_at_s(self.query) > compared_at_s and not self.age_s
+
+    async def with_own_changes(self) -> View:
+        """Return this view if the leader has the same rows or is away, else the leader's result."""
+        name = self, self._views.own_changes.changed_at_s(self.query)
+        return await self._views.calls.join(name, self._compare_with_leader)
+
+    async def _compare_with_leader(self) -> View:
+        views, began_s = self._views, time.monotonic()
+        backend = views.backend.acting_as(self.token)
+        latest = await views.own_changes.ask_leader(backend, self.query, ReadOptions())
+        if latest is not None and latest.value != self.result.value:
+            return View(views, self.query, self.token, latest)
+        self._compared_at_s, self._compared_index = began_s, self.result.index
+        return self
+
     async def changed(self, min_index: int) -> None:
         """Wait until the index of `result` is above `min_index`. Raises what a read raises.
 
@@ -90,6 +116,11 @@ class Views:
         self.calls = calls or SingleFlight()
         #: When a read began that a view had to answer for the leader, until the leader answers one.
         self.unanswered_at_s = -math.inf
+        self.own_changes = OwnChanges()
+
+    def note_own_change(self, service: str) -> None:
+        """Let the next reads include a change that the leader has just accepted from this agent."""
+        self.own_changes.note(service)
 
     def covers(self, query: Query) -> bool:
         """Whether views of this query are cached. If not, an ordinary read is cheaper."""

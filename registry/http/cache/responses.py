@@ -61,13 +61,20 @@ class ResponseCache:
         self._misses = 0
         #: Returns the response of a key if it may be sent now. That counts as a use.
         self.find = self._table.find
+        self._own_changes = agent.views.own_changes.changes
         if self._validator is not None:
             self._validator.machine.topics.indexes.append(self._table.by_topic)
+            self._own_changes.subscribe(self._drop_all)
+
+    def _drop_all(self, _: None) -> None:
+        """A follower confirms a change of its own services before its state has that change."""
+        self._table.clear()
 
     def close(self) -> None:
         """Drop all responses and cache no more. Reads in progress continue."""
         if self._validator is not None:
             self._validator.machine.topics.indexes.remove(self._table.by_topic)
+            self._own_changes.unsubscribe(self._drop_all)
         self._validator = None
         self._table.clear()
 

@@ -1,0 +1,86 @@
+"""Lets the clients of an agent read the changes that they have made there.
+
+The agent confirms a registration when the leader has it. Followers and views get it a moment later.
+So for a short time, the leader answers the stale reads that the change may concern.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable
+from typing import Final
+
+from msgspec.structs import replace
+
+from registry.agent.protocols import Backend
+from registry.errors import Unavailable
+from registry.state.base import DiscoveryQuery, Query, ReadOptions, ReadResult
+from registry.state.catalog.health import ServiceChecks, ServiceHealth
+from registry.state.catalog.queries import ServiceNodes
+from registry.values.catalog import fold
+from registry.values.publisher import Publisher
+
+#: Followers and views have a change after this time, also on a busy machine.
+SPREAD_S = 2.0
+#: If the leader takes longer, the read is answered as if there had been no change.
+LEADER_WAIT_S = 1.0
+
+#: In place of a name: the change may concern any service.
+ANY_SERVICE: Final = ""
+
+
+class OwnChanges:
+    """The changes of services and checks that this agent has confirmed within `SPREAD_S`."""
+
+    def __init__(self) -> None:
+        #: The time of the last change, by the name of its service. Usually it is empty.
+        self.recent: dict[str, float] = {}
+        self.changes = Publisher[None]()
+        self._last_at_s = 0.0
+
+    def note(self, service: str) -> None:
+        """Call this when the leader has accepted a change of this service, or of `ANY_SERVICE`."""
+        now_s = self._last_at_s = time.monotonic()
+        self.recent.pop(fold(service), None)  # the oldest change stays first
+        self.recent[fold(service)] = now_s
+        self._forget_older(now_s - SPREAD_S)
+        self.changes.publish(None)
+
+    def _forget_older(self, at_s: float) -> None:
+        while self.recent and self.recent[oldest := next(iter(self.recent))] < at_s:
+            del self.recent[oldest]
+
+    def changed_at_s(self, query: Query) -> float:
+        """The time of the last recent change that may concern the query, or 0."""
+        self._forget_older(time.monotonic() - SPREAD_S)
+        match query:
+            case ServiceHealth(connect=False) | ServiceNodes(connect=False) | ServiceChecks():
+                return max(self.recent.get(name, 0) for name in (fold(query.name), ANY_SERVICE))
+            case DiscoveryQuery() if self.recent:
+                return self._last_at_s
+        return 0
+
+    def read(self, backend: Backend, query: Query, options: ReadOptions) -> Awaitable[ReadResult]:
+        """Read from a server. A stale read that does not block includes the recent changes."""
+        is_stale = self.recent and options.mode == "stale" and not options.min_index
+        if is_stale and self.changed_at_s(query):
+            return self._read_leader_first(backend, query, options)
+        return backend.read(query, options)
+
+    async def _read_leader_first(
+        self, backend: Backend, query: Query, options: ReadOptions
+    ) -> ReadResult:
+        return await self.ask_leader(backend, query, options) or await backend.read(query, options)
+
+    async def ask_leader(
+        self, backend: Backend, query: Query, options: ReadOptions
+    ) -> ReadResult | None:
+        """The leader's answer to a stale read. If there is none, later reads do not wait for it."""
+        try:
+            async with asyncio.timeout(LEADER_WAIT_S):
+                result = await backend.read(query, replace(options, mode="default"))
+        except (Unavailable, TimeoutError):
+            self.recent.clear()
+            return None
+        return replace(result, mode="stale")
