@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from registry.testing.agent_cluster import AgentCluster
+from registry.testing.agent_cluster import AgentCluster, Host, loopback_address
 from registry.testing.process import AgentProcess, wait_until
 from support.agents.answers import always, over_dns, over_http, read
 from support.agents.commands import command
@@ -37,6 +37,11 @@ def degraded(agent: AgentProcess) -> str:
     with suppress(AssertionError):
         return command(agent, "status", f"-http-addr={agent.client.settings.address}", status=3)
     return ""
+
+
+def has_current_view(agent: AgentProcess) -> bool:
+    answer = agent.client.get("/v1/health/service/web", {"cached": True, "passing": True})
+    return answer.headers["X-Consul-KnownLeader"] == "true"
 
 
 def status_of(member: AgentProcess, agent: AgentProcess) -> Any:
@@ -116,3 +121,67 @@ def test_blocked_gossip_hides_no_service_and_keeps_no_dead_one(tmp_path: Path) -
         client.stop_for_restart()
         client.start()
         wait_until(lambda: over_http(client) == 3, "a restart without gossip", seconds=60)
+
+
+@pytest.mark.parametrize("is_isolated", [False, True], ids=["together", "each alone"])
+def test_a_healed_partition_does_not_empty_dns(tmp_path: Path, is_isolated: bool) -> None:
+    if reason := unavailable_reason():
+        pytest.skip(reason)
+    with (
+        NamespaceNetwork(4, seed=1) as network,
+        network.cluster(tmp_path, clients=3, config=SERVICE | FAST_GOSSIP) as cluster,
+    ):
+        (server,), addresses = cluster.servers, [each.address for each in cluster.clients]
+        with always(4, cluster.clients, over_dns):
+            wait_until(lambda: all(map(has_current_view, cluster.clients)), "views")
+            groups = [[each] for each in addresses] if is_isolated else [addresses]
+            network.partition([server.address], *groups)
+            wait_until(lambda: over_dns(server) == 1, "failed clients", seconds=60)
+            wait_until(lambda: not any(map(has_current_view, cluster.clients)), "an outage")
+            network.heal()
+            wait_until(lambda: all(map(has_current_view, cluster.clients)), "its end", seconds=60)
+
+
+@pytest.mark.parametrize(("servers", "moves"), [(1, False), (1, True), (3, True)])
+def test_restarted_servers_keep_the_running_clients_and_drop_the_others(
+    tmp_path: Path, servers: int, moves: bool
+) -> None:
+    with AgentCluster(tmp_path, servers=servers, clients=2, config=SERVICE) as cluster:
+        running, gone = cluster.clients
+        wait_until(lambda: over_http(running) == servers + 2, "all instances")
+        session = running.client.put("/v1/session/create").json()["ID"]
+        for agent in cluster.servers:
+            agent.stop()
+        gone.kill()
+        if moves:
+            hosts = [Host(loopback_address()) for _ in cluster.servers]
+            cluster.move([*hosts, *(Host(each.address, each.ports) for each in cluster.clients)])
+        for agent in cluster.servers:
+            agent.start(wait=False)
+        server = cluster.servers[0]
+
+        def clients() -> list[str]:
+            nodes = read(server, "catalog/nodes") or ()
+            return [each["Node"] for each in nodes if each["Node"].startswith("client")]
+
+        # The running client may tell the servers of the other, which gossip then has to lose.
+        def is_judged() -> bool:
+            found = read(server, "health/service/web", passing=True) or ()
+            return len(found) == servers + 1
+
+        wait_until(is_judged, lambda: f"only the living: {clients()}", seconds=60)
+        assert running.name in clients()
+        assert read(server, f"session/info/{session}")
+
+
+def test_a_restart_of_all_agents_at_once_loses_no_session(tmp_path: Path) -> None:
+    with AgentCluster(tmp_path, servers=1, clients=1, config=SERVICE | LONG_GRACE) as cluster:
+        server, client = cluster.agents
+        session = client.client.put("/v1/session/create").json()["ID"]
+        for agent in (client, server):
+            agent.stop_for_restart()
+        server.start()
+        wait_until(lambda: absent(server) == {client.name: "unknown"}, "a leader that waits")
+        assert read(server, "internal/ui/absent-nodes")[0]["SecondsLeft"] > 60
+        cluster.start()
+        assert read(server, f"session/info/{session}")

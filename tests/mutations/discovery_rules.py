@@ -31,6 +31,7 @@ from registry.server.cluster.reconcile import Reconciler
 from registry.server.cluster.warm_up import _wait_for_agents, warm_up
 from registry.server.cold_catalog import ColdCatalog
 from registry.server.reading.reads import Reads
+from registry.server.views.messages import OwnHealth
 from registry.server.views.subscriptions import Subscriptions, _Subscription
 from registry.state.backup.restore import Restores
 from registry.state.catalog.fail_open import _last_good, mark_failing_open
@@ -79,6 +80,12 @@ DISCOVERY_RULES = {
         "a node fails although its agent answers the servers",
         [(Liveness.review, "each.member.name in answering", "False")],
         with_fault("blocked_gossip"),
+    ),
+    "healed-partition": Rule(
+        "the first agent that returns from a partition misses all others",
+        [(OwnHealth.has_failed_since, "before.is_passing", "False")],
+        "agent/views/test_remote_views.py"
+        "::test_only_an_agent_that_was_taken_for_dead_keeps_its_answers_for_a_while",
     ),
     "new-leader-wait": Rule(
         "a new leader judges agents that had no time to connect",

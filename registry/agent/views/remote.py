@@ -34,7 +34,7 @@ from registry.errors import NotFound, PermissionDenied, RegistryError, TokenNotF
 from registry.rpc.faults import error_of
 from registry.runtime.backoff import Backoff
 from registry.runtime.single_flight import SingleFlight
-from registry.server.views.messages import Current, Follow, Piece, TokenTerms, Updates
+from registry.server.views.messages import Current, Follow, OwnHealth, Piece, TokenTerms, Updates
 from registry.server.views.rows import Version
 from registry.state.acl.grants import ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
@@ -47,9 +47,17 @@ logger = logging.getLogger("registry.agent.client")
 #: The pause before the next server is tried. Its randomness spreads the agents of a failed one.
 BACKOFF: Final = Backoff(0.25, 2.0)
 
+#: An agent that was taken for dead keeps its views for this time. When a partition heals, the other
+#: agents behind it need as long to reconnect, and until then their instances are critical.
+RECOVERY_S = 5.0
+
 #: How long the first view of a token waits to learn when the token expires.
 TERMS_WAIT_S: Final = 5.0
 _TERMS_MAX: Final = 4096
+
+
+class _TakenForDead(Exception):
+    """The leader has failed this agent's node since the last update."""
 
 
 class RemoteView(CachedView):
@@ -181,6 +189,7 @@ class RemoteViews(ViewCache[RemoteView]):
         self._subscription: Subscription | None = None
         #: Whether the server of the subscription has a leader.
         self._is_live = False
+        self._own_health = OwnHealth()
         self._random = random.Random()
 
     def silence_s(self) -> float:
@@ -274,6 +283,9 @@ class RemoteViews(ViewCache[RemoteView]):
             began_s = time.monotonic()
             try:
                 await self._subscribe(server)
+            except _TakenForDead:
+                logger.warning("taken for dead, keeping the last answers: seconds=%g", RECOVERY_S)
+                await asyncio.sleep(RECOVERY_S)
             except (RegistryError, TimeoutError) as error:
                 self._note_failure(server, error)
                 if time.monotonic() - began_s > BACKOFF.max_s:
@@ -295,6 +307,10 @@ class RemoteViews(ViewCache[RemoteView]):
         self._recorder.count("views.subscribe")
 
         def take(answer: Updates) -> bool:
+            before, self._own_health = self._own_health, answer.own_health
+            if answer.own_health.has_failed_since(before):
+                self._own_health = OwnHealth()  # so the next subscription is accepted
+                raise _TakenForDead
             self._take(answer)
             if self._servers.servers.current != server:
                 return False

@@ -83,6 +83,19 @@ class Ended(msgspec.Struct, frozen=True, array_like=True, tag=2):
 Update = Piece | Current | Ended
 
 
+class OwnHealth(msgspec.Struct, frozen=True, array_like=True):
+    """The gossip check of the subscriber's own node. The default stands for a missing one."""
+
+    is_passing: bool = False
+    create_index: int = 0
+    modify_index: int = 0
+
+    def has_failed_since(self, before: OwnHealth) -> bool:
+        """Also true if the node has recovered meanwhile: only a failure changes a passing check."""
+        is_same_node = self.create_index == before.create_index
+        return before.is_passing and is_same_node and self.modify_index > before.modify_index
+
+
 class Updates(msgspec.Struct, frozen=True, array_like=True):
     updates: list[Update]
     has_leader: bool
@@ -91,3 +104,4 @@ class Updates(msgspec.Struct, frozen=True, array_like=True):
     is_behind: bool
     #: The index of the last change of any permissions; 0 without access control.
     acl_index: int
+    own_health: OwnHealth

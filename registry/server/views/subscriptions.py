@@ -38,6 +38,7 @@ from registry.server.views.messages import (
     Ended,
     Follow,
     FollowCall,
+    OwnHealth,
     Piece,
     TokenTerms,
     Update,
@@ -48,11 +49,12 @@ from registry.server.views.rows import NotViewable
 from registry.state.acl.grants import PERMISSIONS_TOPIC
 from registry.state.acl.tables import acl_index
 from registry.state.base import Query, ReadOptions
-from registry.state.catalog.records import WARM_TOPIC
+from registry.state.catalog.records import WARM_TOPIC, get_check
 from registry.state.machine import StateMachine, decode_query
 from registry.state.recent import LEADERSHIP
 from registry.state.topics import ALL, Topic
 from registry.values import limits
+from registry.values.catalog import PASSING, SERF_CHECK_ID
 from registry.values.recorder import Recorder
 
 #: The memory of all results and subscriptions. The caller that has the most loses some first.
@@ -115,8 +117,8 @@ class _FollowedView:
 class _Subscription:
     """The views of one connection."""
 
-    def __init__(self, hub: Subscriptions) -> None:
-        self._hub = hub
+    def __init__(self, hub: Subscriptions, node: str) -> None:
+        self._hub, self._node = hub, node
         self.views: dict[int, _FollowedView] = {}
         self.wake = asyncio.Event()
         self.is_closed = False
@@ -204,8 +206,10 @@ class _Subscription:
             status = has_leader, bool(self._behind)
             if updates or status != self._status or now_s() >= ends_s:
                 self._status = status
-                acl_index = self._hub.acl_index()
-                return Updates(updates, has_leader, last_contact_ms, bool(self._behind), acl_index)
+                acl_index, health = self._hub.acl_index(), self._hub.health_of(self._node)
+                return Updates(
+                    updates, has_leader, last_contact_ms, bool(self._behind), acl_index, health
+                )
             if self._due:
                 self._hub.waking.add(self)
             if not await is_set_within(self.wake, _BEHIND_S if self._behind else ends_s - now_s()):
@@ -372,7 +376,7 @@ class Subscriptions:
             self._by_caller[caller].close()
         else:
             caller.on_end.append(lambda: self._by_caller.pop(caller).close())
-        self._by_caller[caller] = _Subscription(self)
+        self._by_caller[caller] = _Subscription(self, caller.hello.node)
         return self._by_caller[caller]
 
     def _of(self, caller: Caller) -> _Subscription:
@@ -399,6 +403,11 @@ class Subscriptions:
         return min(
             max(acl_index(self.machine.reader), self.machine.index_floor), self.machine.index
         )
+
+    def health_of(self, node: str) -> OwnHealth:
+        if (check := get_check(self.machine.reader, node, SERF_CHECK_ID)) is None:
+            return OwnHealth()
+        return OwnHealth(check.status == PASSING, check.create_index, check.modify_index)
 
     def is_behind(self, view: _FollowedView) -> bool:
         """Whether an update from this server's state could take the view back in time."""

@@ -17,10 +17,10 @@ from registry.acl import tracing
 from registry.agent.client_backend import ClientBackend
 from registry.agent.roles.client import ClientRole
 from registry.agent.telemetry.metrics import Metrics
-from registry.agent.views import cache, waiting
+from registry.agent.views import cache, remote, waiting
 from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.subscription import Subscription
-from registry.agent.views.view import Views
+from registry.agent.views.view import View, Views
 from registry.calls.base import CallTarget, decode, encode
 from registry.calls.state import FOLLOW, NEXT
 from registry.config.values import Acl, AgentConfig, Performance
@@ -71,7 +71,7 @@ from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvDelete, KvGet, KvSet
 from registry.state.machine import SCHEMA, encode_query
 from registry.state.sessions import SessionList
-from registry.values.catalog import Service
+from registry.values.catalog import SERF_CHECK_ID, Check, Service
 from registry.values.recorder import NullRecorder
 from support.access.guarded import Guarded, guarded_agent, rules
 from support.agents.servers import LocalServer, cluster_of
@@ -103,7 +103,7 @@ async def followed(views: RemoteViews, query: Query, token: str = "") -> RemoteV
     return view
 
 
-def keys_of(view: RemoteView) -> list[bytes]:
+def keys_of(view: View) -> list[bytes]:
     return [key for key, _ in view.result.value]
 
 
@@ -123,6 +123,39 @@ def server(member: LocalServer) -> Server:
 async def register(server: Server, node: str, port: int) -> None:
     service = Service(id="web", name="web", port=port)
     await server.write(Register(node=node, address="10.0.0.1", service=service))
+
+
+@pytest.mark.parametrize(
+    ("node", "statuses", "is_kept"),
+    [
+        pytest.param("client", "passing critical", True, id="taken for dead"),
+        pytest.param("client", "passing critical passing", True, id="and back already"),
+        pytest.param("client", "critical passing", False, id="started after a failure"),
+        pytest.param("other", "passing critical", False, id="another node"),
+    ],
+)
+async def test_only_an_agent_that_was_taken_for_dead_keeps_its_answers_for_a_while(
+    member: LocalServer,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    node: str,
+    statuses: str,
+    is_kept: bool,
+) -> None:
+    async def set_status(status: str) -> None:
+        check = Check(check_id=SERF_CHECK_ID, status=status)
+        await member.server.write(Register(node=node, address="10.0.0.1", checks=(check,)))
+
+    monkeypatch.setattr(remote, "RECOVERY_S", 3600)
+    first, *later = statuses.split()
+    await set_status(first)
+    async with views_at([member.address]) as views:
+        view = await followed(views, KEYS)
+        for status in later:
+            await set_status(status)
+        await member.server.write(KvSet(key=b"b"))
+        await until(lambda: "for dead" in caplog.text or b"b" in keys_of(view))
+        assert keys_of(await views.open(KEYS, "")) == ([b"a"] if is_kept else [b"a", b"b"])
 
 
 async def test_views_of_each_shape_follow_the_state(member: LocalServer, server: Server) -> None:
