@@ -25,6 +25,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 
 from registry.calls.cluster import AbsenceReason, AbsentNode
+from registry.calls.syncs import spread_s
 from registry.membership.agent_tags import restart_grace_s
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
@@ -122,7 +123,8 @@ class Liveness:
             for name, each in before.items()
             if each.member.status is not MemberStatus.REAPED
         }
-        until_s = max(self.monotonic() + RECONNECT_S, self._own_restart_ends_s)
+        wait_s = RECONNECT_S + spread_s(len(orphans))  # a large fleet needs longer to connect
+        until_s = max(self.monotonic() + wait_s, self._own_restart_ends_s)
         for member in orphans:
             known = self._absent[member.name] = before.get(member.name, _Absence(member, until_s))
             known.member = member
