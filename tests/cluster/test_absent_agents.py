@@ -39,6 +39,12 @@ def degraded(agent: AgentProcess) -> str:
     return ""
 
 
+def from_view(agent: AgentProcess) -> int | None:
+    """DNS answers from views too, but its port is out of reach in a network namespace."""
+    found = read(agent, "health/service/web", passing=True, cached=True)
+    return None if found is None else len(found)
+
+
 def has_current_view(agent: AgentProcess) -> bool:
     answer = agent.client.get("/v1/health/service/web", {"cached": True, "passing": True})
     return answer.headers["X-Consul-KnownLeader"] == "true"
@@ -124,7 +130,7 @@ def test_blocked_gossip_hides_no_service_and_keeps_no_dead_one(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("is_isolated", [False, True], ids=["together", "each alone"])
-def test_a_healed_partition_does_not_empty_dns(tmp_path: Path, is_isolated: bool) -> None:
+def test_a_healed_partition_hides_no_instance(tmp_path: Path, is_isolated: bool) -> None:
     if reason := unavailable_reason():
         pytest.skip(reason)
     with (
@@ -132,11 +138,11 @@ def test_a_healed_partition_does_not_empty_dns(tmp_path: Path, is_isolated: bool
         network.cluster(tmp_path, clients=3, config=SERVICE | FAST_GOSSIP) as cluster,
     ):
         (server,), addresses = cluster.servers, [each.address for each in cluster.clients]
-        with always(4, cluster.clients, over_dns):
+        with always(4, cluster.clients, from_view):
             wait_until(lambda: all(map(has_current_view, cluster.clients)), "views")
             groups = [[each] for each in addresses] if is_isolated else [addresses]
             network.partition([server.address], *groups)
-            wait_until(lambda: over_dns(server) == 1, "failed clients", seconds=60)
+            wait_until(lambda: over_http(server) == 1, "failed clients", seconds=60)
             wait_until(lambda: not any(map(has_current_view, cluster.clients)), "an outage")
             network.heal()
             wait_until(lambda: all(map(has_current_view, cluster.clients)), "its end", seconds=60)
