@@ -186,8 +186,6 @@ no effect: elections always start with a pre-vote
     raft_prevote_disabled  bool
 no effect: a server may rejoin after any time; delete the data_dir of a server that you retire
     server_rejoin_age_max  duration
-no effect: every failed member is removed after reconnect_timeout, or by `registry force-leave`
-    advertise_reconnect_timeout  duration
 no effect: client agents always keep their views current with one subscription to a server
     rpc.enable_streaming  bool
     use_streaming_backend  bool

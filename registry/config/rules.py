@@ -267,9 +267,13 @@ def _protocol(config: AgentConfig) -> _Errors:
 
 def _times(config: AgentConfig) -> _Errors:
     keys = ("default_query_time", "max_query_time", "session_ttl_min")
-    for key, time_ns in _values(config, *keys, "reconnect_timeout", "reconnect_timeout_wan"):
+    advertised = "advertise_reconnect_timeout"
+    timeouts = ("reconnect_timeout", "reconnect_timeout_wan", advertised)
+    for key, time_ns in _values(config, *keys, *timeouts):
         if time_ns < 0:
             yield key, f"{key} cannot be negative"
+    if config.server and config.advertise_reconnect_timeout_ns:
+        yield advertised, f"{advertised} can only be used on a client"
 
 
 def _choices(config: AgentConfig) -> _Errors:

@@ -547,6 +547,9 @@ class AgentConfig(Struct, frozen=True):
     advertise_addr_wan_ipv4: str = ""
     #: The node's tagged address `wan_ipv6`. Default: `advertise_addr_wan`, if that is IPv6.
     advertise_addr_wan_ipv6: str = ""
+    #: On a client agent: the others remove this node once it has been failed for this time, in
+    #: place of their `reconnect_timeout`. They look every 15 s. Use it for spot instances.
+    advertise_reconnect_timeout_ns: int = 0
     #: Certificates that the servers issue to client agents.
     auto_encrypt: Annotated[AutoEncrypt, flat("AutoEncrypt*")] = AutoEncrypt()
     #: With true, changed certificates are read again. Edits of the configuration apply also without

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from registry.values.durations import MILLISECOND, format_duration, parse_duration
 from registry.values.format import FORMAT
 
 SERVER_ROLE, CLIENT_ROLE = "consul", "node"
@@ -36,6 +37,9 @@ PROOF_TAG = "proof"
 RESTART_TAG = "restart"
 RESTART_GRACE_S_MAX = 600
 
+#: A client's `advertise_reconnect_timeout`, as a duration. Consul has the same tag.
+_RECONNECT_TIMEOUT_TAG = "rc_tm"
+
 #: The id of the agent's cluster, and on a server that of the cluster whose snapshot it restored.
 _CLUSTER_TAG, _FORMER_CLUSTER_TAG = "cluster", "cluster_from"
 
@@ -57,6 +61,8 @@ class AgentTags(msgspec.Struct, frozen=True, kw_only=True):
     acls: int = 0  # 0 off, 1 on, 2 legacy
     #: The highest level of replicated commands that the agent understands; 0: no tag.
     feature_level: int = 0
+    #: How long the others remember this agent after it is gone; 0: as they are configured.
+    reconnect_timeout_ns: int = 0
     is_server: bool = False
     #: The fields below apply to servers only.
     rpc_port: int = 0
@@ -82,6 +88,8 @@ class AgentTags(msgspec.Struct, frozen=True, kw_only=True):
         }
         if self.feature_level:
             tags |= {_LEVEL_TAG: str(self.feature_level), _FORMAT_TAG: str(FORMAT)}
+        if self.reconnect_timeout_ns:
+            tags[_RECONNECT_TIMEOUT_TAG] = format_duration(self.reconnect_timeout_ns)
         if self.is_server:
             tags |= self._server_tags(wan=wan)
         return dict(sorted(tags.items()))
@@ -163,6 +171,15 @@ def restart_grace_s(tags: Mapping[str, str]) -> int:
     """The grace that a stopping agent has asked for, or 0."""
     text = tags.get(RESTART_TAG, "")
     return min(int(text), RESTART_GRACE_S_MAX) if text.isdecimal() else 0
+
+
+def reconnect_timeout_ms(tags: Mapping[str, str], default_ms: int) -> int:
+    """How long to remember a member that is gone. An announced restart keeps its grace."""
+    try:
+        timeout_ms = parse_duration(tags[_RECONNECT_TIMEOUT_TAG]) // MILLISECOND
+    except (KeyError, ValueError):
+        return default_ms
+    return max(timeout_ms, restart_grace_s(tags) * 1000)
 
 
 def proof_tag(secret: str) -> str:

@@ -78,6 +78,7 @@ def agent_tags(config: AgentConfig, node_id: str) -> AgentTags:
         revision=REVISION,
         protocol=config.protocol,
         acls=int(config.acl.enabled),
+        reconnect_timeout_ns=config.advertise_reconnect_timeout_ns,
         is_server=config.server,
         rpc_port=config.ports.server,
         raft_protocol=config.raft_protocol,

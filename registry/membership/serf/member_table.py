@@ -22,7 +22,7 @@ from dataclasses import dataclass
 import msgspec
 
 from registry.errors import RemoteProtocolError
-from registry.membership.agent_tags import is_server
+from registry.membership.agent_tags import is_server, reconnect_timeout_ms
 from registry.membership.serf.messages import decode_tags
 from registry.membership.serf.values import MemberEvent, MemberEventKind
 from registry.membership.swim.wire import NodeState, SwimNode
@@ -260,5 +260,6 @@ class MemberTable:
             name
             for name, entry in self._entries.items()
             if entry.member.status in keep_ms
-            and now_ms - entry.gone_at_ms > keep_ms[entry.member.status]
+            and now_ms - entry.gone_at_ms
+            > reconnect_timeout_ms(entry.member.tags, keep_ms[entry.member.status])
         ]

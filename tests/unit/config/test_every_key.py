@@ -235,6 +235,9 @@ SHOWN_BY = {
     ),
     "unit/plugins/test_log_engines.py::test_registry_log_engines": "log_engine",
     "cluster/test_absent_agents.py::test_an_agent_that_stays_away_is_removed": "restart_grace",
+    "unit/config/test_key_effects.py::test_a_client_advertises_its_reconnect_timeout": (
+        "advertise_reconnect_timeout"
+    ),
     "engines/test_names.py::test_a_new_disk": "log_engine_name",
     "unit/config/test_loading.py::test_the_data_of_a_consul_server_is_never_ignored": "data_dir",
     "unit/agent/process/test_logs.py::test_configure_writes_to_the_configured_outputs": (

@@ -17,6 +17,7 @@ from unittest.mock import create_autospec
 
 import pytest
 
+from registry.agent.gossip.pool_settings import agent_tags
 from registry.agent.process import logs, main
 from registry.agent.process.listening import ListenAddress, open_socket
 from registry.agent.roles.client import ClientRole
@@ -180,3 +181,9 @@ def test_the_time_limit_of_a_blocking_read(query: dict[str, str], wait_ms: int) 
     request = ApiRequest(facade, "GET", "/v1/kv/a", "", given, {}, no_body)
     found = parse_options(request).wait_ms
     assert wait_ms <= found <= wait_ms * 17 / 16 + 1
+
+
+def test_a_client_advertises_its_reconnect_timeout() -> None:
+    config = AgentConfig(advertise_reconnect_timeout_ns=90 * 10**9)
+    assert agent_tags(config, "id").to_tags()["rc_tm"] == "1m30s"
+    assert "rc_tm" not in agent_tags(AgentConfig(), "id").to_tags()

@@ -432,6 +432,11 @@ def test_rules_about_flags(arguments: list[str], message: str) -> None:
             'reconnect_timeout = "-1h"', "reconnect_timeout cannot be negative", id="reconnect"
         ),
         pytest.param(
+            'server = true advertise_reconnect_timeout = "1m"',
+            "advertise_reconnect_timeout can only be used on a client",
+            id="advertised reconnect",
+        ),
+        pytest.param(
             "autopilot { max_trailing_logs = -1 }",
             "max_trailing_logs cannot be -1. Must be greater than or equal to zero",
             id="autopilot",

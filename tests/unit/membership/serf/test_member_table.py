@@ -146,3 +146,15 @@ def test_failed_and_left_members_expire_after_their_own_timeouts() -> None:
     alive = having(MemberStatus.ALIVE)
     assert alive.due(1000, failed_after_ms=100, left_after_ms=200) == []
     assert alive.erase("beta") is None
+
+
+@pytest.mark.parametrize(
+    ("tags", "after_ms"),
+    [({"rc_tm": "1s"}, 1000), ({"rc_tm": "soon"}, 9000), ({"rc_tm": "1s", "restart": "5"}, 5000)],
+)
+def test_a_member_may_advertise_its_own_timeout(tags: dict[str, str], after_ms: int) -> None:
+    made = table()
+    made.joined(Member("beta", "10.0.0.2", 7946, tags))
+    made.gone("beta", 0)
+    assert made.due(after_ms, failed_after_ms=9000, left_after_ms=0) == []
+    assert made.due(after_ms + 1, failed_after_ms=9000, left_after_ms=0) == ["beta"]
