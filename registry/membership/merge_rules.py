@@ -37,6 +37,8 @@ class LanRules(msgspec.Struct, frozen=True, kw_only=True):
     node_id: str
     datacenter: str
     segment: str = ""
+    #: Ends the error about a member that has this agent's id.
+    same_id_remedy: str = ""
 
     def __call__(self, members: Sequence[Member]) -> str | None:
         ids: dict[str, str] = {}
@@ -54,7 +56,7 @@ class LanRules(msgspec.Struct, frozen=True, kw_only=True):
         if not node_id or member.status is MemberStatus.LEFT:
             return None
         if node_id == self.node_id and member.name != self.name:
-            return _same_id(member, "this agent's ID")
+            return _same_id(member, "this agent's ID") + self.same_id_remedy
         holder = ids.setdefault(node_id, member.name)
         if holder != member.name and _has_unique_id(member):
             return _same_id(member, f"member '{holder}'")

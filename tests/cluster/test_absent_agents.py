@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -47,7 +48,7 @@ def from_view(agent: AgentProcess) -> int | None:
 
 def has_current_view(agent: AgentProcess) -> bool:
     answer = agent.client.get("/v1/health/service/web", {"cached": True, "passing": True})
-    return answer.headers["X-Consul-KnownLeader"] == "true"
+    return answer.headers["x-consul-knownleader"] == "true"
 
 
 def status_of(member: AgentProcess, agent: AgentProcess) -> Any:
@@ -190,4 +191,21 @@ def test_a_restart_of_all_agents_at_once_loses_no_session(tmp_path: Path) -> Non
         wait_until(lambda: absent(server) == {client.name: "unknown"}, "a leader that waits")
         assert read(server, "internal/ui/absent-nodes")[0]["SecondsLeft"] > 60
         cluster.start()
+        assert read(server, f"session/info/{session}")
+
+
+def test_a_copy_of_a_client_takes_nothing_and_says_what_to_delete(tmp_path: Path) -> None:
+    cluster = AgentCluster(tmp_path, servers=1, clients=2, config=SERVICE)
+    server, original, copy = cluster.agents
+    with server, original:
+        wait_until(lambda: over_http(server) == 2, "the original's instance")
+        session = original.client.put("/v1/session/create").json()["ID"]
+        shutil.copytree(original.data_dir, copy.data_dir)
+        with copy:
+            remedy = f"delete {copy.data_dir / 'node-id'}"
+            wait_until(lambda: remedy in copy.log_tail(100_000), copy.log_tail)
+            wait_until(lambda: "belongs to the live node" in server.log_tail(), server.log_tail)
+        (copy.data_dir / "node-id").unlink()
+        with copy:
+            wait_until(lambda: over_http(server) == 3, "the copy's own node", seconds=60)
         assert read(server, f"session/info/{session}")

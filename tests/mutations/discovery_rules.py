@@ -34,6 +34,7 @@ from registry.server.reading.reads import Reads
 from registry.server.views.messages import OwnHealth
 from registry.server.views.subscriptions import Subscriptions, _Subscription
 from registry.state.backup.restore import Restores
+from registry.state.catalog.commands import set_node
 from registry.state.catalog.fail_open import _last_good, mark_failing_open
 from registry.state.catalog.history import update_histories
 
@@ -80,6 +81,11 @@ DISCOVERY_RULES = {
         "a node fails although its agent answers the servers",
         [(Liveness.review, "each.member.name in answering", "False")],
         with_fault("blocked_gossip"),
+    ),
+    "copied-id": Rule(
+        "a copy of a machine renames the original's node, which deletes its services",
+        [(set_node, " or _id_conflict(tx, node, existing)", "")],
+        "state/catalog/test_catalog.py::test_the_id_of_a_healthy_node_is_reserved",
     ),
     "healed-partition": Rule(
         "the first agent that returns from a partition misses all others",

@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 
 from registry import REVISION
+from registry.agent import identity
 from registry.agent.gossip.consul_servers import CONSUL_SERVERS
 from registry.config.values import AgentConfig, Gossip
 from registry.membership.agent_tags import AgentTags
@@ -35,7 +36,12 @@ def lan_settings(
         compile_pattern=compile_pattern,
         swim=_swim(config, config.gossip_lan, LAN_SWIM),
         serf=_serf(config, config.reconnect_timeout_ns),
-        rules=LanRules(name=config.node_name, node_id=node_id, datacenter=config.datacenter),
+        rules=LanRules(
+            name=config.node_name,
+            node_id=node_id,
+            datacenter=config.datacenter,
+            same_id_remedy=_same_id_remedy(config, data_dir),
+        ),
         foreign_servers=CONSUL_SERVERS,
         keys=_keys(config),
         keyring_file=_file(config, data_dir, "local.keyring"),
@@ -88,6 +94,14 @@ def agent_tags(config: AgentConfig, node_id: str) -> AgentTags:
         use_tls=bool(config.tls.internal_rpc.cert_file),
         feature_level=announced_level(config.feature_level_max),
     )
+
+
+def _same_id_remedy(config: AgentConfig, data_dir: Path | None) -> str:
+    """The original logs this too, and neither knows which of them is the copy."""
+    if config.node_id or data_dir is None:
+        return "; give each agent its own node_id"
+    path = data_dir if config.server else data_dir / identity.FILE_NAME
+    return f"; if one machine is a copy of the other, stop the copy's agent and delete {path} there"
 
 
 def _swim(config: AgentConfig, gossip: Gossip, base: SwimConfig) -> SwimConfig:

@@ -378,6 +378,7 @@ class Reconciler:
         self._is_running = False
         self._no_client_since: float | None = None  # see `FIRST_CLIENT_WAIT_S`
         self._awaits_switch = False  # see `_reap_orphans`
+        self._has_refusals = False  # since the last pass began
         self._too_old: set[str] = set()  # the names of the servers that were logged as such
         #: The number of events that did not fit into the queue.
         self.dropped = 0
@@ -444,7 +445,7 @@ class Reconciler:
         It starts with a barrier: the state of a leader that lags behind would show false
         differences.
         """
-        self._is_pass_due = False
+        self._is_pass_due = self._has_refusals = False
         with timed(self.recorder, "leader.barrier"):
             await self.consensus.barrier()
         members = self.pool.members()
@@ -622,7 +623,10 @@ class Reconciler:
         if isinstance(result, Refused):
             # A second try would be refused too. The next pass checks whether it is still needed.
             logger.error("member refused: member=%s reason=%s", member.name, result.reason)
+            self._has_refusals = True
             return False
+        if self._has_refusals and member.status is not MemberStatus.ALIVE:
+            self.request_pass()  # this node may have held the name or the id of a refused member
         word = _WORDS[MemberStatus.LEFT if isinstance(command, Deregister) else member.status]
         logger.info("%s: member=%s", word, member.name)
         return True

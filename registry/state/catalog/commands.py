@@ -315,12 +315,13 @@ def _check_type(spec: CheckSpec) -> str:
 def set_node(tx: Transaction, node: Node) -> Refused | None:
     """Create or replace a node.
 
-    A node with an id can change its name. It keeps its CreateIndex, but services and checks that
-    were registered under the old name are removed.
+    A node with an id can change its name, unless its agent is alive. It keeps its CreateIndex, but
+    services and checks that were registered under the old name are removed.
     """
     existing = get_node_by_id(tx, node.id) if node.id else None
     if node.id and (existing is None or existing.node != node.node):
-        if error := _name_conflict(tx, node, allow_without_id=existing is None):
+        error = _name_conflict(tx, node, allow_without_id=existing is None)
+        if error := error or _id_conflict(tx, node, existing):
             who = f'"{node.id}"' if existing is None else f'"{node.id}" ({node.address})'
             return Refused(f"Error while renaming Node ID: {who}: {error}")
         if existing is not None:
@@ -336,13 +337,28 @@ def _name_conflict(tx: Transaction, node: Node, *, allow_without_id: bool) -> st
     other = get_node(tx, node.node)
     if other is None or other.id == node.id or (not other.id and allow_without_id):
         return ""
-    check = get_check(tx, other.node, SERF_CHECK_ID)
-    if check is None or check.status == CRITICAL:
-        return ""  # that node is not in the gossip pool or has failed there, so the name is free
+    if not _has_live_agent(tx, other):
+        return ""
     return (
         f"Node name {node.node} is reserved by node {other.id} with name {other.node} "
         f"({other.address})"
     )
+
+
+def _id_conflict(tx: Transaction, node: Node, holder: Node | None) -> str:
+    """The error text if a healthy node with another name has this id, or ""."""
+    if holder is None or fold(holder.node) == fold(node.node) or not _has_live_agent(tx, holder):
+        return ""
+    return (
+        f"the id belongs to the live node {holder.node} ({holder.address}). If {node.node} is a "
+        "copy of that machine, stop its agent and delete the file node-id in its data directory"
+    )
+
+
+def _has_live_agent(tx: Transaction, node: Node) -> bool:
+    """Whether the node is in the gossip pool, and has not failed there."""
+    check = get_check(tx, node.node, SERF_CHECK_ID)
+    return check is not None and check.status != CRITICAL
 
 
 def _store_node(tx: Transaction, node: Node) -> None:

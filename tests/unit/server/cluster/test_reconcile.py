@@ -184,6 +184,8 @@ async def test_a_session_with_only_a_ttl_outlives_its_member(cluster: Cluster, c
     ):
         await cluster.propose(session)
     changes = {"left": {"status": LEFT}, "reaped": {"status": REAPED}, "renamed": {"name": "d"}}
+    if cause == "renamed":  # a live node keeps its id
+        await reconciler.handle(replace(member, status=FAILED))
     await reconciler.handle(replace(member, **changes[cause]))
     assert "c" not in cluster.nodes()
     _, sessions = SessionList().run(cluster.backend.machine.reader)
@@ -621,6 +623,19 @@ class TestRunning:
             assert not reconciler.liveness.spared()
             reconciler.member_changed(pool.put(client_member("c")))
             await until(reconciler.liveness.spared)
+            running.cancel()
+
+    async def test_a_renamed_agent_gets_its_node_once_the_old_name_has_failed(
+        self, cluster: Cluster
+    ) -> None:
+        pool = FakePool(client_member("old"), client_member("new", id=server_id("old")))
+        reconciler = cluster.reconciler(pool, interval_s=3600)
+        async with asyncio.TaskGroup() as group:
+            running = group.create_task(reconciler.run())
+            await until(lambda: len(cluster.commands) == 2)
+            assert cluster.nodes() == ["old"]
+            reconciler.member_changed(pool.put(client_member("old", FAILED)))
+            await until(lambda: cluster.nodes() == ["new"])
             running.cancel()
 
     async def test_a_failed_step_is_repeated_soon(self, cluster: Cluster) -> None:

@@ -269,6 +269,14 @@ def test_a_node_with_an_id_may_change_its_name(replica: Replica) -> None:
     assert replica.ask(ServiceNodes(name="web")) == []
 
 
+def test_the_id_of_a_healthy_node_is_reserved(replica: Replica) -> None:
+    replica.apply(node("original", id=UUID_A, service=web(), checks=(check("serfHealth"),)))
+    assert "delete the file node-id" in replica.apply(node("copy", id=UUID_A)).reason
+    assert [each.node.node for each in replica.ask(ServiceHealth(name="web"))] == ["original"]
+    replica.apply(node("original", id=UUID_A, checks=(check("serfHealth", status="critical"),)))
+    assert replica.apply(node("copy", id=UUID_A)) is True
+
+
 def test_the_name_of_a_healthy_node_is_reserved(replica: Replica) -> None:
     serf = check("serfHealth")
     replica.apply(node("a", id=UUID_A, checks=(serf,)))
