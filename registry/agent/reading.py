@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.facade import AgentFacade
+from registry.agent.result_cache import RECENT_S
 from registry.agent.views.freshness import Demand
 from registry.agent.views.renderings import FromView
 from registry.agent.views.view import AGE_S_MIN, View, Views
@@ -29,7 +30,7 @@ from registry.agent.views.waiting import wait_at_any_age, wait_while_current
 from registry.errors import TokenNotFound, Unavailable
 from registry.runtime.background import in_background
 from registry.server.views.rows import ROWS_ON_LOOP_MAX, row_decoder
-from registry.state.base import Query, ReadOptions, ReadResult, Refused
+from registry.state.base import DiscoveryQuery, Query, ReadOptions, ReadResult, Refused
 from registry.state.machine import encode_query
 from registry.state.results import result_type
 
@@ -110,6 +111,8 @@ async def answer(
     if not (is_cached or outlasts):
         found = await wait_while_current(agent, query, options) if options.min_index else options
         return await (from_view(found, True) if isinstance(found, View) else from_server(found))
+    if is_cached and not agent.is_home and isinstance(query, DiscoveryQuery):
+        return await _from_elsewhere(agent, query, options, from_view, from_server)
     if not views.covers(query):
         return await from_server(options)
     if (view := views.find(query, token)) is None:
@@ -128,6 +131,28 @@ async def answer(
         view = await view.with_own_changes()
     found = await wait_at_any_age(views, view, options)
     return await (from_view(found, has_waited) if isinstance(found, View) else from_server(found))
+
+
+async def _from_elsewhere(
+    agent: AgentFacade,
+    query: Query,
+    options: ReadOptions,
+    from_view: Callable[[View, bool], Awaitable[T]],
+    from_server: Callable[[ReadOptions], Awaitable[T]],
+) -> T:
+    """Answer a cached read of another datacenter, with the last result while that is away."""
+    at_once = replace(options, min_index=0, wait_ms=0, takes_pages=False)
+    last = (await read_kept(agent, query, at_once)).result
+    has_waited = last.index <= options.min_index and options.min_index > 0
+    if has_waited:
+        try:
+            return await from_server(options)
+        except Unavailable:
+            if last.index < options.min_index:
+                raise  # the caller has a newer result
+        await asyncio.sleep(min(RECENT_S, options.wait_ms / 1000))  # so that no watch spins
+        last = (await read_kept(agent, query, at_once)).result
+    return await from_view(View(agent.views, query, agent.token, last), has_waited)
 
 
 def _outlasts_servers(query: Query, options: ReadOptions) -> bool:

@@ -1,0 +1,45 @@
+"""A cached read of another datacenter gets the last answer while that datacenter is away."""
+
+from __future__ import annotations
+
+from functools import partial
+from unittest.mock import AsyncMock
+
+import pytest
+
+from registry.agent import reading
+from registry.agent.result_cache import ResultCache
+from registry.errors import NoLeader
+from registry.state.base import ReadOptions
+from registry.state.catalog.commands import Register
+from registry.state.catalog.health import ServiceHealth
+from registry.testing.consensus import InstantBackend
+from registry.testing.serving import make_facade
+from registry.values.catalog import Service
+
+WEB = ServiceHealth(name="web")
+
+
+async def test_only_a_cached_read_outlasts_the_datacenter(monkeypatch: pytest.MonkeyPatch) -> None:
+    now_s, backend, home = [0.0], InstantBackend(), make_facade()
+    home.results = ResultCache(lambda: now_s[0])
+    await backend.write(Register(node="far", address="10.0.0.1", service=Service(name="web")))
+    cached = partial(reading.read, is_cached=True)
+    first = await cached(home.through("dc2", backend), WEB, ReadOptions())
+    assert len(first.value) == 1
+
+    monkeypatch.setattr(backend, "read", AsyncMock(side_effect=NoLeader))
+    away, now_s[0] = home.through("dc2", backend), 30
+    for options in (ReadOptions(), ReadOptions(min_index=first.index, wait_ms=1)):
+        last = await cached(away, WEB, options)
+        assert (last.value, last.known_leader) == (first.value, False)
+        assert last.last_contact_ms >= 30_000
+
+    for failing in (
+        reading.read(away, WEB, ReadOptions()),
+        cached(away, ServiceHealth(name="never-asked"), ReadOptions()),
+        cached(away, WEB, ReadOptions(mode="stale", max_stale_ms=10_000)),
+        cached(away, WEB, ReadOptions(min_index=first.index + 1, wait_ms=1)),
+    ):
+        with pytest.raises(NoLeader):
+            await failing
