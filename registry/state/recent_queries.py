@@ -13,6 +13,7 @@ from registry.state.acl.declarations import (
     unfiltered,
 )
 from registry.state.catalog.permissions import (
+    may_read_node_name,
     may_read_service,
 )
 from registry.state.catalog.records import (
@@ -95,35 +96,45 @@ def _readable(
 ) -> tuple[bytes, ...] | None:
     """The changed items that the token may read; None if the client must read the part again."""
     resource, names = _RESOURCES.get(part.kind, part.kind), memory.recent.after(index, part)
-    if (
-        not names or part.kind == "feed" or permissions.allows(resource, "", READ_ALL)
-    ):  # a feed filters itself
-        return names
+    if not names or part.kind == "feed" or _reads_all(permissions, resource):
+        return names  # a feed filters itself
     if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
         return None
     verdicts = [_may_read_item(permissions, memory.reader, resource, name) for name in names]
     if None not in verdicts:
         return tuple(compress(names, verdicts))
     if part.name:  # the client has sent this name
-        return names if permissions.allows(resource, part.name, "read") else ()
+        return names if _may_read_name(permissions, resource, part.name) else ()
     kind = removal_topic("service" if resource == "service" else "node", "")
     if (removed := memory.recent.names_after(index, (kind,), _CHECKED_MAX)) is None:
         return None
-    shown = {fold(each).encode() for each in removed if permissions.allows(resource, each, "read")}
+    shown = {fold(each).encode() for each in removed if _may_read_name(permissions, resource, each)}
     return tuple(name for name, may in zip(names, verdicts, strict=True) if may or name in shown)
+
+
+def _reads_all(permissions: Permissions, resource: str) -> bool:
+    needed = ("node", "service") if resource == "node" else (resource,)
+    return all(permissions.allows(each, "", READ_ALL) for each in needed)
+
+
+def _may_read_name(permissions: Permissions, resource: str, name: str | bytes) -> bool:
+    if resource == "node":
+        text = name if isinstance(name, str) else name.decode(errors="replace")
+        return may_read_node_name(permissions, text)
+    return permissions.allows(resource, name, "read")
 
 
 def _may_read_item(
     permissions: Permissions, reader: Reader, resource: str, name: bytes
 ) -> bool | None:
     """None for a deleted node or service: rules go by its spelling, which the store has lost."""
-    if resource == "key" or permissions.allows(resource, "", READ_ALL):
+    if resource == "key" or _reads_all(permissions, resource):
         return permissions.allows(resource, name, "read")
     if resource == "service":
         service = next(instances_of(reader, name.decode()), None)
         return None if service is None else may_read_service(permissions, service)
     node = get_node(reader, name.decode())
-    return None if node is None else permissions.allows(resource, node.node, "read")
+    return None if node is None else _may_read_name(permissions, resource, node.node)
 
 
 def _topics_of(part: Followed) -> tuple[Topic, ...]:

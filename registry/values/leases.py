@@ -7,11 +7,13 @@ from typing import Final
 import msgspec
 
 from registry.values.bounds import TimeMs, Unsigned
-from registry.values.catalog import PASSING, Service, fold
+from registry.values.catalog import PASSING, Service
 
 #: The type of a lease's check, and its output once the lease has lapsed.
 LEASE_TYPE: Final = "lease"
 LAPSED: Final = "The lease was not renewed in time"
+
+_NODE_PREFIX: Final = "_leases-"
 
 NOTES_BYTES_MAX: Final = 16 << 10
 REMOVE_AFTER_MS: Final = 60_000
@@ -36,8 +38,13 @@ class Lease(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
 
 
 def lease_node(service_name: str) -> str:
-    """The node that has all leased instances of a service."""
-    return f"_leases-{fold(service_name)}"
+    """The node that has all leased instances of a service. It keeps the spelling, as rules do."""
+    return _NODE_PREFIX + service_name
+
+
+def leased_service(node: str) -> str:
+    """The service whose leases this node has, or "" for any other node."""
+    return node.removeprefix(_NODE_PREFIX) if node.startswith(_NODE_PREFIX) else ""
 
 
 def lease_check_id(service_id: str) -> str:

@@ -37,7 +37,7 @@ TRAFFIC_RULES = {
     ),
     "hidden-removal": Rule(
         "a stream names a hidden service when that ends",
-        [(_readable, 'permissions.allows(resource, each, "read")', "True")],
+        [(_readable, "_may_read_name(permissions, resource, each)", "True")],
         "state/test_recent.py::test_a_removal_resets_nothing_and_is_shown_by_its_spelling",
     ),
     "rebuild-notice": Rule(

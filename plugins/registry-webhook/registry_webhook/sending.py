@@ -17,6 +17,7 @@ import msgspec
 
 from registry.acl.permissions import Permissions
 from registry.hooks import Change, CursorLost, Origin, PluginContext
+from registry.values.leases import leased_service
 
 from .settings import Receiver, Settings
 from .signing import SIGNATURE_HEADER, TIMESTAMP_HEADER, sign
@@ -95,7 +96,8 @@ def _is_readable(change: Change, permissions: Permissions) -> bool:
     if change.kind == "kv":
         return permissions.allows("key", change.key, "read")
     if change.kind in ("node", "member"):
-        return permissions.allows("node", change.key, "read")
+        names = ("node", change.key), ("service", leased_service(change.key))
+        return all(permissions.allows(resource, name, "read") for resource, name in names if name)
     # A deletion does not name its service. A receiver that got only some would keep old instances.
     return change.kind == "reset" or (
         permissions.allows("service", "", "read-all") and permissions.allows("node", "", "read-all")

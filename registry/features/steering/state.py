@@ -58,6 +58,7 @@ from registry.values.catalog import (
     fold,
     is_maintenance_id,
 )
+from registry.values.leases import leased_service
 from registry.values.quote import first_few
 from registry.values.steering import FORCE_HINT, Drain, Target, adjustment_of, is_drain
 from registry.values.traffic import locality_of
@@ -408,5 +409,5 @@ class ReadWeights(_TargetListing, tag="weight-list", frozen=True, kw_only=True):
 def _may_read(permissions: Permissions, target: Target) -> bool:
     if not (target.service or target.node):
         return permissions.allows_all("node", "read")
-    names = ("service", target.service), ("node", target.node)
+    names = ("service", target.service or leased_service(target.node)), ("node", target.node)
     return all(permissions.allows(resource, name, "read") for resource, name in names if name)

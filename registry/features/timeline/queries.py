@@ -33,6 +33,7 @@ from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.capacity import CheckPast
 from registry.values.catalog import Check
+from registry.values.leases import leased_service
 
 FIRST: Final[Position] = (0, 0)
 LAST: Final[Position] = ((1 << 63) - 1, (1 << 32) - 1)
@@ -199,7 +200,7 @@ def _may_read(permissions: Permissions, entry: Entry) -> bool:
         return permissions.allows_all("node", "read")
     if not (entry.node or entry.service):
         return permissions.allows("acl" if entry.kind == "acl" else "operator", "", "read")
-    names = ("node", entry.node), ("service", entry.service)
+    names = ("node", entry.node), ("service", entry.service or leased_service(entry.node))
     return all(permissions.allows(resource, name, "read") for resource, name in names if name)
 
 

@@ -22,15 +22,24 @@ from registry.state.catalog.records import (
 )
 from registry.storage.store import Reader
 from registry.values.catalog import SERF_CHECK_ID, Check, Service, aliases_of
+from registry.values.leases import leased_service
 
 
 def reads_whole_catalog(permissions: Permissions) -> bool:
     return permissions.allows_all("node", "read") and permissions.allows_all("service", "read")
 
 
+def may_read_node_name(permissions: Permissions, name: str) -> bool:
+    """The node of leases is named after their service, so it needs read on that service too."""
+    if not permissions.allows("node", name, "read"):
+        return False
+    service = leased_service(name)
+    return not service or permissions.allows("service", service, "read")
+
+
 def may_read_node(permissions: Permissions, row: Any) -> bool:
     """`row.node` is the name of a node."""
-    return permissions.allows("node", row.node, "read")
+    return may_read_node_name(permissions, row.node)
 
 
 def may_read_service(permissions: Permissions, service: Service) -> bool:

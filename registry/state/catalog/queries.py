@@ -94,7 +94,6 @@ class ListNodes(DiscoveryQuery, tag="catalog-nodes", frozen=True, kw_only=True):
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
 
-    filtered_by = ("node",)
     authorize = any_token
     visible = rows_where(may_read_node)
 

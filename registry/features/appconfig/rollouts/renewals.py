@@ -10,6 +10,7 @@ from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
 from registry.features.appconfig.rollouts.records import Trial
 from registry.state.catalog.records import renewal_topic
 from registry.state.topics import TopicHub
+from registry.values.catalog import fold
 from registry.values.leases import lease_node
 
 
@@ -18,7 +19,7 @@ def lease_confirmations(trials: Iterable[Trial]) -> list[ConfirmChecks]:
     return [
         ConfirmChecks(node=it.node, service=it.service, instances=((it.id, each.asked_index),))
         for each in trials
-        if each.asked_index and (it := each.instance).node == lease_node(it.service)
+        if each.asked_index and fold((it := each.instance).node) == fold(lease_node(it.service))
     ]
 
 

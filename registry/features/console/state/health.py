@@ -107,7 +107,7 @@ class NodeZone(msgspec.Struct, frozen=True, array_like=True):
 class NodeZones(Listing, tag="node-zones", frozen=True, kw_only=True):
     """Where each node runs."""
 
-    filtered_by = ("node",)
+    filtered_by = ("node", "service")
     authorize = any_token
     visible = rows_where(may_read_node)
 

@@ -25,6 +25,17 @@ INVALID: list[dict[str, object]] = [
 ]
 
 
+async def test_the_node_of_leases_is_hidden_with_their_service() -> None:
+    lists = ("catalog/nodes", "catalog/nodes?near=_agent", "internal/ui/nodes", "timeline")
+    async with guarded_agent() as agent:
+        reader = await agent.token(node=":read", service="=Web:read")
+        stranger = await agent.token(node=":read", service="=web:read")
+        await agent.ok("PUT lease/register", body=BODY | {"Service": WEB | {"Service": "Web"}})
+        for path in (*lists, "catalog/node/_leases-web", "catalog/node-services/_leases-web"):
+            assert "_leases-" in (await agent.send(f"GET {path}", reader)).text, path
+            assert "_leases-" not in (await agent.send(f"GET {path}", stranger)).text, path
+
+
 async def test_a_lease_belongs_to_its_service() -> None:
     plugin = ActingPlugin(Rule("service", "write", name="web"))
     async with guarded_agent({"mine": plugin}) as agent:
