@@ -23,6 +23,7 @@ from registry.http.endpoints.agent_services import (
     sync_origin,
     sync_token,
 )
+from registry.http.misdirected import ELSEWHERE, validate_right_agent
 from registry.http.operations import (
     ACL_HEADERS,
     TEXT,
@@ -96,13 +97,15 @@ async def register(request: ApiRequest) -> None:
 @routes.put(
     "/v1/agent/check/deregister/",
     _CHECK,
+    ELSEWHERE,
     ErrorResponse(500, "CheckID missing"),
     _UNKNOWN,
     WRITE_EACH,
 )
 async def deregister(request: ApiRequest) -> None:
-    """Deregister a check; succeeds if it does not exist."""
+    """Deregister a check; succeeds if no node has it."""
     local, permissions = request.agent.local, await local_permissions(request)
+    await validate_right_agent(request, "check")
     authorize = partial(permissions.validate_check_change, request.argument)
     remove = partial(
         local.remove_check, request.argument, sync_token(request), authorize, sync_origin(request)

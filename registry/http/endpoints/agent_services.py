@@ -32,6 +32,7 @@ from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
 from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.costly_writes import change_local
+from registry.http.misdirected import ELSEWHERE, validate_right_agent
 from registry.http.operations import (
     ACL_HEADERS,
     ARGUMENT,
@@ -469,13 +470,15 @@ def read_definition(
 @routes.put(
     "/v1/agent/service/deregister/",
     _SERVICE,
+    ELSEWHERE,
     ErrorResponse(500, "ServiceID missing"),
     UNKNOWN_SERVICE,
     WRITE_EACH,
 )
 async def deregister(request: ApiRequest) -> None:
-    """Deregister a service and its checks; succeeds if it does not exist."""
+    """Deregister a service and its checks; succeeds if no node has it."""
     local, permissions = request.agent.local, await local_permissions(request)
+    await validate_right_agent(request, "service")
     authorize = partial(permissions.validate_service, request.argument, "write")
     remove = partial(
         local.remove_service, request.argument, sync_token(request), authorize, sync_origin(request)

@@ -35,6 +35,7 @@ from registry.state.catalog.lookup import (
     visible_instances,
 )
 from registry.state.catalog.permissions import (
+    may_read_check,
     may_read_instance,
     may_read_node,
     may_read_service,
@@ -47,7 +48,9 @@ from registry.state.catalog.records import (
     SERVICES,
     address_topic,
     fold,
+    get_check,
     get_node,
+    get_service,
     instances_topic,
     node_ids_topic,
     node_services_topic,
@@ -449,3 +452,32 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (address_topic(self.address),)
+
+
+class FindHolder(Query, tag="holder", frozen=True, kw_only=True):
+    """The name of a node that has a service or check with this id; "" if there is none.
+
+    It also is "" if the node `asked_at` has it. The query looks at each node: it only serves to
+    explain a failed request, and an index of ids would slow down every registration.
+    """
+
+    asked_at: str
+    id: str
+    is_check: bool = False
+
+    authorize = any_token
+    visible = unfiltered
+
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, str]:
+        index = max_index(reader, "services", "checks")
+        if self._is_on(self.asked_at, permissions, reader):
+            return index, ""
+        holders = (it for it in NODES.scan(reader) if self._is_on(it.node, permissions, reader))
+        return index, next((it.node for it in holders if may_read_node(permissions, it)), "")
+
+    def _is_on(self, node: str, permissions: Permissions, reader: Reader) -> bool:
+        if self.is_check:
+            check = get_check(reader, node, self.id)
+            return check is not None and may_read_check(permissions, check)
+        service = get_service(reader, node, self.id)
+        return service is not None and may_read_service(permissions, service)

@@ -72,6 +72,7 @@ from registry.state.catalog.health import (
 from registry.state.catalog.queries import (
     CountUsage,
     FindAddress,
+    FindHolder,
     ListInstances,
     ListNodes,
     ListServices,
@@ -234,6 +235,7 @@ ACL_HISTORY = acl_history(random.Random(SEED), 400)
 #: Transactions, `GetLease`, the searches and `GetOrigin` do not block.
 #: The other queries are about past events.
 NEVER_BLOCKING = {
+    FindHolder,
     GetLease,
     CatalogSearch,
     KvSearch,

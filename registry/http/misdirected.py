@@ -1,0 +1,57 @@
+"""Notices a deregistration that was sent to the wrong agent, as through a load balancer.
+
+An agent only removes its own services and checks. If it answered 200, the instance would stay.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from contextlib import suppress
+from typing import Final, Literal
+
+from registry.errors import Unavailable
+from registry.http.api import ApiRequest
+from registry.http.operations import ErrorResponse
+from registry.http.reads import ask
+from registry.state.base import ReadOptions
+from registry.state.catalog.queries import FindHolder
+from registry.values.bounded_dict import BoundedDict
+from registry.values.catalog import fold
+
+ELSEWHERE: Final = ErrorResponse(
+    404, 'Unknown … ID "…": the node "…" has it. Deregister it where it was registered'
+)
+
+#: For this time, a caller may repeat a deregistration although other nodes use the same id.
+REPEAT_S = 60.0
+_REMEMBERED_MAX: Final = 1024
+#: If the servers take longer, the request is answered as for an id that no node has.
+_LOOKUP_S: Final = 1.0
+
+
+class _Deregistered(BoundedDict[int, float]):
+    """When each id was last deregistered here, by the hash of its kind and the id."""
+
+    def __init__(self) -> None:
+        super().__init__(_REMEMBERED_MAX)
+
+
+async def validate_right_agent(request: ApiRequest, kind: Literal["service", "check"]) -> None:
+    """Raise 404 if only another node has the id in the path, and the token may see it there."""
+    agent, wanted = request.agent, request.argument
+    deregistered, key = agent.part(_Deregistered), hash((kind, fold(wanted)))
+    find_here = agent.local.service if kind == "service" else agent.local.check
+    if find_here(wanted):
+        deregistered[key] = time.monotonic()
+        return
+    is_repeated = time.monotonic() < deregistered.get(key, -math.inf) + REPEAT_S
+    if is_repeated or not wanted or agent.is_in_outage():
+        return
+    query = FindHolder(asked_at=agent.node_name, id=wanted, is_check=kind == "check")
+    with suppress(Unavailable, TimeoutError):
+        async with asyncio.timeout(_LOOKUP_S):
+            found = await ask(request, query, ReadOptions())
+        if found.value:
+            raise ELSEWHERE.error(kind, wanted, found.value)
