@@ -62,6 +62,9 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
         with always(2, cluster.agents, over_dns, over_http):
             command(server, "snapshot", "restore", str(tmp_path / "snapshot"))
 
+        for number in range(100):
+            server.client.put("/v1/kv/busy", body=b"%d" % number)
+        former_index = b.client.get("/v1/kv/busy").index
         with always(2, cluster.clients, over_dns, over_http):
             server.kill()
             shutil.rmtree(server.data_dir)
@@ -71,7 +74,8 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
         assert not server.client.get("/v1/timeline", {"kind": "restore"}).json()["Entries"]
         lost = {"index": 1 << 50, "wait": "10m"}  # a watch of a lost state does not wait
         found = b.client.get("/v1/health/service/web", lost)
-        assert (len(found.json()), found.index < 1000) == (2, True)
+        assert len(found.json()) == 2
+        assert former_index < found.index < former_index + 100
 
         server.client.put("/v1/catalog/deregister", body=json.dumps({"Node": a.name}).encode())
         wait_for_passing(server, "a", "b")
