@@ -11,8 +11,8 @@ from registry.state.machine import StateMachine, encode_command
 RESTORE_RULES = {
     "restore-foreign-index": Rule(
         "indexes stay below those in the backup of another cluster",
-        [(Restores.switch, "command.highest_index + 1, ", "")],
-        Seed(1, "--seconds 20 --restores yes --faults transfer"),
+        [(Restores.switch, "above=command.highest_index", "above=0")],
+        "state/backup/test_restore.py::test_indexes_continue_one_above_the_snapshot",
     ),
     "restore-leftovers": Rule(
         "a restore keeps the keys that its backup does not have",
@@ -66,7 +66,7 @@ RESTORE_RULES = {
     ),
     "restore-index": Rule(
         "a restore does not raise the indexes",
-        [(Restores.switch, "offset=floor - log_index, floor=floor", "offset=0, floor=0")],
-        Seed(0, "--seconds 1 --faults restore"),
+        [(Restores.switch, "Indexes(raised.offset, raised.floor,", "Indexes(0, 0,")],
+        "state/backup/test_restore.py::test_an_older_snapshot_lowers_no_index",
     ),
 }

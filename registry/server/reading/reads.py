@@ -54,7 +54,11 @@ OWN_CHECKS_WAIT_S = 2.0
 
 #: How long a read waits whose index the cluster has not reached: that index is of a lost state.
 #: The read is not answered at once, because a client that keeps its index would spin.
-RESET_WAIT_S = 0.7
+RESET_WAIT_S = 0.6
+
+#: A follower has this time to reach the index of a stale read. Then the leader takes over, because
+#: only the leader can tell a lost index from a lag.
+LAG_S = 0.2
 
 #: The longest delay by `Query.rest_factor`.
 REST_MAX_S = 3.0
@@ -150,7 +154,7 @@ class Reads:
             return await self._answer(query, options, token)
         await self._validate_waiting(query, options, token)
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + options.wait_ms / 1000
+        deadline, lag_ends = loop.time() + options.wait_ms / 1000, loop.time() + LAG_S
         generation = self._machine.generation
         access, has_slept = self._access, False
         # A deposed leader that is cut off applies no further change that could wake the read.
@@ -176,18 +180,22 @@ class Reads:
                 del result  # it may be large, and thousands of reads may sleep
                 if further != awaited:
                     continue
+                wakes_at = deadline
+                if self._is_ahead(options) and self._has_other_leader():
+                    if loop.time() >= lag_ends:
+                        raise NotLeader(self._consensus.leader_id)
+                    wakes_at = min(deadline, lag_ends)
                 rest_s = (loop.time() - began) * query.rest_factor if has_slept else 0
                 has_slept = True
                 self.blocking += 1
                 try:
                     if rest_s:
                         await asyncio.sleep(min(rest_s, REST_MAX_S, left))
-                        left = deadline - loop.time()
                     # After a timeout, one last round returns the unchanged answer.
                     if access is None:
-                        await is_set_within(waiter.event, left)
+                        await is_set_within(waiter.event, wakes_at - loop.time())
                     else:
-                        await self._sleep(access, query, token, waiter, deadline)
+                        await self._sleep(access, query, token, waiter, wakes_at)
                 finally:
                     self.blocking -= 1
 
@@ -381,6 +389,9 @@ class Reads:
         """Whether this server has not reached the index that the caller has."""
         return options.min_index > max(self._machine.index, self._machine.index_floor)
 
+    def _has_other_leader(self) -> bool:
+        return bool(self._consensus.leader_id) and not self._consensus.is_leader
+
     def _reads_catalog(self, query: Query) -> bool:
         topics = query.topics(self._machine.reader)
         return isinstance(query, _OF_ONE_NODE) or shows_many_nodes(topics)
@@ -401,9 +412,6 @@ class Reads:
         if options.mode == "stale":
             if options.min_position and self._machine.index < options.min_position:
                 return False
-            is_follower = self._consensus.leader_id and not self._consensus.is_leader
-            if is_follower and self._is_ahead(options):
-                return False  # only the leader can tell a lost index from this server's lag
             is_blank = not (self._machine.applied_index or self._consensus.is_leader)
             if is_blank or self._machine.is_restoring:
                 return False  # this is not an older version of the data, but other data

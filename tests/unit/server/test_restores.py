@@ -47,14 +47,17 @@ async def ask(
 
 async def test_a_client_with_an_old_index_receives_all_later_changes() -> None:
     lost = backup()
-    dump = lost.dump()
+    lost.apply_all([KvSet(key=b"b", value=b"%d" % at) for at in range(100)])
+    dump, saved_index = lost.dump(), lost.index
     lost.apply_all([KvSet(key=b"a", value=b"%d" % at) for at in range(500)])
     remembered = lost.index_of(KEY)
     async with steady_cluster_of(3) as cluster, asyncio.timeout(30):
         leader, follower = await cluster.leader(), await cluster.follower()
         await leader.server.write(KvSet(key=b"a", value=b"of the new cluster"))
+        index = (await leader.server.read(KEY, ReadOptions())).index
+        await until(lambda: follower.driver.applied_index >= index)
         watching = [
-            asyncio.create_task(ask(server, KEY, remembered, mode))  # noqa: TID251
+            asyncio.create_task(ask(server, KEY, index, mode))  # noqa: TID251
             for server, mode in ((leader, "default"), (follower, "default"), (follower, "stale"))
         ]
         await until(lambda: leader.server.reads.blocking == 2, "both reads sleep at the leader")
@@ -62,8 +65,8 @@ async def test_a_client_with_an_old_index_receives_all_later_changes() -> None:
         assert await restore(leader, dump) is None
         for answer in await asyncio.gather(*watching):
             assert answer.value.value == b"saved"
-            assert answer.index > remembered
-        # The same holds for a client that was not connected at that moment.
+            assert answer.index == saved_index + 1
+        # A client of the lost cluster knows a later index than that of the snapshot.
         answer = await ask(leader, KEY, remembered)
         assert answer.value.value == b"saved"
         for value in (b"1", b"2", b"3"):

@@ -90,7 +90,7 @@ def test_indexes_continue_one_above_the_snapshot(restores: int) -> None:
     assert source.index_of(KvGet(key=b"key/0001")) == expected + 1
 
 
-def test_indexes_continue_above_the_cluster_after_an_older_snapshot() -> None:
+def test_an_older_snapshot_lowers_no_index() -> None:
     replica = filled(30)
     saved = replica.dump()
     replica.apply_all([KvSet(key=b"key/0001", value=b"later %d" % at) for at in range(100)])
