@@ -24,8 +24,6 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from msgspec.structs import replace
-
 from registry.agent.acl.own_backend import OwnBackend
 from registry.agent.acl.resolver import PrefetchTokens, TokenResolver
 from registry.agent.acl.tokens import AgentTokens
@@ -231,7 +229,6 @@ class AgentParts:
             announce=pools.announce_outdated,
             has_caught_up=resources.has_caught_up,
             own_records=lambda: role.backend.ask(OwnRecordsCall(proof=self.proof)),
-            withdraw=lambda call: role.backend.ask(replace(call, proof=self.proof)),
         )
         self.sync.flushed.subscribe(role.views.note_own_change)
         self._reports = SyncReports(

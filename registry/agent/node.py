@@ -216,9 +216,6 @@ class AgentNode:
 
         If this times out, the other members detect the missing agent themselves.
         """
-        if self._is_restart:  # also without a grace, the catalog may keep this node
-            present = {key: each.definition.name for key, each in parts.local.services.items()}
-            await parts.local.former_services.store(present)
         try:
             async with asyncio.timeout(LEAVE_S_MAX):
                 is_kept = await self._announce_restart(role, parts)

@@ -9,7 +9,7 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.calls.base import LeaderCall
 from registry.state.acl.declarations import any_token, needs
-from registry.values.catalog import Adjustment, Check
+from registry.values.catalog import Adjustment
 
 #: How long the leader holds a report without news. It forgets one after twice that time.
 REPORT_WAIT_S: Final = 60.0
@@ -85,20 +85,6 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
     tokens: dict[TokenKind, str] = msgspec.field(default_factory=dict)
     #: The highest index that the agent has seen in a former cluster, or 0.
     former_index: int = 0
-
-
-class WithdrawCall(LeaderCall[None], frozen=True, array_like=True):
-    """Marks a check of the caller's own node as critical, or else removes one of its services."""
-
-    method = "withdraw"
-    authorize = any_token  # the handler checks the proof
-    ignores_token = True
-
-    proof: AgentProof = AgentProof()
-    check: Check | None = None
-    service_id: str = ""
-    #: Nothing changes if the catalog has the id under another name than this or that of the check.
-    service_name: str = ""
 
 
 class OwnRecords(msgspec.Struct, frozen=True, array_like=True):

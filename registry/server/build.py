@@ -26,7 +26,6 @@ from registry.calls.syncs import (
     CheckLossCall,
     OwnRecordsCall,
     SyncReportCall,
-    WithdrawCall,
 )
 from registry.membership.addresses import format_address
 from registry.raft.ready import RaftRole, RoleChange
@@ -616,7 +615,6 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
         AbsentNodesCall: cluster.reconciler.absent_nodes,
         SyncReportCall: cluster.syncs.report,
         OwnRecordsCall: cluster.syncs.own_records,
-        WithdrawCall: cluster.syncs.withdraw,
         BlockedRecordsCall: cluster.syncs.blocked_records,
         CheckLossCall: core.cold.check_loss,
         LeavingCall: core.departure.answer,

@@ -148,7 +148,7 @@ def test_followers_deny_nothing_after_a_restore(tmp_path: Path) -> None:
             command(cluster.clients[0], "snapshot", "restore", str(tmp_path / "snapshot"))
 
 
-def test_a_dead_service_leaves_without_any_token(tmp_path: Path) -> None:
+def test_a_dead_service_leaves_without_its_token(tmp_path: Path) -> None:
     acl = {"enabled": True, "default_policy": "deny"}
     cluster = AgentCluster(tmp_path, servers=1, clients=1, config=RARE_SYNCS | {"acl": acl})
     server, agent = cluster.agents
@@ -164,14 +164,19 @@ def test_a_dead_service_leaves_without_any_token(tmp_path: Path) -> None:
         wait_until(lambda: read(server, "acl/token/self"), "access control")
         body = json.dumps({"ServiceIdentities": [{"ServiceName": "web"}]}).encode()
         token = server.client.put("/v1/acl/token", body=body).json()
+        rules = f'node "{agent.name}" {{ policy = "write" }}'  # it reads no service
+        server.client.put("/v1/acl/policy", body=json.dumps({"Name": "n", "Rules": rules}).encode())
+        own = server.client.put("/v1/acl/token", body=b'{"Policies": [{"Name": "n"}]}').json()
+        body = json.dumps({"Token": own["SecretID"]}).encode()
+        agent.client.put("/v1/agent/token/agent", body=body)
         team = Client(Settings(address=agent.http_address, token=token["SecretID"]))
         for name in ("fails", "rests", "stays"):
             register(team, name)
+        command(server, "snapshot", "save", str(tmp_path / "snapshot"))
         in_file = {"id": "goes", "name": "web", "token": token["SecretID"]}
         file = agent.write_config("web.json", {"service": in_file})
         agent.client.put("/v1/agent/reload")
         wait_for_passing(server, "fails", "goes", "rests", "stays")
-        command(server, "snapshot", "save", str(tmp_path / "snapshot"))
         server.client.delete(f"/v1/acl/token/{token['AccessorID']}")
 
         agent.client.put("/v1/agent/check/fail/service:fails")
@@ -191,9 +196,9 @@ def test_a_dead_service_leaves_without_any_token(tmp_path: Path) -> None:
         for name in ("fails", "stays"):
             register(agent.client, name)
         wait_for_passing(server, "fails", "stays")
-        wait_until(lambda: blocked() == set(), "only the missing agent token", seconds=60)
+        wait_until(lambda: not blocked(), "no blocked record", seconds=60)
 
-        # The restore brings back two services that the agent cannot read. Another writer's stays.
+        # The restore brings back a service that the agent cannot read. Another writer's stays.
         command(server, "snapshot", "restore", str(tmp_path / "snapshot"))
         wait_for_passing(server, "fails", "stays")
         on_node = {"Node": agent.name, "SkipNodeUpdate": True, "Address": agent.address}
@@ -204,22 +209,11 @@ def test_a_dead_service_leaves_without_any_token(tmp_path: Path) -> None:
         agent.client.put("/v1/agent/reload")
         wait_for_passing(server, "fails", "foreign", "stays")
 
-        # A service without checks is taken out of the files during a restart.
-        agent.write_config("grace.json", {"leave_on_terminate": True, "restart_grace": "5m"})
-        agent.write_config("web.json", {"service": in_file})
-        agent.stop()
-        agent.start()
-        wait_for_passing(server, "fails", "foreign", "goes", "stays")
-        agent.stop()
-        file.unlink()
-        agent.start()
-        wait_for_passing(server, "fails", "foreign", "stays")
-
         # The catalog refuses a new name. The instance still fails and leaves under its old one.
         in_file["id"] = "renamed"
         renamed = in_file | {"name": "new", "token": "deleted", "check": {"ttl": "1h"}}
         for given, listed in ((in_file, ["renamed"]), (renamed, [])):
-            agent.write_config("web.json", {"service": given})
+            file = agent.write_config("web.json", {"service": given})
             agent.client.put("/v1/agent/reload")
             wait_for_passing(server, "fails", "foreign", "stays", *listed)
         file.unlink()

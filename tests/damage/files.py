@@ -48,7 +48,6 @@ DISPENSABLE = (
     "auto_encrypt/agent.pem",
     "auto_encrypt/ca.pem",
     "views",
-    "former-services",
     "*.crc",
     LAYOUT_FILE,  # unless it is deleted: see `tests/upgrades`
     CHECK_STATE,

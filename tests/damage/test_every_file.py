@@ -152,7 +152,7 @@ def cases(victim: Victim, rng: random.Random) -> Iterator[tuple[str, str, str]]:
 async def survives_a_power_failure(client: Victim) -> None:
     for keeps_size, keeps_checksums in ((True, True), (True, False), (False, True)):
         client.put_back("killed")
-        notes = dict.fromkeys(("former-services", "last-servers", "handled-events"), b"[]")
+        notes = dict.fromkeys(("last-servers", "handled-events"), b"[]")
         for name, raw in (notes | client.images["stopped"] | client.images["killed"]).items():
             if not (keeps_checksums and name.endswith(".crc")):
                 (client.data_dir / name).write_bytes(bytes(len(raw) * keeps_size))
@@ -201,6 +201,5 @@ async def test_every_kind_of_file(tmp_path: Path, caplog: pytest.LogCaptureFixtu
 
     for kind, outcomes in sorted(table.items()):
         print(f"{kind:30}", ", ".join(f"{count} {name}" for name, count in outcomes.items()))
-    # Only a stop by a signal writes that file. `test_former_services.py` damages it.
-    assert set(table) == {*NEEDED, *DISPENSABLE} - {"former-services"}
+    assert set(table) == {*NEEDED, *DISPENSABLE}
     assert all(table[kind]["refused"] for kind in NEEDED)

@@ -9,7 +9,6 @@ from registry.agent.gossip.cluster_file import ClusterFile
 from registry.agent.gossip.pools import Pools
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.check_states import _extend_ttl
-from registry.agent.local.state import LocalState
 from registry.agent.local.sync_reports import SyncReports
 from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
@@ -40,7 +39,7 @@ from registry.state.catalog.history import update_histories
 
 _REMOTE = "agent/views/test_remote_views.py"
 _LOCAL = "agent/views/test_local_views.py"
-_WITHOUT_TOKEN = "../cluster/test_lost_records.py::test_a_dead_service_leaves_without_any_token"
+_WITHOUT_TOKEN = "../cluster/test_lost_records.py::test_a_dead_service_leaves_without_its_token"
 _FORMER = "server/cluster/test_former_indexes.py"
 _WARM_UP = "server/cluster/test_warm_up.py"
 _LIVENESS = "server/cluster/test_liveness.py"
@@ -228,17 +227,17 @@ DISCOVERY_RULES = {
     ),
     "own-bad-news": Rule(
         "a dead instance stays once the token of its registration is deleted",
-        [(AntiEntropy._withdraw_failed, "each.status == CRITICAL", "False")],
+        [(AntiEntropy._report_failed, "each.status == CRITICAL", "False")],
         with_fault("deleted_token"),
     ),
     "leftovers": Rule(
         "a restore brings back a service for good if the agent token cannot read it",
-        [(AntiEntropy._mark_leftovers, "self._local.mark_removed(service_id, name)", "pass")],
+        [(AntiEntropy._mark_leftovers, "self._local.removed_services.add(service_id)", "pass")],
         _WITHOUT_TOKEN,
     ),
-    "refused-rename": Rule(
-        "a dead instance stays under its former name if the servers refuse the new one",
-        [(LocalState._put_service, "before.definition.name)", "definition.name)")],
+    "own-removal": Rule(
+        "a removed instance stays once the token of its registration is deleted",
+        [(AntiEntropy._write_removal, "token is None", "True")],
         _WITHOUT_TOKEN,
     ),
     "own-change": Rule(

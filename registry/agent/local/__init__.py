@@ -14,7 +14,6 @@ after a restart.
     sourced       follows the lists of the plugins' service sources
     reaper        removes services that stay critical
     anti_entropy  writes the records to the catalog
-    former_services  remembers which services the agent may remove without a token
     sync_reports  learns from the leader when the catalog may have lost them
 
 `registry.agent.records` has the records of one service and one check, and

@@ -22,8 +22,8 @@ token. A denial is no failure of the sync: the record loses its mark, so that it
 record, and a later full sync finds it again. The same holds for a record with a field that the
 servers are too old for: it is written after their upgrade. Such a record is *blocked*.
 
-Bad news is never blocked. If the write of a critical check or the removal of a service is refused,
-the agent *withdraws* it, which needs no token (`registry.server.cluster.agent_syncs`).
+If the servers refuse a critical check or the removal of a service, the agent writes it with the
+agent token. So a dead instance also leaves discovery after its own token was deleted.
 """
 
 from __future__ import annotations
@@ -48,7 +48,6 @@ from registry.calls.syncs import (
     BlockedRecord,
     Cause,
     OwnRecords,
-    WithdrawCall,
 )
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
@@ -64,7 +63,7 @@ from registry.errors import (
 )
 from registry.runtime.backoff import Backoff, retry_pause_s
 from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
-from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.commands import Deregister, FailCheck, Register
 from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.values.catalog import (
@@ -75,6 +74,7 @@ from registry.values.catalog import (
     Node,
     Service,
     Weights,
+    fold,
 )
 from registry.values.durations import SECOND
 from registry.values.limits import LIST
@@ -137,7 +137,6 @@ class AntiEntropy:
         announce: tells the leader whether the catalog may show failed checks as healthy.
         steps: what features add to each full sync.
         own_records: asks the leader for the ids on this node, without a token.
-        withdraw: sends the call with this agent's proof.
 
     Use: `await run()` in a task. `sync_changes` may be awaited from anywhere.
     """
@@ -153,7 +152,6 @@ class AntiEntropy:
         announce: Callable[[bool], None],
         has_caught_up: asyncio.Event,
         own_records: Callable[[], Awaitable[OwnRecords]],
-        withdraw: Callable[[WithdrawCall], Awaitable[None]],
     ) -> None:
         self._local = local
         self._backend = backend
@@ -179,7 +177,7 @@ class AntiEntropy:
         #: The first of them at the end of the last sync.
         self.blocked: tuple[BlockedRecord, ...] = ()
         self.blocked_changed = asyncio.Event()
-        self._own_records, self._send_withdrawal = own_records, withdraw
+        self._own_records = own_records
         #: Set at the end of the next full sync that begins.
         self._next_full: list[asyncio.Event] = []
         self._denied_syncs = 0  # full syncs in a row that followed a denial
@@ -417,24 +415,15 @@ class AntiEntropy:
             self.blocked = blocked
             self.blocked_changed.set()
 
-    async def _withdraw(self, *calls: WithdrawCall) -> bool:
-        """Return False if this is refused too."""
-        with suppress(Rejected):
-            for call in calls:
-                await self._send_withdrawal(call)
-            return True
-        return False
-
     def _mark_leftovers(self, remote: OwnRecords) -> None:
         """Mark former records of this agent for removal, also if its token cannot read them.
 
         Hidden records of other writers stay, as with Consul.
         """
-        with_our_checks, former = set(remote.checks.values()), self._local.former_services
-        for service_id, name in remote.services.items():
-            is_gone = service_id not in self._local.services and service_id != SERVERS_SERVICE_ID
-            if is_gone and (service_id in with_our_checks or name in former.names(service_id)):
-                self._local.mark_removed(service_id, name)
+        with_our_checks = set(remote.checks.values())
+        for service_id in remote.services.keys() & with_our_checks:
+            if service_id not in self._local.services and service_id != SERVERS_SERVICE_ID:
+                self._local.removed_services.add(service_id)
         for check_id, service_id in remote.checks.items():
             if check_id not in self._local.checks and service_id != SERVERS_SERVICE_ID:
                 self._local.removed_checks[check_id] = service_id
@@ -464,7 +453,7 @@ class AntiEntropy:
                 self._local.unsynced_services[service_id] = service
         for service_id in sorted(remote.keys() - self._local.services.keys()):
             if service_id != SERVERS_SERVICE_ID:
-                self._local.mark_removed(service_id, remote[service_id].name)
+                self._local.removed_services.add(service_id)
 
     def _compare_checks(self, remote: Mapping[str, Check]) -> None:
         for check_id, check in self._local.checks.items():
@@ -537,12 +526,9 @@ class AntiEntropy:
         command = replace(command, origin=self._local.removal_origins.get((kind, name)))
         with self._unless_denied(kind, name):
             try:
-                await self._write(command, self._local.removal_tokens.get((kind, name)))
+                await self._write_removal(command, self._local.removal_tokens.get((kind, name)))
             except PermissionDenied:
-                known_as = self._local.former_services.names(command.service_id)
-                calls = [WithdrawCall(service_id=name, service_name=each) for each in known_as]
-                if not (calls and await self._withdraw(*calls)):
-                    raise
+                raise
             except Rejected as error:
                 if not self._local.config.acl.enabled:
                     raise
@@ -550,6 +536,14 @@ class AntiEntropy:
                 logger.info("the catalog rejected a removal: %s=%s error=%s", kind, name, error)
             else:
                 logger.info("Deregistered %s: %s=%s", kind, kind, name)
+
+    async def _write_removal(self, command: Deregister, token: str | None) -> None:
+        try:
+            await self._write(command, token)
+        except PermissionDenied:
+            if token is None or fold(command.service_id) in ("", SERVERS_SERVICE_ID):
+                raise
+            await self._write(command)
 
     async def _register_node(self) -> None:
         node = self._node
@@ -614,18 +608,18 @@ class AntiEntropy:
                 try:
                     await self._write_checks(part, token)
                 except Rejected:
-                    await self._withdraw_failed(records)
+                    await self._report_failed(records)
                     if ("service", service_id) not in self._denied:  # else that is the cause
                         raise
 
-    async def _withdraw_failed(self, checks: Sequence[Check]) -> None:
+    async def _report_failed(self, checks: Sequence[Check]) -> None:
+        """Write the critical checks with the agent token. Long texts may be refused too."""
         for each in checks:
             if each.status == CRITICAL:
                 texts = {key: getattr(each, key)[:TEXT_MAX] for key in ("name", "notes", "output")}
-                former = self._local.former_services.names(each.service_id)
-                for name in dict.fromkeys((each.service_name, *former)):
-                    check = replace(each, service_name=name, service_tags=None, **texts)
-                    await self._withdraw(WithdrawCall(check=check))
+                check = replace(each, service_tags=None, **texts)
+                with suppress(Rejected):
+                    await self._write(FailCheck(node=self._node.node, check=check))
 
     async def _write_checks(self, command: Register, token: str | None) -> None:
         # The catalog copies the service's tags into each check itself.

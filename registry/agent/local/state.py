@@ -21,7 +21,6 @@ from registry.agent.checks.ttl import TtlRunner
 from registry.agent.clock import Clock, LoopClock, Wakeup
 from registry.agent.local.change_queue import ChangeQueue, LocalChange
 from registry.agent.local.check_states import CheckState, CheckStates
-from registry.agent.local.former_services import FormerServices
 from registry.agent.local.maintenance import (
     MAINTENANCE,
     maintenance_check,
@@ -148,8 +147,6 @@ class LocalState:
         self.removal_tokens: dict[tuple[str, str], str] = {}
         #: The requests that asked for them, by the same keys.
         self.removal_origins: dict[tuple[str, str], WriteOrigin | None] = {}
-        #: Without access control, the agent token sees all that is left in the catalog.
-        self.former_services = FormerServices(data_dir if config.acl.enabled else None)
         #: What drains and weights do to the services, by id, as the leader has last said.
         self.adjustments: dict[str, Adjustment] = {}
         self.adjustment_changes = Publisher[None]()
@@ -294,11 +291,6 @@ class LocalState:
     def expect_restart(self, grace_s: float) -> None:
         """Keep the stored states of the checks valid for as long as the catalog keeps the node."""
         self._states.expect_restart(grace_s)
-
-    def mark_removed(self, service_id: str, name: str) -> None:
-        """Make the next sync remove a service that this agent does not have from the catalog."""
-        self.former_services.add(service_id, name)
-        self.removed_services.add(service_id)
 
     def token_of(self, record: LocalService | LocalCheck) -> str:
         """Return the token that writes a record to the catalog; "" if it has none of its own."""
@@ -602,8 +594,6 @@ class LocalState:
         definition = service.definition
         if (before := self.services.get(definition.id)) and before.given == service.given:
             service.is_repeated = before.is_repeated or definition.id not in self.unsynced_services
-        elif before and before.definition.name != definition.name:
-            self.former_services.add(definition.id, before.definition.name)
         self.services[definition.id] = self.unsynced_services[definition.id] = service
         self.service_ids.add(definition.id)
         self.removed_services.discard(definition.id)
@@ -716,7 +706,7 @@ class LocalState:
         self.removal_origins["service", service_id] = origin
         self._checks_by_service.pop(service_id, None)
         self.unsynced_services.pop(service_id, None)
-        self.mark_removed(service_id, service.definition.name)
+        self.removed_services.add(service_id)
         self._changed("service", service_id)
 
     def _drop_check(

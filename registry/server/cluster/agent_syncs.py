@@ -3,10 +3,9 @@
 Each agent has one `SyncReportCall` open, which ends when the epoch of its node changes. So an agent
 that was cut off misses nothing. Reports are only in memory: a new leader has a new epoch.
 
-These calls need no token, because they must work when the tokens are gone. The caller proves that
-it is the node's member of the gossip pool. That member can already fail or remove its whole node,
-so `withdraw` gives it no new power. A name and an address would prove less: all programs of a host
-share them.
+These calls need no token, because they must work when the tokens are gone. They change no record.
+The caller proves that it is the node's member of the gossip pool. A name and an address would prove
+less: all programs of a host share them.
 """
 
 from __future__ import annotations
@@ -32,7 +31,6 @@ from registry.calls.syncs import (
     OwnRecordsCall,
     SyncReportCall,
     TokenKind,
-    WithdrawCall,
     spread_s,
 )
 from registry.errors import NotLeader, Rejected, TooLarge
@@ -43,27 +41,21 @@ from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState
 from registry.state.acl.grants import PERMISSIONS_TOPIC
 from registry.state.acl.tables import acl_index
-from registry.state.base import Command, ReadOptions, WriteOrigin, max_index
-from registry.state.catalog.commands import Deregister, Register
+from registry.state.base import ReadOptions, max_index
 from registry.state.catalog.records import (
     adjusted_index,
     adjusted_topic,
-    checks_of_instance,
     checks_of_node,
     fold,
-    get_check,
     get_node,
-    get_service,
     instances_of,
-    node_level_checks,
     node_topic,
     services_of_node,
 )
 from registry.state.data_loss import last_loss
-from registry.state.limits import validate_command
 from registry.state.recent import LEADERSHIP
 from registry.storage.store import Reader
-from registry.values.catalog import CRITICAL, SERF_CHECK_ID, SERVERS_SERVICE_ID, Check
+from registry.values.catalog import Check
 from registry.values.members import Member, MemberStatus
 from registry.values.publisher import Publisher
 from registry.values.steering import is_drain
@@ -155,12 +147,6 @@ class AgentSyncs:
             self.reconcile(member)
             await self._wait_for_change(name, NODE_WAIT_S)
         return self._epoch(name)
-
-    async def withdraw(self, call: WithdrawCall) -> None:
-        member, reader = await self._proven(call.proof), self.state.machine.reader
-        if _owns_node(reader, member) and (command := withdrawal(reader, member.name, call)):
-            validate_command(command)
-            await self.state.propose(replace(command, origin=WriteOrigin(agent=member.name)))
 
     async def own_records(self, call: OwnRecordsCall) -> OwnRecords:
         member, reader = await self._proven(call.proof), self.state.machine.reader
@@ -285,39 +271,3 @@ def _must_report(member: Member) -> bool:
 def _owns_node(reader: Reader, member: Member) -> bool:
     node = get_node(reader, member.name)
     return node is not None and (node.node, node.id) == (member.name, member.tags.get("id"))
-
-
-def withdrawal(reader: Reader, node: str, call: WithdrawCall) -> Command | None:
-    """The command for a call, or None if it would change nothing or is not the agent's matter."""
-    sent = call.check or call
-    service = get_service(reader, node, sent.service_id)
-    if service and (service.id == SERVERS_SERVICE_ID or service.name != sent.service_name):
-        return None
-    if call.check is None:
-        return Deregister(node=node, service_id=service.id) if service else None
-    check = _failed_check(reader, node, call.check)
-    return Register(node=node, skip_node_update=True, checks=(check,)) if check else None
-
-
-def _failed_check(reader: Reader, node: str, sent: Check) -> Check | None:
-    if fold(sent.check_id) in ("", fold(SERF_CHECK_ID)) or is_drain(sent):
-        return None
-    if known := get_check(reader, node, sent.check_id):
-        is_news = known.status != CRITICAL and known.service_id == sent.service_id
-        return replace(known, status=CRITICAL, output=sent.output) if is_news else None
-    service = get_service(reader, node, sent.service_id)
-    if sent.service_id and service is None:
-        return None
-    others = checks_of_instance(reader, service) if service else node_level_checks(reader, node)
-    own = (each for each in others if each.check_id != SERF_CHECK_ID and not is_drain(each))
-    if any(each.status == CRITICAL for each in own):
-        return None  # one is enough, and a caller without a token must not fill the catalog
-    return Check(
-        check_id=sent.check_id,
-        name=sent.name,
-        status=CRITICAL,
-        notes=sent.notes,
-        output=sent.output,
-        service_id=sent.service_id,
-        type=sent.type,
-    )

@@ -86,6 +86,7 @@ from registry.values.catalog import (
     CRITICAL,
     NO_DEFINITION,
     SERF_CHECK_ID,
+    SERVERS_SERVICE_ID,
     Adjustment,
     Check,
     CheckSpec,
@@ -199,6 +200,39 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
             if (refused := set_check(tx, check, has_node=True)) is not None:
                 return Refused(f'failed inserting check: {refused.reason} on node "{check.node}"')
         return None
+
+
+class FailCheck(Command, tag="catalog-fail-check", frozen=True, kw_only=True):
+    """Make a check critical, or add it as critical. An agent reports bad news with its own token.
+
+    Write on the node is enough, because that could also remove the check's service. The checks of
+    gossip, of drains and of the servers' own service stay as they are.
+    """
+
+    node: str
+    check: Check
+
+    is_contested = True
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        validate_node_write(permissions, reader, self.node)
+
+    def apply(self, tx: Transaction) -> Refused | None:
+        sent, known = self.check, get_check(tx, self.node, self.check.check_id)
+        is_gossip = fold(sent.check_id) == fold(SERF_CHECK_ID)
+        if is_gossip or fold(sent.service_id) == SERVERS_SERVICE_ID:
+            return None
+        if known is not None and (known.status == CRITICAL or known.service_id != sent.service_id):
+            return None
+        check = known or Check(
+            check_id=sent.check_id,
+            name=sent.name,
+            node=self.node,
+            notes=sent.notes,
+            service_id=sent.service_id,
+            type=sent.type,
+        )
+        return set_check(tx, msgspec.structs.replace(check, status=CRITICAL, output=sent.output))
 
 
 class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):

@@ -52,7 +52,6 @@ def make_sync(local: LocalState, backend: Any, **options: Any) -> AntiEntropy:
         "cluster_size": lambda: 1,
         "steps": (),
         "own_records": _refuse,
-        "withdraw": _refuse,
         "announce": lambda _: None,
         "has_caught_up": asyncio.Event(),
     }

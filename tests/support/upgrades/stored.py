@@ -223,6 +223,6 @@ def record(root: Path) -> StoredVersion:
         (str(path.relative_to(agent.data_dir)), path.read_bytes().replace(bytes(30), b""))
         for path in sorted(agent.data_dir.rglob("*"))
         if path.is_file() and path.parent.name != "store" and path.suffix != ".info"
-        if path.name not in ("views", "former-services")
+        if path.name != "views"
     )
     return StoredVersion(__version__, FEATURE_LEVEL, files, pairs, snapshot, answers, store_files)

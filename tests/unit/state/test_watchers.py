@@ -255,8 +255,12 @@ NEVER_BLOCKING = {
 }
 #: Queries without an index. They do not block.
 WITHOUT_INDEX = {ExplainQuery, ExecuteQuery, RunQuery, DottedServices}
-#: The start of the tags of commands that change all indexes, or stop all other commands.
-NEVER_DRAWN = "restore-", "cluster-raise-indexes", "freeze-"
+#: The start of the tags of commands that change all indexes, or stop all other commands or reads.
+#: "catalog-fail-check" writes by the same function as a registration.
+NEVER_DRAWN = (
+    *("restore-", "cluster-raise-indexes", "cluster-pass-former-index", "catalog-mark-", "freeze-"),
+    "catalog-fail-check",
+)
 
 
 class Watched:

@@ -56,7 +56,6 @@ _OWN = (
     "check-states",
     "cluster-id",
     "cluster-id.crc",
-    "former-services",
     "handled-events",
     "last-servers",
     "plugins",

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from registry.calls.syncs import WithdrawCall
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.commands import AdvanceRollout
 from registry.features.appconfig.rollouts.fleet import health_by_place
@@ -24,12 +23,11 @@ from registry.features.steering.state import (
     SetWeight,
 )
 from registry.features.timeline.queries import ReadTimeline
-from registry.server.cluster.agent_syncs import withdrawal
 from registry.state.base import Command
-from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.commands import Deregister, FailCheck, Register
 from registry.state.catalog.health import ChecksInState, ServiceHealth
 from registry.state.catalog.history import history_of
-from registry.state.catalog.records import get_service
+from registry.state.catalog.records import get_check, get_service
 from registry.state.sessions import SessionCreate, SessionList
 from registry.state.txn import CheckOperation, Txn
 from registry.values.catalog import FAIL_OPEN_KEY, Check, Locality, Service, Weights
@@ -234,7 +232,8 @@ def test_a_drain_is_no_failure(replica: Replica) -> None:
     assert replica.ask(SessionList())
     assert not replica.ask(ServiceHealth(name="web", passing_only=True))
     failed = Check(check_id="new", service_id="web-a1", service_name="web")
-    assert withdrawal(replica.machine.reader, "a1", WithdrawCall(check=failed))
+    replica.apply(FailCheck(node="a1", check=failed))
+    assert get_check(replica.machine.reader, "a1", "new")
 
 
 def test_a_drained_instance_is_no_evidence(replica: Replica) -> None:

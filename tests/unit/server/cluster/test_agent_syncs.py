@@ -18,31 +18,24 @@ from registry.calls.syncs import (
     OwnRecords,
     OwnRecordsCall,
     SyncReportCall,
-    WithdrawCall,
 )
 from registry.errors import Rejected, TooLarge
 from registry.membership.agent_tags import OUTDATED_TAG, PROOF_TAG, proof_tag
 from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.host import ReplicatedState
 from registry.state.acl.setup import SetUpAcl
-from registry.state.catalog.commands import Register
-from registry.state.catalog.records import checks_of_node
+from registry.state.catalog.commands import FailCheck, Register
 from registry.testing.consensus import InstantBackend
 from registry.values.catalog import Check, Service
 from registry.values.members import Member
 
 OWN = AgentProof("n1", "secret of n1")
-HEALTHY = dict.fromkeys(("consul", "serfHealth", "web"), "passing")
 
 
 def check(check_id: str, service_id: str = "") -> Check:
     return Check(
         check_id=check_id, service_id=service_id, service_name=service_id, status="passing"
     )
-
-
-def states(syncs: AgentSyncs) -> dict[str, str]:
-    return {each.check_id: each.status for each in checks_of_node(syncs.state.machine.reader, "n1")}
 
 
 @pytest.fixture
@@ -62,36 +55,9 @@ async def syncs() -> AgentSyncs:
 @pytest.mark.parametrize("secret", ["", "secret of n2", proof_tag(OWN.secret)])
 async def test_only_its_agent_speaks_for_a_node(syncs: AgentSyncs, secret: str) -> None:
     with pytest.raises(Rejected):
-        await syncs.withdraw(WithdrawCall(proof=AgentProof("n1", secret), service_id="web"))
-    with pytest.raises(Rejected):
         await syncs.report(SyncReportCall(proof=AgentProof("n1", secret)))
     with pytest.raises(Rejected):
         await syncs.own_records(OwnRecordsCall(proof=AgentProof("n1", secret)))
-    assert states(syncs) == HEALTHY
-
-
-@pytest.mark.parametrize(
-    "call",
-    [
-        WithdrawCall(proof=OWN),
-        WithdrawCall(proof=OWN, service_id="Consul", service_name="consul"),
-        WithdrawCall(proof=OWN, service_id="web", service_name="of another team"),
-        WithdrawCall(proof=OWN, check=Check(check_id="new", service_id="web", service_name="db")),
-        WithdrawCall(proof=OWN, check=check("SerfHealth")),
-        WithdrawCall(proof=OWN, check=check("consul", "web")),
-        WithdrawCall(proof=OWN, check=check("new", "unknown")),
-        WithdrawCall(proof=AgentProof("N1", "secret of N1"), service_id="web", service_name="web"),
-    ],
-)
-async def test_what_a_withdrawal_leaves_alone(syncs: AgentSyncs, call: WithdrawCall) -> None:
-    await syncs.withdraw(call)
-    assert states(syncs) == HEALTHY
-
-
-async def test_a_withdrawal_adds_one_check_and_only_as_critical(syncs: AgentSyncs) -> None:
-    for name in ("first", "second", "web", "web"):
-        await syncs.withdraw(WithdrawCall(proof=OWN, check=check(name, "web")))
-    assert states(syncs) == HEALTHY | {"first": "critical", "web": "critical"}
 
 
 async def test_a_report_is_about_the_own_node_and_bounded(syncs: AgentSyncs) -> None:
@@ -105,7 +71,7 @@ async def test_a_report_is_about_the_own_node_and_bounded(syncs: AgentSyncs) -> 
 
 
 async def test_an_agent_learns_only_the_ids_of_its_node(syncs: AgentSyncs) -> None:
-    await syncs.withdraw(WithdrawCall(proof=OWN, check=Check(check_id="ours", type="ttl")))
+    await syncs.state.propose(FailCheck(node="n1", check=Check(check_id="ours", type="ttl")))
     found = await syncs.own_records(OwnRecordsCall(proof=OWN))
     assert found == OwnRecords({"consul": "consul", "web": "web"}, {"ours": ""})
     namesake = AgentProof("N1", "secret of N1")
