@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -197,15 +197,17 @@ def test_a_restart_of_all_agents_at_once_loses_no_session(tmp_path: Path) -> Non
 def test_a_copy_of_a_client_takes_nothing_and_says_what_to_delete(tmp_path: Path) -> None:
     cluster = AgentCluster(tmp_path, servers=1, clients=2, config=SERVICE)
     server, original, copy = cluster.agents
-    with server, original:
+    with server, original, ExitStack() as cleanup:
+        cleanup.callback(cluster.kill)
         wait_until(lambda: over_http(server) == 2, "the original's instance")
         session = original.client.put("/v1/session/create").json()["ID"]
         shutil.copytree(original.data_dir, copy.data_dir)
-        with copy:
-            remedy = f"delete {copy.data_dir / 'node-id'}"
-            wait_until(lambda: remedy in copy.log_tail(100_000), copy.log_tail)
-            wait_until(lambda: "belongs to the live node" in server.log_tail(), server.log_tail)
+        copy.start(wait=False)
+        remedy = f"delete {copy.data_dir / 'node-id'}"
+        wait_until(lambda: remedy in copy.log_path.read_text(), copy.log_tail)
+        wait_until(lambda: "belongs to the live node" in server.log_tail(), server.log_tail)
+        copy.kill()
         (copy.data_dir / "node-id").unlink()
-        with copy:
-            wait_until(lambda: over_http(server) == 3, "the copy's own node", seconds=60)
+        copy.start(wait=False)
+        wait_until(lambda: over_http(server) == 3, "the copy's own node", seconds=60)
         assert read(server, f"session/info/{session}")

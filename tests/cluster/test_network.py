@@ -266,7 +266,7 @@ def test_an_isolated_leader_steps_down_and_rejoins(
                 serf_health(stays, goes) == "critical" and serf_health(stays, leader) == "critical"
             ),
             "the separated agents are marked as failed",
-            seconds=90,  # the servers doubt two failures of five
+            seconds=90,
         )
         declared_s = time.monotonic() - cut_at
         wait_until(lambda: statuses(stays, minority) <= {FAILED, LEFT}, "gossip tells the client")

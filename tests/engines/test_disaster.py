@@ -245,7 +245,9 @@ def test_new_servers_on_other_addresses_have_everything(site: Site, name: str, n
 
         took_s = start_blank(new, f"{name}, {names} names")
         server, serving_s = new.servers[0], time.monotonic()
-        contents.assert_served_by(server, list(contents.sessions))
+        # Sessions end with their node, so those of servers that never return do not last.
+        lasting = [*contents.sessions] if names == "same" else [agent.name]
+        contents.assert_served_by(server, lasting)
         for key, value in acknowledged.items():
             assert int(admin(server).kv_get(key) or 0) >= value
 
@@ -258,8 +260,7 @@ def test_new_servers_on_other_addresses_have_everything(site: Site, name: str, n
         for each in new.servers:
             path = f"/v1/catalog/node/{each.name}"
             wait_for(server, path, each.address, lambda body: body and body["Node"]["Address"])
-        # Sessions end with their node, so those of servers that never return do not last.
-        contents.assert_served_by(agent, [*contents.sessions] if names == "same" else [agent.name])
+        contents.assert_served_by(agent, lasting)
         assert len(admin(agent).get("/v1/health/service/web?passing").json()) == 1
         for each in (agent, *new.servers):
             assert "Traceback" not in each.log_path.read_text(), each.log_path

@@ -36,7 +36,7 @@ const EXPLAIN = "/v1/acl/explain";
 const STREAM = "/v1/stream";
 
 /** Reads that have no stale form, and writes that the agent carries out itself. */
-const LEADER_ONLY = /^\/v1\/(internal\/ui\/(cluster|external-checks)|lease\/doubts|operator\/autopilot\/(state|health)|acl\/suggest)/;
+const LEADER_ONLY = /^\/v1\/(internal\/ui\/(cluster|external-checks)|operator\/autopilot\/(state|health)|acl\/suggest)/;
 const WITHOUT_LEADER = /^\/v1\/(agent|event)\//;
 
 /** A read that takes this long may be waiting for a leader. */
