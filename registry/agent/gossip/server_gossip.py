@@ -25,6 +25,9 @@ class ServerGossip:
     def members(self) -> Sequence[Member]:
         return self._pools.members() if self._pools.has_started else (self._own,)
 
+    def has_started(self) -> bool:
+        return self._pools.has_started
+
     def reconnect(self, member: Member) -> None:
         self._pools.lan.reconnect(member)
 

@@ -207,7 +207,8 @@ class Liveness:
         """Ping the spared nodes that gossip has lost, and publish the verdicts that change."""
         spared, began_s = self._spared(), self.monotonic()
         answering = await self.ping([each.member for each in spared if each.needs_ping(began_s)])
-        if not self.consensus.may_judge.is_set():  # a leader on a log engine is cut off
+        # A leader on a log engine may be cut off, and a single server leads before it gossips.
+        if not (self.consensus.may_judge.is_set() and self.pool.has_started()):
             self._allow_reconnects()
         for each in spared:
             if self._absent.get(each.member.name) is not each:

@@ -41,6 +41,10 @@ class MemberPool(Protocol):
         """All members, including this server and those that failed or left recently."""
         ...
 
+    def has_started(self) -> bool:
+        """False at the start of a server, which may lead before its gossip runs."""
+        ...
+
     def reconnect(self, member: Member) -> None:
         """Exchange states with a failed member soon, if it answers."""
         ...

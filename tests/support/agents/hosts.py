@@ -48,6 +48,9 @@ class FakeGossip:
     def members(self) -> Sequence[Member]:
         return self.pool.members()
 
+    def has_started(self) -> bool:
+        return True
+
     def reconnect(self, member: Member) -> None: ...
 
     async def force_leave(self, name: str) -> None:

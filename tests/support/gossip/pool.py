@@ -74,6 +74,9 @@ class FakePool:
         self.by_name[member.name] = member
         return member
 
+    def has_started(self) -> bool:
+        return True
+
     def reconnect(self, member: Member) -> None: ...
 
     async def force_leave(self, name: str) -> None:

@@ -58,6 +58,9 @@ class SharedPool(FakePool):
         for server in self.listeners:
             server.member_changed(member)
 
+    def has_started(self) -> bool:
+        return True
+
     def reconnect(self, member: Member) -> None: ...
 
     async def force_leave(self, name: str) -> None:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from itertools import product
 from typing import Any, cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -94,6 +94,13 @@ async def test_an_orphan_that_answers_while_it_stops_keeps_the_grace(fleet: Flee
     await fleet.liveness.review()
     fleet.answering = set()
     assert await fleet.seconds_until(orphan, REAPED) == 25
+
+
+async def test_no_orphan_goes_before_gossip_runs(fleet: Fleet) -> None:
+    fleet.liveness.set_orphans([orphan := client_member("z", REAPED)])
+    with patch.object(fleet.pool, "has_started", return_value=False):
+        assert await fleet.seconds_until(orphan, REAPED) is None
+    assert await fleet.seconds_until(orphan, REAPED) == 1
 
 
 async def test_a_new_leader_lets_agents_connect(fleet: Fleet) -> None:
