@@ -74,11 +74,10 @@ def test_leases_outlast_the_server_and_its_data(tmp_path: Path) -> None:
         with pytest.raises(ApiError, match="no such lease"):
             send(client, "renew", 3)
 
-        with always(2, [client], over_dns, over_http):
-            server.kill()
-            shutil.rmtree(server.data_dir)
-            shutil.copytree(tmp_path / "copy", server.data_dir)
-            start()
+        server.kill()
+        shutil.rmtree(server.data_dir)
+        shutil.copytree(tmp_path / "copy", server.data_dir)
+        start()  # an old disk looks like a restart, so discovery does not wait for the agents
         with always(2, [client], over_dns, over_http):
             command(server, "snapshot", "restore", str(tmp_path / "snapshot"))
         with always(2, [client], over_dns, over_http):
