@@ -170,7 +170,13 @@ def build_server(
         core.forwarding,
         machine,
     )
-    read_router = ReadRouter(access.local_reads, core.forwarding, core.driver, core.count_query)
+    read_router = ReadRouter(
+        access.local_reads,
+        core.forwarding,
+        core.driver,
+        core.count_query,
+        core.cold.before_forwarding,
+    )
     call_router = CallRouter(access.local_calls(handlers, read_router), core.forwarding)
     rpc = core.network.rpc
     subscriptions = Subscriptions(

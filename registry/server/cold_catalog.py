@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from registry.calls.syncs import CheckLossCall
-from registry.errors import NotLeader, RegistryError, StorageError
+from registry.errors import CatalogCold, NoLeader, NotLeader, RegistryError, StorageError
 from registry.rpc.stream import Hello
 from registry.runtime.backoff import OUTAGE
 from registry.runtime.tasks import is_set_within
@@ -58,8 +58,11 @@ class ColdCatalog:
         if is_blank or self.is_recovered:
             self._must_ask.set()
         self.is_cold = self._loss.is_cold or self._must_ask.is_set()
-        #: The monotonic time at which `is_cold` last became true.
-        self.since_s = time.monotonic()
+        #: The monotonic time of the restore that has made it cold; None for other causes.
+        self.restored_at_s: float | None = None
+        #: Not set while this server knows of a former cluster, and the leader may not.
+        self._has_told_leader = asyncio.Event()
+        self._has_told_leader.set()
         self.machine.topics.listen(self._state_changed)
 
     def _state_changed(self, topics: frozenset[Topic]) -> None:
@@ -68,8 +71,9 @@ class ColdCatalog:
         before, self._loss = self._loss, last_loss(self.machine.reader)
         if self._loss.cause == "restore" and self._loss.index != before.index:
             self._rebuild_ends_s = time.monotonic() + REBUILD_S
-        if not self.is_cold:
-            self.since_s = time.monotonic()
+            self.restored_at_s = time.monotonic()
+        if not (self._loss.is_cold and self._loss.cause == "restore"):
+            self.restored_at_s = None
         self.is_cold = self._loss.is_cold or self._must_ask.is_set()
 
     def agent_called(self, hello: Hello) -> None:
@@ -77,12 +81,20 @@ class ColdCatalog:
         if not (hello.server_id or self._former_cluster) and self._reveals_rebuild(cluster):
             self._former_cluster = cluster
             self._must_ask.set()
+            self._has_told_leader.clear()
             self.machine.topics.publish(frozenset({ALL}))  # drops the cached answers
 
     def _reveals_rebuild(self, cluster: str) -> bool:
         if time.monotonic() >= self._rebuild_ends_s or self._loss.cause == "rebuild":
             return False
         return cluster not in ("", cluster_identity(self.machine.reader).id)
+
+    async def before_forwarding(self) -> None:
+        """A read must not reach the leader before the news of a rebuild."""
+        if self._has_told_leader.is_set():
+            return
+        if not await is_set_within(self._has_told_leader, self.forwarding.hold_timeout_s):
+            raise CatalogCold if self.consensus.leader_id else NoLeader
 
     async def run(self, token: str) -> None:
         while True:
@@ -98,6 +110,7 @@ class ColdCatalog:
             if self._former_cluster == call.former_cluster:  # else an agent has called meanwhile
                 self._former_cluster, self.is_recovered = "", False
                 self._must_ask.clear()
+                self._has_told_leader.set()
                 self.machine.topics.publish(frozenset({WARM_TOPIC}))
 
     async def _ask_leader(self, call: CheckLossCall, token: str) -> int:

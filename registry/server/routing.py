@@ -105,6 +105,7 @@ class ReadRouter:
     consensus: Consensus
     #: Called with 1 for each read.
     count: Callable[[int], None]
+    before_forwarding: Callable[[], Awaitable[None]]
 
     async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         """Answer from this server if the consistency mode allows it, else from the leader."""
@@ -122,6 +123,7 @@ class ReadRouter:
         # If the local state is too old, ask the leader, which is never stale.
         if options.mode == "stale":
             options = msgspec.structs.replace(options, mode="default")
+        await self.before_forwarding()
         call = QueryCall(query=query, options=options, asked_at_s=asked_at_s)
         return await self.forwarding.to_leader(
             call,

@@ -118,6 +118,11 @@ DISCOVERY_RULES = {
         [(ColdCatalog.agent_called, "self._reveals_rebuild(cluster)", "False")],
         with_fault("emptied_servers", servers=1),
     ),
+    "warm-up-forwarding": Rule(
+        "a follower's read reaches a blank leader before the news of the former cluster",
+        [(ColdCatalog.agent_called, "self._has_told_leader.clear()", "pass")],
+        f"{_WARM_UP}::test_a_forwarded_read_does_not_overtake_the_news_of_a_rebuild",
+    ),
     "warm-up-first-data": Rule(
         "a wiped server that has a leader, but few of its entries yet, denies all services",
         [(ColdCatalog.__post_init__, "is_blank or self.is_recovered", "self.is_recovered")],
@@ -167,7 +172,7 @@ DISCOVERY_RULES = {
     "warm-up-token": Rule(
         "views stop answering when blank servers create their token again",
         [(ResolvedToken.fingerprint, "encode(grant)", "encode(self.grant)")],
-        with_fault("guarded_start emptied_in_restart"),
+        f"{_REMOTE}::test_a_view_of_a_former_cluster_stays_until_its_token_exists_again",
     ),
     "lost-index": Rule(
         "a watch sleeps on the index of a state that is lost",

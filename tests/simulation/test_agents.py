@@ -120,7 +120,7 @@ def test_discovery_is_right_at_20_agents_and_a_forked_seed_replays() -> None:
     [
         *("restart-grace", "absent-ping", "warm-up-views"),
         *("warm-up-blank", "own-bad-news", "stored-views", "fail-open"),
-        *("warm-up-token", "drain-outlives"),
+        "drain-outlives",
     ],
 )
 def test_discovery_is_wrong_only_without_its_guard(guard: str) -> None:

@@ -2,7 +2,7 @@
 
 A write marks views as outdated by their topics, before any client can learn of it. The next `open`
 reads the query again. So a view is never behind the state, and one that is not used costs nothing.
-While the catalog is cold, views keep their last result.
+While the catalog is cold after a restore, views keep their last result.
 """
 
 from __future__ import annotations
@@ -175,7 +175,9 @@ class LocalViews(ViewCache[LocalView]):
         reads, before = self.server.reads, view.read_with
         if not (reads.may_lack_records(view.query) and reads.may_answer(_STALE)):
             return False
-        if view.outdated_at_s + AGE_S_MIN < (reads.cold_since_s or 0):
+        if reads.restored_at_s is None:
+            return False  # after any other loss, the view was read from the incomplete catalog
+        if view.outdated_at_s + AGE_S_MIN < reads.restored_at_s:
             return False  # it had already missed a change
         if isinstance(permissions, ResolvedToken) and isinstance(before, ResolvedToken):
             return permissions.fingerprint() == before.fingerprint()

@@ -144,7 +144,7 @@ class OutageViews(RemoteViews):
                 patience = group.create_task(self._end_slow_read(limit))
                 view = await super()._load(query, key)
                 patience.cancel()
-        except (NoLeader, CatalogCold, WaitedTooLong, TimeoutError) as error:
+        except (CatalogCold, NoLeader, WaitedTooLong, TimeoutError) as error:
             if (loaded := self.find(query, key[1])) is not None:
                 return loaded
             if (known := self._stored_result(key)) is not None:

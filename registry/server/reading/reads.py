@@ -362,9 +362,9 @@ class Reads:
         return _needs_leader(options) or freeze == self._freeze_at_start
 
     @property
-    def cold_since_s(self) -> float | None:
-        """The monotonic time since which the catalog is cold, or None if it is not."""
-        return self._cold.since_s if self._cold is not None and self._cold.is_cold else None
+    def restored_at_s(self) -> float | None:
+        """The monotonic time of the restore that keeps the catalog cold, if any."""
+        return None if self._cold is None else self._cold.restored_at_s
 
     def may_lack_records(self, query: Query) -> bool:
         """Whether the query reads the catalog, and that is cold."""
@@ -373,7 +373,7 @@ class Reads:
     async def _wait_until_warm(self) -> None:
         """Raises `CatalogCold` after the hold time."""
         ends_s = time.monotonic() + self._hold_timeout_s
-        while self.cold_since_s is not None:
+        while self._cold is not None and self._cold.is_cold:
             with self._machine.topics.waiting((WARM_TOPIC,)) as changed:
                 if not await is_set_within(changed.event, ends_s - time.monotonic()):
                     raise CatalogCold

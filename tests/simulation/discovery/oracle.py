@@ -205,9 +205,9 @@ class Oracle:
         return self._site.leader() is not None or agent.disk not in self._settled
 
     def may_deny(self, agent: Agent) -> bool:
-        """Until an agent calls, the only server cannot tell an emptied disk from a new cluster."""
+        """Until an agent calls, a server cannot tell an emptied disk from a new cluster."""
         site = self._site
-        return site.scheduler.now_s < site.emptied_at_s + _FIRST_CALL_S and site.servers == [agent]
+        return site.scheduler.now_s < site.emptied_at_s + _FIRST_CALL_S and agent in site.servers
 
     def _state(self, program: Program, down: set[Agent]) -> State:
         if program.traffic is Traffic.OFF:

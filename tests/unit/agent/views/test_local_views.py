@@ -21,6 +21,7 @@ from registry.state.kv import KvGet, KvSet
 from registry.values.catalog import Service
 from registry.values.recorder import NullRecorder
 from support.agents.servers import cluster_of
+from support.timing.waiting import until
 
 KEY = KvGet(key=b"a")
 
@@ -66,10 +67,12 @@ async def test_a_result_that_is_too_large_is_served_but_not_cached(server: Serve
     assert (view.use(view.result), len(views.table)) == (False, 0)
 
 
-def make_cold(server: Server) -> ColdCatalog:
+async def make_cold(server: Server) -> ColdCatalog:
+    """As after a restore, with an agent that has not synced."""
     cold = server.reads._cold
     assert cold is not None
-    cold.is_cold, cold.since_s = True, time.monotonic()
+    await until(lambda: not cold.is_cold)
+    cold.is_cold, cold.restored_at_s = True, time.monotonic()
     return cold
 
 
@@ -79,11 +82,11 @@ async def test_a_view_keeps_its_instances_while_the_catalog_warms_up(server: Ser
         Register(node="n", address="10.0.0.1", service=Service(id="web", name="web"))
     )
     (instance,) = (await views.open(query, "")).result.value
-    cold = make_cold(server)
+    cold = await make_cold(server)
     await server.write(Deregister(node="n"))
     held = await views.open(query, "")
     assert (held.result.value, held.age_s > 0) == ([instance], True)
-    cold.since_s = math.inf  # so the view was outdated long before the loss
+    cold.restored_at_s = math.inf  # so the view was outdated long before the loss
     asyncio.get_running_loop().call_later(
         0.01, server.machine.topics.publish, frozenset({WARM_TOPIC})
     )
@@ -91,5 +94,5 @@ async def test_a_view_keeps_its_instances_while_the_catalog_warms_up(server: Ser
 
 
 async def test_an_unknown_prepared_query_waits_for_the_warm_up(server: Server) -> None:
-    make_cold(server)
+    await make_cold(server)
     assert server.cache_validator.reads.may_lack_records(ExecuteQuery(name="web"))

@@ -534,8 +534,10 @@ async def test_a_view_of_a_former_cluster_stays_until_its_token_exists_again(
         assert (view.use(view.result), view.is_confirmed) == (True, False)
 
         again = {"SecretID": issued.secret, "Policies": [{"ID": issued.policy}]}
+        terms = view.terms
         accessor = (await agent.ok("PUT acl/token", body=again))["AccessorID"]
         await until(lambda: view.is_confirmed)
+        assert view.terms == terms  # so the token's other views keep answering
         await agent.ok(f"DELETE acl/token/{accessor}")
         await until(lambda: view.is_dropped)
 

@@ -113,6 +113,16 @@ async def test_all_servers_wait_after_a_former_agent_has_called_a_follower() -> 
         assert not is_cold(follower)
 
 
+async def test_a_forwarded_read_does_not_overtake_the_news_of_a_rebuild() -> None:
+    async with steady_cluster_of(3) as cluster:
+        leader, follower = (await cluster.leader()).server, (await cluster.follower()).server
+        await until(lambda: not (is_cold(leader) or is_cold(follower)))
+        follower.network.hellos.publish(FORMER_AGENT)
+        await follower.read(WEB, ReadOptions())
+        loss = last_loss(leader.machine.reader)
+        assert (loss.cause, loss.is_cold) == ("rebuild", False)
+
+
 async def test_a_watch_wakes_although_a_blank_server_had_reached_its_index(server: Server) -> None:
     key = KvGet(key=b"a")
     index = (await server.read(key, ReadOptions())).index
