@@ -221,7 +221,7 @@ class AgentNode:
                 is_kept = await self._announce_restart(role, parts)
                 await role.stop(leave=self._leaving)
                 if self._leaving:
-                    if not is_kept:  # otherwise the servers must learn of programs that stop too
+                    if not is_kept:  # the node is removed, and returns only with new results
                         parts.local.expect_restart(0)
                         await parts.sync.stop()
                     await role.pools.leave()

@@ -8,7 +8,7 @@ from registry.agent.client_backend import ClientBackend
 from registry.agent.gossip.cluster_file import ClusterFile
 from registry.agent.gossip.pools import Pools
 from registry.agent.local.anti_entropy import AntiEntropy
-from registry.agent.local.check_states import _extend_ttl
+from registry.agent.local.check_states import _extend_ttl, _verify_now
 from registry.agent.local.sync_reports import SyncReports
 from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
@@ -340,6 +340,11 @@ DISCOVERY_RULES = {
         "an agent that keeps restarting keeps a dead program",
         [(_extend_ttl, "progress.extensions += 1", "pass")],
         "agent/local/test_check_continuity.py::test_restarts_in_a_row_keep_no_dead_program",
+    ),
+    "check-after-crash": Rule(
+        "a program that was killed with its agent passes until its next check",
+        [(_verify_now, "min(progress.ran_at, overdue_at)", "progress.ran_at")],
+        "agent/local/test_check_continuity.py::test_checks_run_at_once_after_a_crash",
     ),
     "truncation": Rule(
         "a DNS answer that was cut passes for a whole one",
