@@ -73,6 +73,8 @@ class Victim:
             await until((self.data_dir / "serf" / "local.snapshot").exists)
             if "server" not in self.keys:
                 await until((self.data_dir / "cluster-id.crc").exists)
+                # The file `views` needs a view.
+                await to_thread(self.operator.api.get, "/v1/health/service/web", {"cached": ""})
             self.expected = await to_thread(self.operator.everything)
             self.images["killed"] = image_of(self.data_dir)
         self.images["stopped"] = image_of(self.data_dir)
@@ -142,7 +144,7 @@ def cases(victim: Victim, rng: random.Random) -> Iterator[tuple[str, str, str]]:
             more = ("flip", "flip", "cut") * ROUNDS
             yield from ((*rng.choice(files), how) for how in more)
         elif ("server" in victim.keys) != kind.startswith(
-            ("node-id", "cluster-id", "auto_encrypt/")
+            ("node-id", "cluster-id", "auto_encrypt/", "views")
         ):
             with_data = [(state, name) for state, name in files if victim.images[state][name]]
             chosen = damages if kind in NEEDED else [rng.choice(damages)]
