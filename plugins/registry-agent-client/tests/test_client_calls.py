@@ -328,7 +328,7 @@ async def test_it_is_the_lock_of_the_command_line(
     async with registry.lock(name, ttl=LONG):
         assert not command.acquire(0)
         (session,) = sessions_of(agent, name)
-        assert not any(session.get(each) for each in ("Checks", "NodeChecks"))
+        assert (session.get("NodeChecks") or session["Checks"]) == ["serfHealth"]
         assert session["LockDelay"] == 60 * 10**9
     assert command.acquire(0)
 
