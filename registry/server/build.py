@@ -343,7 +343,12 @@ class _Core:
         self.feed = ChangeFeed(machine, self.proposer.propose, host.plugins.sinks, host.show_record)
         self.plugins = host.plugins
         self.cold = ColdCatalog(
-            machine, driver, self.forwarding, self.proposer.propose, settings.is_recovered
+            machine,
+            driver,
+            self.forwarding,
+            self.proposer.propose,
+            settings.is_recovered,
+            is_dev=settings.is_dev,
         )
         network.hellos.subscribe(self.cold.agent_called)
 

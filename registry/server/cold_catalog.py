@@ -48,10 +48,13 @@ class ColdCatalog:
     propose: WriteCommand
     #: Whether `peers.json` was applied at this start. False once a leader has been asked.
     is_recovered: bool
+    #: The start of a `-dev` server is no loss.
+    is_dev: bool = False
 
     def __post_init__(self) -> None:
         is_blank = not cluster_identity(self.machine.reader).id
         self._rebuild_ends_s = time.monotonic() + (REBUILD_S if is_blank else 0)
+        self._lost_indexes_end_s = time.monotonic() + (0 if self.is_dev else REBUILD_S)
         self._loss = last_loss(self.machine.reader)
         self._former_cluster = ""
         self._must_ask = asyncio.Event()
@@ -69,12 +72,18 @@ class ColdCatalog:
         if ALL not in topics and WARM_TOPIC not in topics:
             return
         before, self._loss = self._loss, last_loss(self.machine.reader)
+        if self._loss.index != before.index:
+            self._lost_indexes_end_s = time.monotonic() + REBUILD_S
         if self._loss.cause == "restore" and self._loss.index != before.index:
             self._rebuild_ends_s = time.monotonic() + REBUILD_S
             self.restored_at_s = time.monotonic()
         if not (self._loss.is_cold and self._loss.cause == "restore"):
             self.restored_at_s = None
         self.is_cold = self._loss.is_cold or self._must_ask.is_set()
+
+    def may_follow_loss(self) -> bool:
+        """Whether a loss or this server's start is recent. A start may be from an older disk."""
+        return time.monotonic() < self._lost_indexes_end_s
 
     def agent_called(self, hello: Hello) -> None:
         cluster = hello.former_cluster or hello.cluster

@@ -34,6 +34,7 @@ class ServerSettings:
     born_at: int = 0
     #: Whether `peers.json` was applied at this start, which may have lost entries.
     is_recovered: bool = False
+    is_dev: bool = False
     hold_timeout_s: float = 7.0
     #: Used until an operator sets other values for the whole cluster.
     autopilot: AutopilotSettings = DEFAULT_SETTINGS

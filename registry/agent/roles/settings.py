@@ -58,6 +58,7 @@ def server_settings(
         snapshot_directory=data_dir / "raft" / "snapshots" if data_dir else None,
         reuses_id=bool(config.node_id),
         born_at=born_at(data_dir / "store") if data_dir else 0,
+        is_dev=config.dev_mode,
         hold_timeout_s=config.performance.rpc_hold_timeout_ns / SECOND,
         autopilot=configured_autopilot(config),
         kv_versions=config.kv_versions,

@@ -140,7 +140,7 @@ class Reads:
 
         A blocking read ends when the result changes, at its deadline (with the unchanged answer),
         or when it is cancelled. It also ends when the whole state is replaced, and within a second
-        if the leader's state has not reached its index.
+        if the leader has not reached its index and may have lost that state.
 
         Raises `NotLeader` if another server has to answer, also during the wait. Raises `NoLeader`
         if this server could not confirm its leadership within the hold time. Raises
@@ -166,7 +166,7 @@ class Reads:
                 answer = self._share_answer if has_slept and options.takes_pages else self._answer
                 began = loop.time()
                 result = await answer(query, options, token)
-                if self._is_ahead(options) and self._consensus.is_leader:
+                if self._is_ahead(options) and self._expects_lost_indexes():
                     deadline = min(deadline, began + RESET_WAIT_S)
                 left = deadline - loop.time()
                 restored = self._machine.generation != generation
@@ -388,6 +388,9 @@ class Reads:
     def _is_ahead(self, options: ReadOptions) -> bool:
         """Whether this server has not reached the index that the caller has."""
         return options.min_index > max(self._machine.index, self._machine.index_floor)
+
+    def _expects_lost_indexes(self) -> bool:
+        return self._consensus.is_leader and (self._cold is None or self._cold.may_follow_loss())
 
     def _has_other_leader(self) -> bool:
         return bool(self._consensus.leader_id) and not self._consensus.is_leader

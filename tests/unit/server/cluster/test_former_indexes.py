@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -15,6 +16,7 @@ from registry.state.base import ReadOptions
 from registry.state.cluster import PassFormerIndex, RaiseIndexes
 from registry.state.kv import KvGet, KvSet
 from registry.testing.consensus import InstantBackend
+from registry.testing.in_process import agent_in_process
 from support.agents.state import Replica
 from support.timing.waiting import until
 
@@ -75,6 +77,19 @@ async def test_only_a_read_with_an_unknown_index_ends_early(
         assert await watch(backend, last + 1) == of_key
         await backend.write(WRITE)
     assert ordinary.result() == last + 1
+
+
+async def test_without_a_loss_an_unknown_index_waits_as_in_consul(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(reads, "RESET_WAIT_S", 0)
+    async with agent_in_process() as agent:
+        began_s = time.monotonic()
+        await agent.http.get("/v1/kv/a?index=999999&wait=300ms")
+        assert time.monotonic() - began_s >= 0.25
+        await agent.http.put("/v1/snapshot", content=(await agent.http.get("/v1/snapshot")).content)
+        async with asyncio.timeout(30):
+            await agent.http.get("/v1/kv/a?index=999999&wait=10m")
 
 
 def test_all_servers_raise_their_indexes_alike_and_that_is_no_restore() -> None:
