@@ -90,8 +90,6 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
 class OwnRecords(msgspec.Struct, frozen=True, array_like=True):
     """The ids that the catalog has for a node."""
 
-    #: Each with the name of its service.
-    services: dict[str, str] = msgspec.field(default_factory=dict)
     #: Only the checks that an agent has written, each with the id of its service.
     checks: dict[str, str] = msgspec.field(default_factory=dict)
     #: Of the services that are drained or have a set weight.

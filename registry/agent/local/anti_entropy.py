@@ -420,12 +420,12 @@ class AntiEntropy:
 
         Hidden records of other writers stay, as with Consul.
         """
-        with_our_checks = set(remote.checks.values())
-        for service_id in remote.services.keys() & with_our_checks:
-            if service_id not in self._local.services and service_id != SERVERS_SERVICE_ID:
-                self._local.removed_services.add(service_id)
         for check_id, service_id in remote.checks.items():
-            if check_id not in self._local.checks and service_id != SERVERS_SERVICE_ID:
+            if service_id == SERVERS_SERVICE_ID:
+                continue
+            if service_id and service_id not in self._local.services:
+                self._local.removed_services.add(service_id)
+            if check_id not in self._local.checks:
                 self._local.removed_checks[check_id] = service_id
 
     async def _compare(self) -> None:

@@ -158,9 +158,9 @@ class AgentSyncs:
             if each.type in _AGENT_CHECK_TYPES and each.definition == Check().definition
             if not is_drain(each)
         }
-        services = list(services_of_node(reader, member.name))
+        services = services_of_node(reader, member.name)
         adjustments = {each.id: each.adjusted.by for each in services if each.adjusted}
-        return OwnRecords({each.id: each.name for each in services}, checks, adjustments)
+        return OwnRecords(checks, adjustments)
 
     async def blocked_records(self, call: BlockedRecordsCall) -> list[BlockedRecord]:
         await self.state.admit(ReadOptions())

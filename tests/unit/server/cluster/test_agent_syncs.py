@@ -73,7 +73,7 @@ async def test_a_report_is_about_the_own_node_and_bounded(syncs: AgentSyncs) -> 
 async def test_an_agent_learns_only_the_ids_of_its_node(syncs: AgentSyncs) -> None:
     await syncs.state.propose(FailCheck(node="n1", check=Check(check_id="ours", type="ttl")))
     found = await syncs.own_records(OwnRecordsCall(proof=OWN))
-    assert found == OwnRecords({"consul": "consul", "web": "web"}, {"ours": ""})
+    assert found == OwnRecords({"ours": ""})
     namesake = AgentProof("N1", "secret of N1")
     assert await syncs.own_records(OwnRecordsCall(proof=namesake)) == OwnRecords()
 
