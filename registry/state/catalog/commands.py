@@ -383,9 +383,11 @@ def _id_conflict(tx: Transaction, node: Node, holder: Node | None) -> str:
     """The error text if a healthy node with another name has this id, or ""."""
     if holder is None or fold(holder.node) == fold(node.node) or not _has_live_agent(tx, holder):
         return ""
+    is_server = get_service(tx, holder.node, SERVERS_SERVICE_ID) is not None
+    files = "its data directory" if is_server else "the file node-id in its data directory"
     return (
-        f"the id belongs to the live node {holder.node} ({holder.address}). If {node.node} is a "
-        "copy of that machine, stop its agent and delete the file node-id in its data directory"
+        f"the id belongs to the live node {holder.node} ({holder.address}). If you have renamed "
+        f"it, just wait. If {node.node} is a copy of it, stop the copy's agent and delete {files}"
     )
 
 

@@ -269,6 +269,14 @@ def test_a_node_with_an_id_may_change_its_name(replica: Replica) -> None:
     assert replica.ask(ServiceNodes(name="web")) == []
 
 
+def test_the_refusal_of_a_servers_id_tells_a_rename_from_a_copy(replica: Replica) -> None:
+    service = Service(name="consul")
+    replica.apply(node("original", id=UUID_A, service=service, checks=(check("serfHealth"),)))
+    reason = replica.apply(node("other", id=UUID_A)).reason
+    assert "renamed it, just wait" in reason
+    assert reason.endswith("delete its data directory")
+
+
 def test_the_id_of_a_healthy_node_is_reserved(replica: Replica) -> None:
     replica.apply(node("original", id=UUID_A, service=web(), checks=(check("serfHealth"),)))
     assert "delete the file node-id" in replica.apply(node("copy", id=UUID_A)).reason
