@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from registry.agent.protocols import Backend
 from registry.errors import Unavailable
 from registry.state.base import DiscoveryQuery, Query, ReadOptions, ReadResult
-from registry.state.catalog.health import ServiceChecks, ServiceHealth
+from registry.state.catalog.health import AllHealth, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ServiceNodes
 from registry.values.catalog import fold
 from registry.values.publisher import Publisher
@@ -56,10 +56,15 @@ class OwnChanges:
         self._forget_older(time.monotonic() - SPREAD_S)
         match query:
             case ServiceHealth(connect=False) | ServiceNodes(connect=False) | ServiceChecks():
-                return max(self.recent.get(name, 0) for name in (fold(query.name), ANY_SERVICE))
+                return self._last_change_of(query.name)
+            case AllHealth() if query.names:  # the whole catalog would cost the leader too much
+                return self._last_change_of(*query.names)
             case DiscoveryQuery() if self.recent:
                 return self._last_at_s
         return 0
+
+    def _last_change_of(self, *services: str) -> float:
+        return max(self.recent.get(fold(name), 0) for name in (*services, ANY_SERVICE))
 
     def read(self, backend: Backend, query: Query, options: ReadOptions) -> Awaitable[ReadResult]:
         """Read from a server. A stale read that does not block includes the recent changes."""

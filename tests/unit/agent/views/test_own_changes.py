@@ -18,7 +18,7 @@ from registry.agent.views.view import View, Views
 from registry.errors import NoLeader
 from registry.server.views import results
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.state.catalog.health import ServiceHealth
+from registry.state.catalog.health import AllHealth, ServiceHealth
 from registry.state.catalog.queries import ListServices
 from registry.state.kv import KvGet
 from support.access.guarded import Guarded, guarded_agent
@@ -48,7 +48,8 @@ async def instances(agent: Guarded) -> list[int]:
         question = dns.message.make_query(name, "A")
         answer = await dns.asyncquery.udp(question, "127.0.0.1", 30, agent.ports.dns)
         counts.append(len(answer.answer))
-    paths = [f"health/service/web?passing&{mode}" for mode in ("cached", "stale")]
+    lists = ("health/service/web?passing", "health/services?service=web&passing")
+    paths = [f"{path}&{mode}" for path in lists for mode in ("cached", "stale")]
     return counts + [len(await agent.ok(f"GET {path}")) for path in paths]
 
 
@@ -72,7 +73,7 @@ async def test_a_confirmed_change_is_in_the_next_answer(
             for _ in range(3):  # so the replies are cached
                 await instances(agent)
             await agent.ok(f"PUT agent/{path}", body=body)
-            assert await instances(agent) == [count] * 4, path
+            assert await instances(agent) == [count] * 6, path
 
 
 @pytest.mark.parametrize(
@@ -82,6 +83,9 @@ async def test_a_confirmed_change_is_in_the_next_answer(
         ("db", WEB, False),
         (ANY_SERVICE, WEB, True),
         ("db", ListServices(), True),
+        ("db", AllHealth(names=("web", "DB")), True),
+        ("db", AllHealth(names=("web",)), False),
+        (ANY_SERVICE, AllHealth(), False),
         (ANY_SERVICE, KvGet(key=b"a"), False),
     ],
 )
