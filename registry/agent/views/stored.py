@@ -61,7 +61,7 @@ class StoredViews(msgspec.Struct):
     views: dict[bytes, dict[bytes, Known]] = {}
     #: Each with the time at which it was current.
     grants: dict[bytes, tuple[Grant, float]] = {}
-    #: Of the agent's own services. Without them, it would add a drained instance to its views.
+    #: Of the agent's own services, so that `/v1/agent/health/service` still reports a drain.
     adjustments: dict[str, Adjustment] = {}
 
 

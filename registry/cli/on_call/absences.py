@@ -10,7 +10,7 @@ from registry.values.capacity import Fact
 TITLE = "Absent nodes that count as healthy"
 
 _REASONS = {
-    "restarting": "its agent has stopped; it stays healthy for only {} s unless it returns",
+    "restarting": "has announced a restart; it stays healthy for only {} s unless it returns",
     "no-gossip": "answers the servers, but not by gossip: open the gossip port for UDP and TCP",
     "unknown": "has not found the leader yet, and has {} s left for that",
 }

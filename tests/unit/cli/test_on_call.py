@@ -313,7 +313,7 @@ def test_why_names_the_absent_nodes_of_its_instances(
 ) -> None:
     absent = [absences.Absence(each, "restarting", 18) for each in ("n1", "n2")]
     monkeypatch.setattr(absences, "read_absences", lambda _: absent)
-    assert re.findall(r"(\w+) +its agent has stopped", run("why", "cache").out) == ["n1"]
+    assert re.findall(r"(\w+) +has announced a restart", run("why", "cache").out) == ["n1"]
 
 
 def test_maintenance_is_a_failure_only_if_nothing_is_left(run: RunCommand) -> None:
