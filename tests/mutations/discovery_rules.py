@@ -59,7 +59,7 @@ DISCOVERY_RULES = {
     "restart-grace-end": Rule(
         "an agent that never returns keeps its services",
         [(Liveness.member_changed, "now + grace_s", "now + 1000")],
-        with_fault("scaled_in"),
+        with_fault("failed_restart"),
     ),
     "restart-tag": Rule(
         "the news of a leave overtakes the request for a grace",

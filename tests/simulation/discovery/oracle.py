@@ -15,6 +15,7 @@ import math
 from dataclasses import dataclass, field
 from enum import Enum
 
+from registry.raft.messages import EntryKind
 from registry.values.members import MemberStatus
 from simulation.checks.availability import is_sound
 from simulation.cluster.agent import Agent
@@ -71,7 +72,7 @@ class State(Enum):
     STOPPED = "has an agent that has left"
     LOST = "has an agent that is down"
     GIVEN_UP = "has an agent that is down, and that gossip has lost"
-    UNSEEN = "is cut off"
+    UNSEEN = "is cut off, or has an agent that starts or stops"
     STEERED = "is drained"
     CHANGING = "is being changed by the operator"
 
@@ -117,6 +118,13 @@ def _bound_s(program: Program, state: State) -> float:
 def is_up(agent: Agent) -> bool:
     """A server outside the cluster's history must refuse all reads, so it counts as down."""
     return agent.is_serving and agent.checks is agent.cluster.checks
+
+
+def _has_command(server: Agent) -> bool:
+    """After a restart, a server takes the age of its state from the last command in its log."""
+    indexes = range(server.server.machine.applied_index, 0, -1)
+    entries = (each for at in indexes for each in server.driver.stored_entries(at, max_bytes=0))
+    return any(each.kind == EntryKind.COMMAND for each in entries)
 
 
 class Oracle:
@@ -202,7 +210,8 @@ class Oracle:
             return True
         if agent not in self._site.servers or agent.process in self._settled:
             return False
-        return self._site.leader() is not None or agent.disk not in self._settled
+        can_answer = agent.disk in self._settled and _has_command(agent)
+        return self._site.leader() is not None or not can_answer
 
     def may_deny(self, agent: Agent) -> bool:
         """Until an agent calls, a server cannot tell an emptied disk from a new cluster."""
