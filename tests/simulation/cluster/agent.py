@@ -84,6 +84,7 @@ class Agent(Host):
     _driver_process: Process | None = None
     _has_node = False  # right after a start, `node` is still that of the earlier process
     feature_level = PRETENDED_LEVEL
+    lost_batches = 0  # of its store, in its last crash
 
     def __init__(self, cluster: Cluster, name: str, ip: str, keys: dict[str, Any]) -> None:
         rate = 1 + cluster.rng.uniform(-_DRIFT_MAX, _DRIFT_MAX)
@@ -133,7 +134,8 @@ class Agent(Host):
         self.scheduler.note("power lost" if loses_power else "killed", self.name)
         self.has_power = not loses_power
         self.process.kill()
-        self.scheduler.counts["unsynced batches lost"] += self.disk.crash(self.rng)
+        self.lost_batches = self.disk.crash(self.rng)
+        self.scheduler.counts["unsynced batches lost"] += self.lost_batches
         if loses_power:
             self.scheduler.counts["unsynced files cut"] += self.files.lose_power(self.rng)
 

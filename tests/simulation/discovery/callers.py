@@ -153,7 +153,7 @@ class Caller:
         self._site.scheduler.counts["answers judged"] += 1
         if not isinstance(answer, str) and answer != self._answers.get(question):
             self._keep(question, answer)
-        if self._violation(question, answer) and not self._oracle.may_deny(self._agent):
+        if self._violation(question, answer) and not self._oracle.may_be_wrong(self._agent):
             self._oracle.look()  # the facts may have changed a moment ago
             if violation := self._violation(question, answer):
                 self._site.fail(*violation)
