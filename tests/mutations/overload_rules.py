@@ -95,7 +95,7 @@ OVERLOAD_RULES = {
     ),
     "overload-stored-view": Rule(
         "a known name fails after a restart of its agent",
-        [(OutageViews._load, "NoLeader, WaitedTooLong,", "NoLeader,")],
+        [(OutageViews._stored_result, "if known is None or", "if True or")],
         "agent/views/test_stored.py::test_a_stored_view_answers_if_an_overloaded_server_refuses",
     ),
     "overload-plugin-write": Rule(

@@ -41,7 +41,7 @@ HISTORY: Final = {
 
 #: Copies, lookups and parts of the tables above, and what only our own servers need.
 BOOKKEEPING: Final = _names(
-    """feature-level freeze restore-pieces restore-progress
+    """feature-level freeze restore-pieces restore-progress restored-loss
     catalog.node-ids catalog.instances catalog.connect catalog.node-checks catalog.instance-checks
     catalog.checks-service catalog.checks-state
     acl-secrets acl-expiry acl-logins acl-policies-names acl-roles-names acl-binding-ids
