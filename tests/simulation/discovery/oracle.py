@@ -214,12 +214,12 @@ class Oracle:
         return self._site.leader() is not None or not can_answer
 
     def may_be_wrong(self, agent: Agent) -> bool:
-        """Until an agent calls, the only server cannot tell an emptied disk from a new cluster.
+        """Until an agent calls, a server cannot tell an emptied disk from a new cluster.
 
         A server whose crash has undone its last commands gets them back from a leader.
         """
         site, now_s = self._site, self._site.scheduler.now_s
-        if now_s < site.emptied_at_s + _FIRST_CALL_S and site.servers == [agent]:
+        if now_s < site.emptied_at_s + _FIRST_CALL_S and agent in site.servers:
             return True
         has_leader = now_s > self._connected_s.get(agent, math.inf) + NEWS_S
         return agent.lost_batches > 0 and not (has_leader or agent.process in self._settled)
