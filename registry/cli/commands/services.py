@@ -65,13 +65,17 @@ def deregister(call: Invocation) -> None:
         # Existing scripts expect "registering" here, and an empty name with -id.
         with fails_as(f'Error registering service "{name}"'):
             is_known = _may_exist(call, service_id)
-            call.client.put(key_path("/v1/agent/service/deregister", service_id))
+            try:
+                call.client.put(key_path("/v1/agent/service/deregister", service_id))
+            except ApiError as error:
+                if error.status == 404:
+                    validate_not_leased(call, service_id)
+                raise
         if not is_known:
             unknown.append(service_id)
             continue
         print(f"Deregistered service: {service_id}")
     if unknown:
-        validate_not_leased(call, unknown[0])
         raise CommandError(f"Error! This agent has no service with the ID: {', '.join(unknown)}")
 
 
