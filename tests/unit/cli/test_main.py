@@ -186,7 +186,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "kv purge": ("exact reason recurse", SERVER_FLAGS),
     "kv put": ("acquire base64 cas flags modify-index reason release session", SERVER_FLAGS),
     "kv rollback": ("dry-run exact format partial reason recurse", SERVER_FLAGS),
-    "leave": ("", CLIENT_FLAGS),
+    "leave": ("restart", CLIENT_FLAGS),
     "lock": ("child-exit-code monitor-retry n name pass-stdin shell timeout try verbose",
              SERVER_FLAGS),
     "login": ("bearer-token-file meta method oidc-callback-listen-addr token-sink-file type",

@@ -17,7 +17,7 @@ from support.gossip.pool import server_member
 async def test_a_transfer_that_times_out_logs_a_reason(caplog: pytest.LogCaptureFixture) -> None:
     """A `TimeoutError` has no text."""
     role = object.__new__(ServerRole)
-    role.server = AsyncMock()
+    role.server, role.pools = AsyncMock(), Mock(local_member=lambda: server_member("a"))
     role.server.driver.transfer.side_effect = TimeoutError
     await role.stop(leave=True)
     assert "leadership transfer failed: error=no answer" in caplog.text

@@ -87,7 +87,7 @@ def test_only_a_consul_that_got_our_state_replaces_it(directory: Directory) -> N
     with pytest.raises(StorageError, match="without the state that this server had"):
         directory.move(key("b"))
     assert directory.has(b"a")
-    directory.move(key("b"), index=LAST_INDEX + 1)
+    directory.move(key("b"), index=LAST_INDEX + 10)  # the move itself has used a few
     assert (directory.has(b"a"), directory.has(b"b")) == (False, True)
     assert list(directory.path.glob("registry/replaced-*/store"))
 
