@@ -9,6 +9,7 @@ verdict, because that comes after a random time.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
@@ -17,8 +18,8 @@ from signal import SIGKILL, SIGTERM
 
 import pytest
 
-from registry.testing.agent_cluster import AgentCluster
-from registry.testing.process import AgentProcess, wait_until
+from registry.testing.agent_cluster import AgentCluster, alive_seen_by
+from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
 from support.from_consul.consul import ConsulCluster
 from support.from_consul.days import Site
 
@@ -89,15 +90,19 @@ def kill_leader(site: Site) -> None:
 def compose_down_and_up(site: Site) -> None:
     """The server keeps its volume, and the client gets a new name.
 
-    The server stops first, so it never hears that the client has left.
+    The server stops first, so it never hears that the client has left. The time counts from when
+    its gossip runs again without that client, so it includes the election.
     """
     server, client = site.cluster.agents
     for agent in (server, client):
         site.send(SIGTERM, agent)
         wait_for_exit(agent)
     server.start(wait=False)
+    wait_until(lambda: alive_seen_by(server) == {server.name}, "the server", seconds=START_LIMIT_S)
+    verdict_s = time.monotonic()
     site.measure_start(site.spare)
-    measure_loss(site, client)
+    site.measure_removal(client, verdict_s)
+    site.measure_takeover(client, verdict_s)
 
 
 @dataclass(frozen=True)
