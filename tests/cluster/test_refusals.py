@@ -149,7 +149,7 @@ def test_a_data_directory_of_a_newer_format_is_rejected(intact: AgentProcess) ->
 
     stamp(FORMAT + 1)
     line = refusal(*agent_arguments(intact.root), cwd=intact.root)
-    assert f"written in format {FORMAT + 1}" in line
+    assert f"has format {FORMAT + 1}" in line
     assert str(intact.data_dir) in line
     # No older version can change the format number back, so write it directly, without the store's
     # check.

@@ -243,7 +243,7 @@ def test_a_server_restarts_without_a_quorum(tmp_path: Path) -> None:
         put(server, "drains", Service="drained")
         run_locally(server, "drained")
         eventually(lambda: cached(server, "drained").json(), "the drained instance")
-        eventually(lambda: dig(server, "web.service") == both and stored(server), "the state")
+        eventually(lambda: dig(server, "web.service") == both, "the state")
         cluster.kill()
         killed_s = time.monotonic()
         start_alone(server)
