@@ -69,6 +69,7 @@ def power_cycle(site: Site) -> None:
     agent = site.cluster.clients[1]
     site.send(SIGKILL, agent)
     site.measure_removal(agent, site.verdict_s(agent))
+    wait_for_exit(agent)
     site.measure_start(agent)
     site.measure_takeover(agent, site.verdict_s(agent))
 
