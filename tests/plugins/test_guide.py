@@ -23,7 +23,7 @@ def test_the_guide_lists_every_hook() -> None:
 
 def test_the_folder_lists_every_package() -> None:
     page = (PLUGINS / "README.md").read_text()
-    listed = re.findall(r"^\| \[`(registry-[\w-]+)`\]\(\1\) \|", page, re.MULTILINE)
+    listed = re.findall(r"^(?:\| )?\[`(registry-[\w-]+)`\]\(\1\) ", page, re.MULTILINE)
     assert sorted(listed) == sorted(path.parent.name for path in PLUGINS.glob("*/pyproject.toml"))
 
 

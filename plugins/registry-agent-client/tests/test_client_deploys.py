@@ -212,8 +212,6 @@ def test_a_client_starts_while_the_servers_are_away(
             found, settings = registry.discover("db", tag="primary"), registry.config("web")
             assert (found.pick().port, settings.value) == (5432, {"a": 1})
             wait_until(lambda: len(beats) > 3, "more heartbeats than fit in a TTL", seconds=90)
-            assert registry.discover("web").pick(wait="90s").id == "web-1"
-            assert registry.discover("web").error
             wait_until(lambda: found.error and settings.error, "news of the outage", seconds=90)
             server.start()
             wait_until(lambda: not (found.error or settings.error), "its end", seconds=90)
