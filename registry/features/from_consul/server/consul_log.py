@@ -121,8 +121,15 @@ def servers_in(output: str) -> tuple[Peer, ...] | None:
 
 
 def _run(program: str, scratch: Path) -> str:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    # A bound socket keeps the kernel from handing out the port. Consul can still listen on it,
+    # because both allow reuse and this one does not listen.
+    with socket.socket() as reserved:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        return _run_on_port(program, scratch, reserved.getsockname()[1])
+
+
+def _run_on_port(program: str, scratch: Path, port: int) -> str:
     config: dict[str, Any] = {
         "server": True,
         "node_name": "copy",

@@ -214,3 +214,18 @@ def test_the_commands_for_docker_name_this_container(
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(StorageError, match=r"--volumes-from c{12} .* && docker start c{12}$"):
         consul_log.find_program(tmp_path)
+
+
+def test_the_port_of_consuls_copy_stays_reserved_for_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The kernel once gave the port to another socket before Consul had started."""
+    (tmp_path / "agent").write_text(
+        "import json, socket\n"
+        "address = '127.0.0.1', json.load(open('config.json'))['ports']['server']\n"
+        "try: socket.socket().bind(address)\n"
+        "except OSError: print('reserved')\n"
+        "socket.create_server(address), print('listens')\n"
+    )
+    monkeypatch.chdir(tmp_path)
+    assert consul_log._run(sys.executable, tmp_path).split() == ["reserved", "listens"]
