@@ -177,7 +177,7 @@ class LocalViews(ViewCache[LocalView]):
             return False
         if reads.restored_at_s is None:
             return False  # after any other loss, the view was read from the incomplete catalog
-        if view.outdated_at_s + AGE_S_MIN < reads.restored_at_s:
+        if view.is_overtaken or view.outdated_at_s + AGE_S_MIN < reads.restored_at_s:
             return False  # it had already missed a change
         if isinstance(permissions, ResolvedToken) and isinstance(before, ResolvedToken):
             return permissions.fingerprint() == before.fingerprint()

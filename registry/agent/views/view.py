@@ -37,6 +37,8 @@ class View:
     index_resets = 0
     #: When the leader last had the same rows, and the index of `result` then.
     _compared_at_s, _compared_index = 0.0, 0
+    #: The index of `result` when a caller last got other rows from the leader.
+    _overtaken_index = -1
 
     def __init__(self, views: Views, query: Query, token: str, result: ReadResult) -> None:
         self.query, self.token, self.result = query, token, result
@@ -69,6 +71,11 @@ class View:
         """
         return False
 
+    @property
+    def is_overtaken(self) -> bool:
+        """Whether callers have seen newer rows, so that `result` is not their last answer."""
+        return self._overtaken_index == self.result.index
+
     def may_lack_own_change(self) -> bool:
         """Whether this agent has just confirmed a change that may not have arrived here yet."""
         own = self._views.own_changes
@@ -76,7 +83,8 @@ class View:
             return False
         # An update after the comparison may bring a state that a later change has already undone.
         compared_at_s = self._compared_at_s if self._compared_index == self.result.index else 0
-        return own.changed_at_s(self.query) > compared_at_s and not self.age_s
+        is_last_answer = bool(self.age_s) and not self.is_overtaken
+        return own.changed_at_s(self.query) > compared_at_s and not is_last_answer
 
     async def with_own_changes(self) -> View:
         """Return this view if the leader has the same rows or is away, else the leader's result."""
@@ -88,6 +96,7 @@ class View:
         backend = views.backend.acting_as(self.token)
         latest = await views.own_changes.ask_leader(backend, self.query, ReadOptions())
         if latest is not None and latest.value != self.result.value:
+            self._overtaken_index = self.result.index
             return View(views, self.query, self.token, latest)
         self._compared_at_s, self._compared_index = began_s, self.result.index
         return self

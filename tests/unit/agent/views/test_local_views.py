@@ -93,6 +93,21 @@ async def test_a_view_keeps_its_instances_while_the_catalog_warms_up(server: Ser
     assert (await views.open(query, "")).result.value == []
 
 
+async def test_a_view_that_the_leader_has_overtaken_is_not_kept(server: Server) -> None:
+    """Its callers have seen the leader's newer rows, and would lose an instance again."""
+    views, query = views_of(server), ServiceHealth(name="web")
+    view = await views.open(query, "")
+    await server.write(
+        Register(node="n", address="10.0.0.1", service=Service(id="web", name="web"))
+    )
+    (instance,) = (await view.with_own_changes()).result.value
+    await make_cold(server)
+    asyncio.get_running_loop().call_later(
+        0.01, server.machine.topics.publish, frozenset({WARM_TOPIC})
+    )
+    assert (await views.open(query, "")).result.value == [instance]
+
+
 async def test_an_unknown_prepared_query_waits_for_the_warm_up(server: Server) -> None:
     await make_cold(server)
     assert server.cache_validator.reads.may_lack_records(ExecuteQuery(name="web"))

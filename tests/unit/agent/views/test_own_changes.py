@@ -105,10 +105,10 @@ def test_a_change_is_forgotten_when_it_has_spread(monkeypatch: pytest.MonkeyPatc
     assert not own.recent
 
 
-def view_after_a_change(leader: AsyncMock) -> View:
+def view_after_a_change(leader: AsyncMock, age_ms: int = 0) -> View:
     views = Views(Mock(acting_as=lambda token: Mock(read=leader)))
     views.note_own_change("web")
-    return View(views, WEB, "", ReadResult(index=1, value=[]))
+    return View(views, WEB, "", ReadResult(index=1, value=[], last_contact_ms=age_ms))
 
 
 async def test_the_leader_is_asked_once_about_a_view_that_has_its_rows() -> None:
@@ -116,6 +116,14 @@ async def test_the_leader_is_asked_once_about_a_view_that_has_its_rows() -> None
     assert await asyncio.gather(view.with_own_changes(), view.with_own_changes()) == [view, view]
     assert (leader.await_count, view.may_lack_own_change()) == (1, False)
     view.result = ReadResult(index=2, value=["an instance that has gone since"])
+    assert view.may_lack_own_change()
+
+
+async def test_a_kept_view_asks_the_leader_again_only_if_that_had_newer_rows() -> None:
+    leader = AsyncMock(return_value=ReadResult(index=3, value=["new"]))
+    view = view_after_a_change(leader, age_ms=5000)
+    assert not view.may_lack_own_change()
+    await view.with_own_changes()
     assert view.may_lack_own_change()
 
 
