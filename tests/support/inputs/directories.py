@@ -6,16 +6,18 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
 from registry.features.appconfig.documents.merging import merge
 from registry.features.appconfig.documents.sources import Source, Style
 from registry.features.appconfig.documents.writing import write
 from registry.features.appconfig.files.content import MANIFEST
 from registry.features.appconfig.files.directory import (
     Directory,
-    Known,
     read_directory,
     wanted_paths,
 )
+from registry.features.appconfig.files.tree import Tree
 
 
 def empty(paths: str) -> dict[str, str]:
@@ -24,35 +26,34 @@ def empty(paths: str) -> dict[str, str]:
 
 
 def read(texts: Mapping[str, str], manifest: str = "") -> Directory:
-    """Also asserts that an export means the same, and so do one application's files in an edit."""
+    """Also asserts that an export means the same, and that the tree can be stored."""
     files = {path: text.encode() for path, text in texts.items()}
     if manifest:
         files[MANIFEST] = manifest.encode()
     wanted = {path: files[path] for path in wanted_paths([*files], files.get(MANIFEST))}
     found = read_directory(wanted, [*files])
-    assert read_directory(wanted).contents == found.contents
-    for app, content in list(found.contents.items())[:3]:
-        own = {path: files[path] for path in content.digests}
-        assert read_directory(own, known=Known((app,), content)).contents[app] == content
+    assert read_directory(wanted).tree == found.tree
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(found.tree), type=Tree) == found.tree
     return found
 
 
 def outline(directory: Directory) -> str:
-    """The owners with their profiles, such as "api web:dev:prod"."""
-    return " ".join(":".join([name, *it.profiles]) for name, it in directory.contents.items())
+    """The applications with their profiles, such as "api web:dev:prod"."""
+    tree = directory.tree
+    return " ".join(":".join([it, *tree.content_of(it).profiles]) for it in tree.applications)
 
 
 def order(directory: Directory, app: str, *profiles: str) -> list[str]:
-    return [each.path for each in directory.contents[app].select(profiles)]
+    return [each.path for each in directory.tree.content_of(app).select(profiles)]
 
 
 def values(directory: Directory, app: str, *profiles: str) -> Any:
-    layers = directory.contents[app].select(profiles)
+    layers = directory.tree.content_of(app).select(profiles)
     sources = [Source(origin=it.path, document=directory.documents[it.digest]) for it in layers]
     return json.loads(write(merge(sources), Style()))
 
 
 def served(directory: Directory, app: str, name: str, *profiles: str) -> str | None:
     """The path of the file that is served whole."""
-    file = directory.contents[app].find_file(name, profiles)
+    file = directory.tree.content_of(app).find_file(name, profiles)
     return file.path if file else None

@@ -35,8 +35,7 @@ from registry.features.appconfig.documents.names import (
     with_lists,
 )
 from registry.features.appconfig.documents.parsing import Document, reading, validate_value
-from registry.features.appconfig.documents.references import with_templates
-from registry.features.appconfig.documents.sources import Source
+from registry.features.appconfig.documents.sources import ON_PROFILE, Source
 from registry.features.appconfig.documents.values import (
     Scalar,
     Secret,
@@ -86,7 +85,7 @@ class Layers:
         self.dialect = next((each.dialect for each in reversed(documents.values())), "")
         #: Whether a document is a list of full names, whose order the tree alone would lose.
         self.is_flat = any(map(_is_flat, documents.values()))
-        own_formats = {each.format for at, each in documents.items() if not sources[at].is_shared}
+        is_env = next((each.format == "env" for each in reversed(documents.values())), False)
         self._fold = str.lower if self.dialect in ("dotnet", "dynaconf") else str
         self._root = Node((), "")
         self._leaves: dict[str, Node] = {}  # by folded name, as `_branches`
@@ -97,9 +96,9 @@ class Layers:
         for at, source in enumerate(sources):
             self._layer = at
             if source.document:
-                self._add_document(documents[at], source)
+                self._add_document(documents[at])
             else:
-                self._add_assignment(source, own_formats == {"env"} and not source.is_shared)
+                self._add_assignment(source, is_variable=is_env)
         #: The nodes that have a value, in the order of the tree.
         self.nodes = [each for each in self._root.walk() if each.value is not ABSENT]
         if self.dialect == "spring":
@@ -120,11 +119,12 @@ class Layers:
         node = None if rest else self._leaf(head)
         return node.layer if node else -1
 
-    def _add_document(self, document: Document, source: Source) -> None:
+    def _add_document(self, document: Document) -> None:
         is_flat = _is_flat(document)
         is_dynaconf = document.dialect == "dynaconf"
-        for path, value in self._replacing(document) if is_dynaconf else _leaves_of(document):
-            value = with_templates(value, source)
+        for path, value in self._replacing(document) if is_dynaconf else leaves_in(document):
+            if document.dialect == "spring" and ON_PROFILE.fullmatch(name_of(path)):
+                continue  # Spring would take the condition of one document for that of all
             if document.dialect == "dotnet" and self._set_in_list(path, value):
                 continue
             node = self._place(path, is_flat, is_split=document.format == "properties")
@@ -312,7 +312,8 @@ def _is_of_lower_layer(node: Node) -> bool:
     return node.value is not ABSENT or bool(node.children)
 
 
-def _leaves_of(document: Document) -> Iterable[Leaf]:
+def leaves_in(document: Document) -> Iterable[Leaf]:
+    """The values of one document, with the names split as its format and dialect do."""
     if document.format == "properties":
         return with_lists((path_of(name), Untyped(text)) for name, text in document.tree.items())
     is_untyped = document.format in ("env", "ini")
@@ -333,14 +334,8 @@ def _assigned_value(source: Source) -> Any:
     with reading():
         validate_value(value := read_json(source.value))
     if not source.secret:
-        return with_templates(value, source)
-    return Secret(
-        value=value,
-        is_revealed=bool(source.value),
-        is_shared=source.is_shared,
-        ids=frozenset([source.secret]),
-        identity=source.secret,
-    )
+        return value
+    return Secret(value=value, is_revealed=bool(source.value), id=source.secret)
 
 
 def _respelled(old: Any, new: Any) -> Any:

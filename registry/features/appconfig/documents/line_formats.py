@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.documents.values import SERVE_WHOLE, Unwritable
+from registry.features.appconfig.documents.values import BYTES_MAX, SERVE_WHOLE, Unwritable
 
 _NEWLINE: Final = re.compile(r"\r\n|\r|\n")
 
@@ -103,6 +103,7 @@ _ENV_LINE: Final = re.compile(
     )? [ \t]*+ (?:\#[^\n]*+)? \n""",
     re.VERBOSE | re.DOTALL,
 )
+_EXPANSION: Final = re.compile(r"(?<!\\)\$\{(\w++)(?::-([^{}]*+))?\}")
 _ENV_CONTROLS: Final = _CONTROLS | {"a": "\a", "b": "\b", "v": "\v"}
 #: Assignments that make a shell or the loader run code, whatever the quotes. For example, bash
 #: evaluates the value of OPTIND as arithmetic, in which `a[$(command)]` runs the command.
@@ -115,7 +116,7 @@ _RUNS_CODE: Final = re.compile(
 
 
 def read_env(text: str) -> dict[str, str]:
-    """The syntax of python-dotenv and Compose, without expansion. A name alone sets nothing."""
+    """The syntax of python-dotenv and Compose. A name alone sets nothing."""
     text, at, found = _NEWLINE.sub("\n", text) + "\n", 0, {}
     while at < len(text):
         if (match := _ENV_LINE.match(text, at)) is None:
@@ -124,13 +125,31 @@ def read_env(text: str) -> dict[str, str]:
         if (value := match["single"]) is not None:
             found[match["name"]] = re.sub(r"\\([\\'])", r"\1", value)
         elif (value := match["double"]) is not None:
-            found[match["name"]] = re.sub(
+            value = re.sub(
                 r"""\\([\\'"abfnrtv])""", lambda it: _ENV_CONTROLS.get(it[1], it[1]), value
             )
+            found[match["name"]] = _expanded(value, found)
         elif (value := match["bare"]) is not None:
-            found[match["name"]] = re.split(r"\s#", value)[0].strip()
+            found[match["name"]] = _expanded(re.split(r"\s#", value)[0].strip(), found)
         at = match.end()
     return found
+
+
+def _expanded(text: str, earlier: dict[str, str]) -> str:
+    """Fill in `${NAME}` and `${NAME:-default}`.
+
+    An unknown name without a default stays as it is written. Dotenv would look into the program's
+    environment, which we cannot see, and empty text would hide that something is missing.
+    """
+
+    def replacement(match: re.Match[str]) -> str:
+        if match[2] is None:
+            return earlier.get(match[1], match[0])
+        return earlier.get(match[1]) or match[2]
+
+    if sum(len(replacement(each)) for each in _EXPANSION.finditer(text)) > BYTES_MAX:
+        raise InvalidInput(f"a value expands to more than {BYTES_MAX >> 20} MiB")
+    return _EXPANSION.sub(replacement, text)
 
 
 def write_env(variables: dict[str, str]) -> bytes:

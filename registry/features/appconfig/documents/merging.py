@@ -8,14 +8,11 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from msgspec.structs import replace
-
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.json_format import guessed
 from registry.features.appconfig.documents.layering import Layers, Node
 from registry.features.appconfig.documents.names import INDEX, name_of, path_of, tree_of
 from registry.features.appconfig.documents.parsing import reading
-from registry.features.appconfig.documents.references import Resolver
 from registry.features.appconfig.documents.schemas import read_schema, type_errors
 from registry.features.appconfig.documents.sources import Source
 from registry.features.appconfig.documents.values import (
@@ -61,7 +58,7 @@ class Configuration:
     def secrets(self) -> set[str]:
         """The ids of the secrets that the result uses."""
         values = [each.value for each in self.nodes] if self._has_secrets else []
-        return {each for secret in secrets_in(values) for each in secret.ids}
+        return {each.id for each in secrets_in(values)}
 
     def settings(self) -> dict[str, Setting]:
         """Each value by its full name. A list is one value."""
@@ -84,13 +81,8 @@ class Configuration:
 
 
 def merge(sources: Sequence[Source]) -> Configuration:
-    """Merge the sources, the lowest first. Raises `InvalidInput`, as for a broken reference."""
-    layers = Layers(sources)
-    if any(each.has_references for each in sources):
-        resolver = Resolver({each.name: each.value for each in layers.nodes})
-        for node in layers.nodes:
-            node.value = resolver.resolve(node.name, node.value)
-    return Configuration(sources, layers)
+    """Merge the sources, the lowest first. Raises `InvalidInput`."""
+    return Configuration(sources, Layers(sources))
 
 
 def displaced(old: Configuration, new: Configuration) -> Iterator[str]:
@@ -105,8 +97,7 @@ def displaced(old: Configuration, new: Configuration) -> Iterator[str]:
     if not places:
         return
     old_files, new_files = (
-        Layers([replace(it, has_references=False) for it in each.sources if it.document])
-        for each in (old, new)
+        Layers([it for it in each.sources if it.document]) for each in (old, new)
     )
     for name, list_name, at in places:
         before, after = _items(old_files, list_name), _items(new_files, list_name)

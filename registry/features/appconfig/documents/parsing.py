@@ -46,9 +46,10 @@ class Document(msgspec.Struct, frozen=True):
     format: str
     dialect: str
     tree: dict[str, Any]
+    number: int | None = None  # its position, if the file has several documents
 
     def encode(self) -> bytes:
-        return pack([self.format, self.dialect, self.tree])
+        return pack([self.format, self.dialect, self.tree, self.number])
 
     @classmethod
     def decode(cls, data: bytes) -> Document:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 import msgspec
@@ -14,14 +15,16 @@ MEDIA: Final = {
     "properties": "text/plain; charset=utf-8",
     "env": "text/plain; charset=utf-8",
 }
+#: The name under which a document of Spring states the profiles for which it applies.
+ON_PROFILE: Final = re.compile(
+    r"spring\.config\.activate\.on[-_]?profile(?:\[\d+\])?", re.IGNORECASE
+)
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One input of a merge: a document, or the assignment of an override or a secret."""
 
     origin: str  # for people: the path of the file, or which override it is
-    is_shared: bool = False  # whether it belongs to `_shared`
-    has_references: bool = False  # whether `${…}` is resolved
     document: bytes = b""  # encoded
     name: str = ""
     value: str = ""  # JSON; empty for a secret that is not revealed

@@ -58,15 +58,12 @@ class Tagged:
 
 
 class Secret:
-    """A secret, or a text that references have put secrets into."""
+    """The value of a secret override."""
 
-    def __init__(
-        self, *, value: Any, is_revealed: bool, is_shared: bool, ids: frozenset[str], identity: str
-    ) -> None:
+    def __init__(self, *, value: Any, is_revealed: bool, id: str) -> None:
         self.value = value if is_revealed else HIDDEN
-        self.is_revealed, self.ids = is_revealed, ids
-        self.is_shared = is_shared  # whether all its secrets belong to `_shared`
-        self.identity = identity  # stands for the value in a digest
+        self.is_revealed = is_revealed
+        self.id = id  # stands for the value in a digest
 
 
 def integer(text: str, value: int) -> int | Scalar:
@@ -162,7 +159,7 @@ def _to_extension(value: Any) -> Any:
     if isinstance(value, _Box):
         value = value.key
     if isinstance(value, Secret):  # only in a digest; no other value is bytes
-        return value.identity.encode()
+        return value.id.encode()
     if isinstance(value, Scalar):
         return msgspec.msgpack.Ext(_SCALAR, pack([value.kind, value.text, value.canonical]))
     if isinstance(value, Tagged):

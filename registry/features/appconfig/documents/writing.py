@@ -12,10 +12,11 @@ from typing import Any, Final
 import msgspec
 
 from registry.features.appconfig.documents.json_format import guessed, write_json
-from registry.features.appconfig.documents.layering import Node
+from registry.features.appconfig.documents.layering import Node, leaves_in
 from registry.features.appconfig.documents.line_formats import write_env, write_properties
 from registry.features.appconfig.documents.merging import Configuration
 from registry.features.appconfig.documents.names import name_of, scalars_of
+from registry.features.appconfig.documents.parsing import Document
 from registry.features.appconfig.documents.sources import Style
 from registry.features.appconfig.documents.toml_format import write_toml
 from registry.features.appconfig.documents.values import (
@@ -89,19 +90,29 @@ def property_source(configuration: Configuration) -> bytes:
 
 
 def property_sources(configuration: Configuration) -> bytes:
-    """The same, divided by the source of each value, the lowest first. An override has no path."""
+    """One entry for each source that has values, the lowest first.
+
+    An override has no `path`. `document` is the number within a file that has several documents.
+    A document of Spring has all its values, also those that a higher source hides. Other dialects
+    merge in ways that Spring's client does not know, so their sources have only what is left.
+    """
     nodes: list[list[Node]] = [[] for _ in configuration.sources]
     for node in configuration.nodes:
         nodes[node.layer].append(node)
-    found = [
-        {
-            "path": source.origin if source.document else "",
-            "is_shared": source.is_shared,
-            "values": _properties(own, _for_java),
-        }
-        for source, own in zip(configuration.sources, nodes, strict=True)
-        if own
-    ]
+    found = []
+    for source, own in zip(configuration.sources, nodes, strict=True):
+        document = Document.decode(source.document) if source.document else None
+        if document and document.dialect == "spring":
+            values = {
+                name_of(path): text
+                for top, value in leaves_in(document)
+                for path, text in scalars_of((name_of(top),), value, _for_java)
+            }
+        else:
+            values = _properties(own, _for_java)
+        if values:
+            path, number = (source.origin, document.number) if document else ("", None)
+            found.append({"path": path, "document": number, "values": values})
     return msgspec.json.encode(found)
 
 

@@ -7,19 +7,18 @@ So a read needs no parser, and each alternative has one profile whose permission
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 from registry.errors import InvalidInput
+from registry.features.appconfig.documents.sources import ON_PROFILE
 from registry.features.appconfig.files.content import is_name, validate_name
 
 ALTERNATIVES_MAX: Final = 64
 TOKENS_MAX: Final = 100
 GROUP_MEMBERS_MAX: Final = 200  # in all groups of an application
 
-_CONDITION: Final = re.compile(
-    r"spring\.(?:config\.activate\.on[-_]?profile|profiles)(?:\[\d+\])?", re.IGNORECASE
-)
+_CONDITION: Final = re.compile(rf"{ON_PROFILE.pattern}|spring\.profiles(?:\[\d+\])?", re.IGNORECASE)
 _PLATFORM: Final = re.compile(r"spring\.config\.activate\.on[-_]?cloud[-_]?platform", re.IGNORECASE)
 _GROUP: Final = re.compile(r"spring\.profiles\.(?:include|group\.([^\[]+))(?:\[\d+\])?")
 
@@ -32,7 +31,7 @@ class Condition(NamedTuple):
 ALWAYS: Final = (Condition(),)
 
 
-def conditions_of(properties: Mapping[str, str]) -> Sequence[Condition]:
+def conditions_of(properties: Mapping[str, str]) -> tuple[Condition, ...]:
     """The document applies if one of these holds. Raises `InvalidInput`."""
     if any(_PLATFORM.fullmatch(name) for name in properties):
         return ()
@@ -44,14 +43,15 @@ def conditions_of(properties: Mapping[str, str]) -> Sequence[Condition]:
     return tuple(dict.fromkeys(found)) or ALWAYS
 
 
-def without_conditions(tree: dict[str, Any], prefix: str = "") -> dict[str, Any]:
-    """In a merged result, Spring would take the condition of one document for that of all."""
+def without_conditions(tree: dict[str, Any], dialect: str, prefix: str = "") -> dict[str, Any]:
+    """Spring's own documents keep `on-profile`: its client gets it, and a merge leaves it out."""
     found = {}
     for key, value in tree.items():
+        name = prefix + key
         if isinstance(value, dict) and value:
-            if rest := without_conditions(value, f"{prefix}{key}."):
+            if rest := without_conditions(value, dialect, f"{name}."):
                 found[key] = rest
-        elif not _CONDITION.fullmatch(prefix + key):
+        elif not _CONDITION.fullmatch(name) or (dialect == "spring" and ON_PROFILE.fullmatch(name)):
             found[key] = value
     return found
 

@@ -13,8 +13,6 @@ import msgspec
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.policy import Terms
 
-#: The owner of the values that all applications get.
-SHARED: Final = "_shared"
 MANIFEST: Final = "registry.yaml"
 #: The profile that is active when a reader names none.
 DEFAULT: Final = "default"
@@ -29,6 +27,8 @@ class File(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     role: str  # "values", "schema", "manifest" or "whole"
     name: str = ""  # under which it is served whole
     profile: str = ""  # "" for all
+    priority: int = 0  # a whole file hides those of a lower priority, whatever their profiles
+    error: str = ""  # why it cannot be read, with its path and line
 
 
 class Layer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -45,11 +45,10 @@ class Layer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The files of an application or of `_shared`, and their meaning."""
+    """All files that one application can select, also the shared ones, and their meaning."""
 
     files: tuple[File, ...] = ()
     layers: tuple[Layer, ...] = ()
-    has_references: bool = False
     needs_known_profiles: bool = False
     terms: Terms = Terms()  # of its rollouts
     approval: tuple[str, ...] = ()  # the profiles whose changes need it
@@ -71,8 +70,24 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return {each.path: each.digest for each in self.files}
 
     @property
+    def schemas(self) -> list[File]:
+        """The result has to satisfy each: the shared schema, then the application's own."""
+        return [each for each in self.files if each.role == "schema"]
+
+    @property
     def schema(self) -> File | None:
-        return next((each for each in self.files if each.role == "schema"), None)
+        """The most specific schema."""
+        return next(reversed(self.schemas), None)
+
+    @property
+    def errors(self) -> list[str]:
+        """The error of each broken file that the application could select."""
+        return list(dict.fromkeys(each.error for each in self.files if each.error))
+
+    def errors_for(self, profiles: Sequence[str]) -> list[str]:
+        """The error of each broken file that these profiles select."""
+        active = self.positions(profiles)
+        return [each.error for each in self.files if each.error and each.profile in active]
 
     def select(self, profiles: Sequence[str]) -> list[Layer]:
         """The layers that apply with these profiles, the lowest first."""
@@ -84,7 +99,10 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             and all(name in positions for name in each.needs)
             and positions.keys().isdisjoint(each.unless)
         )
-        return sorted(chosen, key=lambda each: (each.rank, positions[each.slot]))
+        ordered = sorted(chosen, key=lambda each: (each.rank, positions[each.slot]))
+        # A document that is reached in two ways counts once, in its highest place.
+        once = {(each.path, each.digest, each.slot): each for each in reversed(ordered)}
+        return list(once.values())[::-1]
 
     def positions(self, profiles: Sequence[str]) -> dict[str, int]:
         """The position of "" and of each active profile."""
@@ -104,14 +122,18 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
         `logback-prod.xml` is the `logback.xml` of the profile `prod`.
         """
-        found = {(each.name, each.profile): each for each in self.files if each.name}
         stem, suffix = posixpath.splitext(name)
+        keys = []  # a name and a profile, the best first
         for profile in profiles if self.prefers_first_file else reversed(profiles):
             variant = name if profile == DEFAULT else f"{stem}-{profile}{suffix}"
-            for key in (name, profile), (variant, profile), (variant, ""):
-                if key in found:
-                    return found[key]
-        return found.get((name, ""))
+            keys += [(name, profile), (variant, profile), (variant, "")]
+            if not self.prefers_first_file:
+                keys.append((f"{profile}/{name}", ""))
+        keys.append((name, ""))
+        found = (it for it in reversed(self.files) if it.name and (it.name, it.profile) in keys)
+        return min(
+            found, key=lambda it: (-it.priority, keys.index((it.name, it.profile))), default=None
+        )
 
 
 def digest_of(data: bytes) -> str:

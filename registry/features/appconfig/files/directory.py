@@ -1,30 +1,29 @@
-"""Turns the files of a directory into the `Content` of each application."""
+"""Turns the files of a directory into a `Tree`."""
 
 from __future__ import annotations
 
-import itertools
 import posixpath
 import re
-from collections.abc import Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.parsing import format_of
 from registry.features.appconfig.files import spring
-from registry.features.appconfig.files.activation import ALWAYS, Condition, joined_groups
+from registry.features.appconfig.files.activation import Condition
 from registry.features.appconfig.files.content import (
     DEFAULT,
     MANIFEST,
-    SHARED,
     Content,
     File,
     digest_of,
-    is_name,
     validate_name,
 )
-from registry.features.appconfig.files.layers import Parser, Part, layers_of
+from registry.features.appconfig.files.layers import Parser
 from registry.features.appconfig.files.layouts import ADVICE, survey
 from registry.features.appconfig.files.manifest import Manifest, read_manifest
 from registry.features.appconfig.files.paths import (
@@ -33,48 +32,29 @@ from registry.features.appconfig.files.paths import (
     is_project_file,
     is_server_file,
 )
+from registry.features.appconfig.files.tree import (
+    ANY,
+    ENTRIES_PER_APPLICATION_MAX,
+    Tree,
+    too_many_entries,
+)
 from registry.values.quote import first_few
 
-# Servers decode contents and select layers on the event loop. An entry is a file, a layer, or a
-# profile in a condition, a group or the manifest. A common file counts for each application.
 APPLICATIONS_MAX: Final = 1000
-ENTRIES_PER_OWNER_MAX: Final = 1000
+#: Of a tree, and of the contents of its applications together. Both are decoded on the event loop.
 ENTRIES_MAX: Final = 30_000
 WARNINGS_MAX: Final = 200
-_LEFT_OUT_SHOWN_MAX: Final = 10
+_PATHS_SHOWN_MAX: Final = 10
 
 _NEVER_MISSED: Final = re.compile(r"/(\.git|\.ds_store|readme|licen[sc]e|changelog)", re.IGNORECASE)
+_KEY_SUFFIXES: Final = (".jks", ".jceks", ".keystore", ".p12", ".pfx", ".pem", ".key")
 
 
 class Directory(msgspec.Struct, frozen=True):
-    contents: dict[str, Content]  # by owner
+    tree: Tree
     documents: dict[str, bytes]  # encoded, by digest
     meanings: dict[str, str]  # how each file was understood, by path
     warnings: list[str]
-    places: list[Place]
-
-    @property
-    def shared(self) -> set[str]:
-        """The files that are for several applications, or for each."""
-        return {each.path for each in self.places if len(each.owners) != 1}
-
-
-class Known(msgspec.Struct, frozen=True):
-    """What a whole directory has told, for reading the files of one application without it."""
-
-    applications: tuple[str, ...]
-    content: Content
-
-    @property
-    def layout(self) -> str:
-        return "spring" if self.content.prefers_first_file else "folders"
-
-    def added_to(self, manifest: Manifest) -> Manifest:
-        apps = {*manifest.applications, *manifest.rollout.applications, *self.applications}
-        profiles = {*manifest.profiles, *(each.profile for each in self.content.files)} - {""}
-        return msgspec.structs.replace(
-            manifest, applications=tuple(sorted(apps)), profiles=tuple(sorted(profiles))
-        )
 
 
 def wanted_paths(paths: list[str], manifest: bytes | None) -> list[str]:
@@ -82,112 +62,132 @@ def wanted_paths(paths: list[str], manifest: bytes | None) -> list[str]:
     return sorted(survey(paths, read_manifest(manifest)).paths | {MANIFEST}.intersection(paths))
 
 
-def read_directory(
-    files: dict[str, bytes], paths: Sequence[str] = (), known: Known | None = None
-) -> Directory:
-    """`paths` may add the names of the files that are not wanted. Raises `InvalidInput`."""
+def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Directory:
+    """`paths` may add the names of the files that are not wanted.
+
+    Raises `InvalidInput` for a fault of the whole directory. A broken file only has an `error`.
+    """
     manifest = read_manifest(files.get(MANIFEST))
-    parser = Parser(files, manifest.encoding)
-    naming = known.added_to(manifest) if known else manifest
-    found = survey([*files, *paths], naming, known.layout if known else "")
+    found = survey([*files, *paths], manifest)
     if missing := found.paths - files.keys():
         raise InvalidInput(f"the content of {min(missing)} is missing: send it too")
-    places = spring.places(found.of_spring, naming, parser) + found.places
-    if MANIFEST in files:
-        places.append(Place(path=MANIFEST, role="manifest"))
-    stored = {each: _file(each, files[each.path]) for each in places}
-    meanings = _meanings(places, parser)
-    contents, entries = {}, 0
-    for owner, own in _by_owner(places, _owners(places, naming, parser)):
-        try:
-            contents[owner] = _content(owner, own, stored, manifest, parser)
-        except InvalidInput as error:
-            raise InvalidInput(f"{owner}: {error}") from error
-        if (entries := entries + _entries(contents[owner])) > ENTRIES_MAX:
-            raise InvalidInput(f"over {ENTRIES_MAX} files and layers: release fewer applications")
-    used = {layer.digest for each in contents.values() for layer in each.layers}
-    parser.warnings.extend(_unresolved(places, files, manifest))
+    found.validate_layout(files)
+    parser = Parser({path: files[path] for path in found.paths}, manifest.encoding)
+    for place in found.places:
+        if place.role == "values":
+            parser.read(place)
+    places = [_checked(each, parser) for each in found.places]
+    tree = _tree(places, files, manifest, parser, is_spring=found.layout == "spring")
+    tree = replace(tree, stopped_names=_stopped_names(tree))
     warnings = [*_left_out(found.left_out, places), *dict.fromkeys(parser.warnings)]
+    warnings += _about_whole_files(places, files)
     if rest := warnings[WARNINGS_MAX:]:
         warnings[WARNINGS_MAX:] = [f"{len(rest)} more warnings are not shown"]
-    documents = {digest: data for digest, data in parser.documents.items() if digest in used}
-    return Directory(contents, documents, meanings, warnings, places)
+    documents = {it: parser.documents[it] for it in tree.parts if it in parser.documents}
+    return Directory(tree, documents, _meanings(tree), warnings)
 
 
-def _file(place: Place, data: bytes) -> File:
+def _checked(place: Place, parser: Parser) -> Place:
+    """A bad profile stops one application. Raises `InvalidInput` if the application is bad."""
+    if place.role == "whole" and (place.path in parser.parsed or place.path in parser.errors):
+        return replace(place, owners=(ANY,))  # so it concerns only those that import it
+    advice = f"or add it to `ignore` in {MANIFEST}"
     try:
-        for name in (*place.owners, *place.needs, place.profile or DEFAULT):
+        for name in set(place.owners) - {ANY} if place.dialect == "spring" else place.owners:
             validate_name(name)
     except InvalidInput as error:
-        raise InvalidInput(f"{place.path}: {error}, or add it to `ignore` in {MANIFEST}") from error
+        raise InvalidInput(f"{place.path}: {error}, {advice}") from error
     if place.role == "schema" and place.profile:
         raise InvalidInput(f"{place.path}: a schema is for all profiles: remove its profile")
-    return File(
-        path=place.path,
-        digest=digest_of(data),
-        size_bytes=len(data),
-        role=place.role,
-        name=place.name,
-        profile="" if place.profile == DEFAULT else place.profile,
+    try:
+        validate_name(place.profile or DEFAULT)
+    except InvalidInput as error:
+        return replace(place, profile="", error=f"{place.path}: {error}, {advice}")
+    return place
+
+
+def _tree(
+    places: list[Place],
+    files: Mapping[str, bytes],
+    manifest: Manifest,
+    parser: Parser,
+    is_spring: bool,
+) -> Tree:
+    positions = defaultdict(list)
+    roles = {MANIFEST: "manifest"} if MANIFEST in files else {}
+    for at, place in enumerate(places):
+        roles.setdefault(place.path, place.role)
+        for owner in place.owners or [""]:
+            positions[owner].append(at)
+    entries = (len(each) for each in (*positions.values(), *parser.parsed.values()))
+    if sum(entries) > ENTRIES_MAX:
+        raise _too_large()
+    named = {name for rule in manifest.files for name in rule.apps} if is_spring else positions
+    claims = {*(manifest.applications or ([ANY] if is_spring else [])), *named} - {""}
+    rollout = manifest.rollout
+    applications = {each for each in claims if not each.endswith(ANY)}.union(rollout.applications)
+    tree = Tree(
+        claims=tuple(sorted(claims)),
+        applications=tuple(sorted(applications)),
+        is_spring=is_spring,
+        by_path={
+            path: File(
+                path=path,
+                digest=digest_of(files[path]),
+                size_bytes=len(files[path]),
+                role=role,
+                error=parser.errors.get(path, ""),
+            )
+            for path, role in sorted(roles.items())
+        },
+        parsed=dict(sorted(parser.parsed.items())),
+        places=tuple(places),
+        positions={name: tuple(each) for name, each in positions.items()},
+        policies={
+            name: (rollout.terms_of(name), rollout.approval_of(name))
+            for name in ("", *rollout.applications)
+        },
+        needs_known_profiles=manifest.known_profiles_only,
+        declared_profiles=manifest.profiles if manifest.known_profiles_only else (),
     )
+    _validate_claims(tree)
+    return tree
 
 
-def _owners(places: list[Place], manifest: Manifest, parser: Parser) -> list[str]:
-    owners = {*manifest.applications, *(name for each in places for name in each.owners)}
-    common = [each for each in places if not each.owners and each.role != "manifest"]
-    if common and owners <= {SHARED}:
-        parts = (part for each in common if each.role == "values" for part in parser.parts(each))
-        names = {each.application for each in parts if is_name(each.application)}
-        if len(names) != 1:
-            advice = f"write `applications: [NAME]` into {MANIFEST}"
-            raise InvalidInput(f"{common[0].path} names no application: {advice}")
-        owners |= names
-    if not owners:
+def _too_large() -> InvalidInput:
+    return InvalidInput(f"over {ENTRIES_MAX} files and layers: divide the repository")
+
+
+def _validate_claims(tree: Tree) -> None:
+    if not tree.places:
         advice = f"name a directory with files such as web/default.yaml or web.yml, or {ADVICE}"
         raise InvalidInput(f"no application found: {advice}")
-    if len(owners) > APPLICATIONS_MAX:
-        raise InvalidInput(f"over {APPLICATIONS_MAX} applications: release fewer at once")
-    if unknown := manifest.rollout.applications.keys() - owners:
-        raise InvalidInput(f"{MANIFEST}: rollout names {min(unknown)!r}, which has no files")
-    return sorted(owners)
+    if not tree.claims:
+        advice = f"write `applications: [NAME]` into {MANIFEST}"
+        raise InvalidInput(f"{tree.places[0].path} names no application: {advice}")
+    if len(tree.applications) > APPLICATIONS_MAX:
+        raise InvalidInput(f"over {APPLICATIONS_MAX} applications: divide the repository")
+    for name in tree.policies:
+        if name and not tree.is_claimed(name):
+            raise InvalidInput(f"{MANIFEST}: rollout names {name!r}, which has no files")
 
 
-def _by_owner(places: list[Place], owners: list[str]) -> Iterator[tuple[str, list[Place]]]:
-    positions: dict[str, list[int]] = {each: [] for each in ("", *owners)}
-    for at, place in enumerate(places):
-        for owner in owners if place.role == "manifest" else place.owners or [""]:
-            positions[owner].append(at)
-    for owner in owners:
-        common = [] if owner == SHARED else positions[""]
-        yield owner, [places[at] for at in sorted(common + positions[owner])]
-
-
-def _content(
-    owner: str, places: list[Place], stored: dict[Place, File], manifest: Manifest, parser: Parser
-) -> Content:
-    _validate_distinct(places)
-    values = sorted((each for each in places if each.role == "values"), key=lambda each: each.rank)
-    parts = [(place, part) for place in values for part in parser.parts(place)]
-    groups = joined_groups(part.groups for place, part in parts if _is_always(place, part))
-    layers = (each for place, part in parts for each in layers_of(place, part, groups))
-    content = Content(
-        files=tuple(stored[each] for each in places),
-        layers=tuple(itertools.islice(layers, ENTRIES_PER_OWNER_MAX + 1)),
-        has_references=manifest.references,
-        terms=manifest.rollout.terms_of(owner),
-        approval=manifest.rollout.approval_of(owner),
-        needs_known_profiles=manifest.known_profiles_only,
-        prefers_first_file=any(each.dialect == "spring" for each in places),
-        declared_profiles=manifest.profiles if manifest.known_profiles_only else (),
-        groups=tuple(groups.items()),
-    )
-    if _entries(content) > ENTRIES_PER_OWNER_MAX:
-        raise InvalidInput(f"over {ENTRIES_PER_OWNER_MAX} files and layers: use fewer profiles")
-    return content
-
-
-def _is_always(place: Place, part: Part) -> bool:
-    return not place.profile and part.conditions == ALWAYS
+def _stopped_names(tree: Tree) -> tuple[str, ...]:
+    """Select once for each name. Raises `InvalidInput`, so that `content_of` never has to."""
+    stopped, total, applications = [], 0, set(tree.applications)
+    for name in sorted({"", *tree.positions, *applications}):
+        try:
+            content = tree.selectable(name)
+            _validate_distinct(tree, name)
+            if (entries := _entries(content)) > ENTRIES_PER_APPLICATION_MAX and name != ANY:
+                raise too_many_entries()
+        except InvalidInput as error:
+            raise InvalidInput(f"{name or 'the shared files'}: {error}") from error
+        if name in applications and (total := total + entries) > ENTRIES_MAX:
+            raise _too_large()
+        if content.errors and (not name or tree.is_claimed(name)):
+            stopped.append(name)
+    return (ANY,) if "" in stopped else tuple(stopped)
 
 
 def _entries(content: Content) -> int:
@@ -196,30 +196,37 @@ def _entries(content: Content) -> int:
     return len(content.files) + layers + members + len(content.declared_profiles)
 
 
-def _validate_distinct(places: list[Place]) -> None:
-    """There is one schema, and a whole file hides only one of a lower rank."""
+def _validate_distinct(tree: Tree, name: str) -> None:
+    """A name has one schema of its own, and a rule does not serve two files under one name."""
     seen: dict[object, str] = {}
-    for each in places:
+    for each in (tree.places[at] for at in tree.positions.get(name, ())):
+        if each.role == "values" or each.dialect == "spring":
+            continue
         key = (each.name, each.profile, each.rank) if each.role == "whole" else each.role
-        if each.role != "values" and seen.setdefault(key, each.path) != each.path:
+        if seen.setdefault(key, each.path) != each.path:
             what = repr(each.name) if each.name else "the schema"
             raise InvalidInput(f"both {seen[key]} and {each.path} are {what}: keep one")
 
 
-def _meanings(places: list[Place], parser: Parser) -> dict[str, str]:
-    by_path = itertools.groupby(sorted(places, key=lambda it: it.path), lambda it: it.path)
-    return {path: "; also ".join(_meaning(it, parser) for it in same) for path, same in by_path}
+def _meanings(tree: Tree) -> dict[str, str]:
+    found = defaultdict(list)
+    for place in tree.places:
+        if place.owners != (ANY,):
+            found[place.path].append(_meaning(place, tree))
+    return {
+        path: "the manifest" if path == MANIFEST else "; also ".join(found[path]) or "imported"
+        for path in tree.by_path
+    }
 
 
-def _meaning(place: Place, parser: Parser) -> str:
-    if place.role == "manifest":
-        return "the manifest"
-    whose = ", ".join(place.owners) or "each application here"
+def _meaning(place: Place, tree: Tree) -> str:
+    whose = ", ".join(each for each in place.owners if each != ANY) or "each application here"
     if place.profile:
         whose += f", profile {place.profile}"
     if place.role != "values":
         return f"{whose}: " + (f"served whole as {place.name}" if place.name else "schema")
-    conditions = dict.fromkeys(each for part in parser.parts(place) for each in part.conditions)
+    parts = tree.parsed.get(place.path, ())
+    conditions = dict.fromkeys(each for part in parts for each in part.conditions)
     chosen = ", ".join(filter(None, map(_expression, conditions)))[:500]
     dialect = f" ({place.dialect})" if place.dialect else ""
     return f"{whose}: {place.format}{dialect}" + (f", with parts for {chosen}" if chosen else "")
@@ -229,13 +236,20 @@ def _expression(condition: Condition) -> str:
     return " & ".join([*condition.needs, *(f"!{each}" for each in condition.unless)])
 
 
-def _unresolved(places: list[Place], files: dict[str, bytes], manifest: Manifest) -> Iterator[str]:
-    """Warn of placeholders that the usual tool for a file would fill in."""
-    for place in (each for each in places if b"${" in files[each.path]):
-        if place.role == "whole" and place.dialect == "spring":
-            yield f"{place.path} keeps its ${{…}}, unlike with Spring's server: fill them in"
-        elif place.role == "values" and place.format == "env" and not manifest.references:
-            yield f"{place.path} keeps its ${{…}}, unlike with dotenv: fill them in"
+def _about_whole_files(places: list[Place], files: Mapping[str, bytes]) -> Iterator[str]:
+    """Warn of what may surprise in Spring's layout."""
+    whole = [each for each in places if each.role == "whole" and each.dialect == "spring"]
+    paths = sorted({each.path for each in whole if each.owners != (ANY,)})
+    if unread := [each for each in paths if each.endswith(spring.SUFFIXES)]:
+        yield (
+            f"no application gets the values of {first_few(unread, _PATHS_SHOWN_MAX)}. "
+            f"If Spring's server has `search-paths`, write them as `search_paths` into {MANIFEST}"
+        )
+    for path in paths:
+        if path.lower().endswith(_KEY_SUFFIXES):
+            yield f"each application here can read {path}: make it a secret, or ignore it"
+        elif b"${" in files[path] and not path.endswith(spring.SUFFIXES):
+            yield f"{path} keeps its ${{…}}, unlike with Spring's server: fill them in"
 
 
 def _left_out(paths: list[str], places: list[Place]) -> Iterator[str]:
@@ -245,7 +259,7 @@ def _left_out(paths: list[str], places: list[Place]) -> Iterator[str]:
     paths = [each for each in paths if _looks_like_configuration(each, owners)]
     paths.sort(key=lambda each: posixpath.dirname(each) not in folders)
     if paths:
-        names = first_few([each[:255] for each in paths], _LEFT_OUT_SHOWN_MAX)
+        names = first_few([repr(each[:255])[1:-1] for each in paths], _PATHS_SHOWN_MAX)
         yield f"left out: {names}. See `files`, `search_paths` and `ignore` for {MANIFEST}"
 
 

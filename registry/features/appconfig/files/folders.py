@@ -9,25 +9,22 @@ APP/nginx.conf      any other file is served whole
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
+from typing import Final
 
-from registry.errors import InvalidInput
 from registry.features.appconfig.documents.parsing import format_of
-from registry.features.appconfig.files.content import DEFAULT, MANIFEST, SHARED
+from registry.features.appconfig.files.content import DEFAULT, MANIFEST
 from registry.features.appconfig.files.manifest import Manifest
-from registry.features.appconfig.files.paths import (
-    Place,
-    is_profile,
-    is_project_file,
-    stem_of,
-    whole_file,
-)
+from registry.features.appconfig.files.paths import Place, hyphen_splits, is_project_file, stem_of
+
+#: The folder whose files all applications of the directory get.
+SHARED: Final = "_shared"
 
 
 def is_typical(path: str) -> bool:
-    """Whether only this layout has such a file."""
+    """Whether only this layout has such a file of values."""
     is_ours = stem_of(path) == DEFAULT or path.startswith(f"{SHARED}/")
-    return is_ours and path.count("/") == 1 and format_of(path) is not None
+    return is_ours and path.count("/") == 1
 
 
 def places(paths: Iterable[str], manifest: Manifest) -> Iterator[Place]:
@@ -48,18 +45,31 @@ def _is_code(name: str) -> bool:
 def _folder(owner: str, names: list[str], manifest: Manifest) -> Iterator[Place]:
     by_stem: dict[str, str] = {}
     others = []
+    has_ini_values = f"{DEFAULT}.ini" in names  # otherwise php.ini would be a profile
     for name in names:
         path, stem, format = f"{owner}/{name}", stem_of(name), format_of(name)
-        is_foreign = format == "ini" and not is_profile(stem, manifest.profiles)  # php.ini
+        is_foreign = format == "ini" and not has_ini_values and stem not in manifest.profiles
         if "/" in name or format is None or is_foreign:
             others.append(name)
         elif by_stem.setdefault(stem, path) != path:
             advice = f"keep one, or write `ignore: [{path}]` into {MANIFEST}"
-            raise InvalidInput(f"{by_stem[stem]} and {path} have the same name: {advice}")
+            error = f"{by_stem[stem]} and {path} have the same name: {advice}"
+            yield Place(path=path, owners=(owner,), format=format, error=error)
         elif stem == "schema":
             yield Place(path=path, owners=(owner,), role="schema")
         else:
             profile = "" if stem == DEFAULT else stem
             yield Place(path=path, owners=(owner,), profile=profile, format=format)
     known = {*by_stem, *manifest.profiles} - {"schema"}
-    yield from (whole_file(f"{owner}/{name}", name, (owner,), known) for name in others)
+    yield from (_whole(owner, name, known) for name in others)
+
+
+def _whole(owner: str, name: str, profiles: Container[str]) -> Place:
+    """`logback-prod.xml` and `prod/logback.xml` are only for the readers of `prod`."""
+    path = f"{owner}/{name}"
+    folder, _, rest = name.partition("/")
+    if rest and folder in profiles:
+        return Place(path=path, owners=(owner,), role="whole", name=rest, profile=folder)
+    endings = [ending for _, ending in hyphen_splits(stem_of(name)) if ending in profiles]
+    profile = endings[-1] if endings else ""
+    return Place(path=path, owners=(owner,), role="whole", name=name, profile=profile)

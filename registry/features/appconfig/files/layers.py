@@ -1,11 +1,11 @@
-"""Parses a file of values into its parts, and makes layers of them."""
+"""Parses a file of values into its parts."""
 
 from __future__ import annotations
 
 import codecs
+import posixpath
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Final
 
 from registry.errors import InvalidInput
@@ -21,35 +21,23 @@ from registry.features.appconfig.files.activation import (
 from registry.features.appconfig.files.content import (
     DEFAULT,
     MANIFEST,
-    Layer,
     digest_of,
+    is_name,
     validate_name,
 )
 from registry.features.appconfig.files.paths import Place
+from registry.features.appconfig.files.spring import SUFFIXES, format_of
+from registry.features.appconfig.files.tree import Part
 from registry.values.quote import first_few
 
-#: The marks of Spring's server, Jasypt and sops.
-_ENCRYPTED: Final = re.compile(r"\s*(\{cipher\}|ENC\(|ENC\[)")
+#: The marks of Jasypt and sops.
+_ENCRYPTED: Final = re.compile(r"\s*ENC[(\[]")
 _UTF8_IN_VALUE: Final = re.compile(rb"(?m)^[ \t]*[^\s#!].*[\xc2-\xf4][\x80-\xbf]")
 #: What dynaconf evaluates while it loads a file.
 _COMPUTED: Final = re.compile(rb"dynaconf_include|(?<=[\"' =])@[a-z_]{3,20}(?=[\"' ])")
+_IMPORT: Final = re.compile(r"spring\.config\.import(\[\d+\])?")
+_UNEXPANDED: Final = re.compile(r"\$\{\w+\}")
 _NAMES_SHOWN_MAX: Final = 10
-
-
-@dataclass(slots=True)
-class Part:
-    """A document or a section."""
-
-    digest: str
-    conditions: Sequence[Condition] = ALWAYS
-    section: str = ""  # its profile
-    is_on_top: bool = False  # it overrides the sections of profiles
-    groups: dict[str, list[str]] = field(default_factory=dict)
-    application: str = ""  # what it says in `spring.application.name`
-
-    @property
-    def profiles(self) -> list[str]:
-        return [name for each in self.conditions for name in each.needs + each.unless]
 
 
 class Parser:
@@ -57,41 +45,75 @@ class Parser:
 
     def __init__(self, files: Mapping[str, bytes], encoding: str = "") -> None:
         self._files, self._encoding = files, encoding
-        self._parts: dict[str, list[Part]] = {}
+        self.parsed: dict[str, tuple[Part, ...]] = {}  # by path
+        self.errors: dict[str, str] = {}  # by path
         self.documents: dict[str, bytes] = {}
         self.warnings: list[str] = []
 
-    def parts(self, place: Place) -> list[Part]:
-        """Raises `InvalidInput` with the path."""
-        if place.path not in self._parts:
+    def read(self, place: Place) -> None:
+        """Parse a file, and the files that it imports."""
+        waiting = [place]
+        while waiting:
+            path = (place := waiting.pop()).path
+            if path in self.parsed or path in self.errors:
+                continue
             try:
-                self._parts[place.path] = list(self._parse(place))
+                self.parsed[path] = tuple(self._parse(place))
             except InvalidInput as error:
-                raise InvalidInput(f"{place.path}: {error}") from error
-        return self._parts[place.path]
+                self.errors[path] = f"{path}: {error}"
+                continue
+            imported = (each for part in self.parsed[path] for each, _ in part.imports)
+            waiting += (Place(path=it, format=format_of(it), dialect="spring") for it in imported)
 
     def _parse(self, place: Place) -> Iterator[Part]:
         data = self._as_utf8(place)
         # Listing all names takes longer than parsing, and few files have what we look for.
-        is_plain = place.dialect != "spring" and not re.search(rb"cipher|ENC|spring", data)
+        is_plain = place.dialect != "spring" and not re.search(rb"ENC|spring|\$\{", data)
         documents = parse(data, place.format, place.dialect)
         self.warnings += (f"{place.path}: {each}" for each in _unevaluated(place, data))
         # Elsewhere, as in the values of a chart, `spring.profiles` is an ordinary name.
         is_chosen = place.dialect == "spring" or (not place.dialect and len(documents) > 1)
-        for document in documents:
+        for number, document in enumerate(documents):
             properties = {} if is_plain else document.properties()
             conditions = conditions_of(properties) if is_chosen else ALWAYS
-            self.warnings += (f"{place.path}: {each}" for each in _warnings(properties, conditions))
+            warnings = _warnings(place, properties, conditions)
+            self.warnings += (f"{place.path}: {each}" for each in warnings)
             if place.has_sections:
                 yield from self._sections(document, place)
+                continue
+            tree = document.tree
+            if conditions != ALWAYS:
+                tree = without_conditions(tree, place.dialect)
+            own_number = number if len(documents) > 1 else None
+            digest = self._kept(Document(document.format, document.dialect, tree, own_number))
+            if place.dialect == "spring":
+                imports = self._imports(place.path, properties)
+                yield Part(digest, conditions, groups=groups_of(properties), imports=imports)
             else:
-                tree = document.tree if conditions == ALWAYS else without_conditions(document.tree)
-                yield Part(
-                    self._kept(Document(document.format, document.dialect, tree)),
-                    conditions,
-                    groups=groups_of(properties) if place.dialect == "spring" else {},
-                    application=properties.get("spring.application.name", ""),
+                yield Part(digest, conditions)
+
+    def _imports(self, importer: str, properties: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+        """The files that a document imports, then their variants for profiles."""
+        texts = ",".join(text for name, text in properties.items() if _IMPORT.fullmatch(name))
+        plain, variants = [], []
+        for text in dict.fromkeys(filter(None, map(str.strip, re.split("[,;]", texts)))):
+            location = text.removeprefix("optional:")
+            path = posixpath.normpath(posixpath.join(posixpath.dirname(importer), location))
+            stem, suffix = posixpath.splitext(path)
+            if suffix in SUFFIXES:
+                others = (it for it in self._files if it.startswith(f"{stem}-"))
+                named = (
+                    (it, it[len(stem) + 1 : -len(suffix)]) for it in others if it.endswith(suffix)
                 )
+                variants += sorted(each for each in named if is_name(each[1]))
+            if suffix in SUFFIXES and path in self._files:
+                plain.append((path, ""))
+            elif suffix in SUFFIXES or location.endswith("/"):
+                self.warnings.append(
+                    f"{importer}: the import {text[:200]!r} is not followed. "
+                    "Name a file of this directory by its path relative to the importing file"
+                )
+        return (*plain, *variants)
 
     def _as_utf8(self, place: Place) -> bytes:
         data, encoding = self._files[place.path], self._encoding
@@ -118,7 +140,7 @@ class Parser:
             if name in common:
                 yield Part(self._kept(section), is_on_top=name == "global")
             else:
-                yield Part(self._kept(section), [Condition(needs=(name,))], section=name)
+                yield Part(self._kept(section), (Condition(needs=(name,)),), section=name)
 
     def _kept(self, document: Document) -> str:
         encoded = document.encode()
@@ -137,7 +159,9 @@ def _unevaluated(place: Place, data: bytes) -> Iterator[str]:
         yield "[DEFAULT] is an ordinary section: the others do not inherit its values"
 
 
-def _warnings(properties: Mapping[str, str], conditions: Sequence[Condition]) -> Iterator[str]:
+def _warnings(
+    place: Place, properties: Mapping[str, str], conditions: Sequence[Condition]
+) -> Iterator[str]:
     if names := [name for name, value in properties.items() if _ENCRYPTED.match(value)]:
         shown = first_few([repr(each[:200])[1:-1] for each in names], _NAMES_SHOWN_MAX)
         yield (
@@ -146,24 +170,8 @@ def _warnings(properties: Mapping[str, str], conditions: Sequence[Condition]) ->
         )
     if not conditions:
         yield "a document with on-cloud-platform is never served: use on-profile"
-    imports = (text for name, text in properties.items() if name.startswith("spring.config.import"))
-    if any(re.search(r"\.(ya?ml|properties)\b", each) for each in imports):
-        yield "spring.config.import is passed on: the imported files are not merged"
-
-
-def layers_of(place: Place, part: Part, groups: Mapping[str, Sequence[str]]) -> Iterator[Layer]:
-    """One layer for each profile through which a reader can get this part."""
-    for condition in part.conditions:
-        needs = list(dict.fromkeys(filter(None, (place.profile, *place.needs, *condition.needs))))
-        first = next((each for each in needs if each != DEFAULT), "")
-        through = [first, *(group for group, members in groups.items() if first in members)]
-        for profile in [""] if "" in through or DEFAULT in through else through:
-            yield Layer(
-                path=place.path,
-                digest=part.digest,
-                profile=profile,
-                needs=tuple(each for each in needs if each != profile),
-                unless=condition.unless,
-                rank=place.rank + part.is_on_top,
-                slot=place.profile or part.section,
-            )
+    if place.format == "env" and (mark := _UNEXPANDED.search("\n".join(properties.values()))):
+        yield (
+            f"{mark[0][:200]} is served as it is. Only names from earlier lines of the file are "
+            "expanded, because the registry does not know the program's environment"
+        )

@@ -74,13 +74,12 @@ class Policies(Policy, frozen=True, kw_only=True):
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     layout: Literal["", "folders", "spring"] = ""  # of the files that match no rule
     search_paths: _Texts = ()  # as the setting of Spring's server; implies that layout
-    applications: _Texts = ()  # also those without a file of their own
+    applications: _Texts = ()  # what the directory claims: names, and prefixes that end in *
     profiles: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=100)] = ()
     files: Annotated[tuple[Rule, ...], msgspec.Meta(max_length=1000)] = ()
     ignore: _Texts = ()
     #: By default UTF-8, but Spring reads `.properties` as ISO-8859-1.
     encoding: Literal["", "utf-8", "iso-8859-1"] = ""
-    references: bool = False
     known_profiles_only: bool = False
     rollout: Policies = msgspec.field(default_factory=Policies)
 
@@ -105,7 +104,8 @@ def read_manifest(data: bytes | None) -> Manifest:
     try:
         tree = _Loader(data or b"").get_single_data()
         manifest = msgspec.convert(tree or {}, Manifest, strict=False)
-        for name in (*manifest.applications, *manifest.profiles):
+        claimed = (each.removesuffix("*") for each in manifest.applications if each != "*")
+        for name in (*claimed, *manifest.profiles, *manifest.rollout.applications):
             validate_name(name)
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
@@ -126,11 +126,3 @@ def _with_advice(error: str) -> str:
         return f"{text}. A rule has {', '.join(Rule.__struct_fields__)}"
     keys = ", ".join(Manifest.__struct_fields__)
     return f"{text}. The manifest has {keys}. If this is an application, name it registry.yml"
-
-
-def ambiguous(path: str, longer: str, app: str, profile: str) -> InvalidInput:
-    """The question for a name that can be read in two ways."""
-    return InvalidInput(
-        f"{path} may belong to the application {longer}, or to the profile {profile} of {app}: "
-        f"write `applications: [{longer}]` or `profiles: [{profile}]` into {MANIFEST}"
-    )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Collection, Container, Iterator
+from collections.abc import Collection, Iterator
 from typing import Final
 
 import msgspec
@@ -28,31 +28,38 @@ _PROJECT: Final = re.compile(
     r"|png|jpe?g|gif|svg|ico|pdf|jar|class|zip|gz|lock)",
     re.IGNORECASE,
 )
-_ENVIRONMENT: Final = re.compile(
-    r"(default|dev|develop|development|local|test|testing|qa|sit|uat|fat|stage|staging|stg"
-    r"|pre|preprod|pro|prd|prod|production|docker|k8s|kubernetes)\d*",
-    re.IGNORECASE,
-)
 
 
-class Place(msgspec.Struct, frozen=True, kw_only=True):
-    """What a file is, and for whom."""
+class Place(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a file is, and for whom. A file may have several places."""
 
     path: str
     owners: tuple[str, ...] = ()  # none: each application of the directory
     role: str = "values"  # as in `File`
     profile: str = ""
     needs: tuple[str, ...] = ()  # as in `Layer`
+    unless: tuple[str, ...] = ()  # as in `Layer`
     name: str = ""  # under which it is served whole
     format: str = ""
     dialect: str = ""
     has_sections: bool = False
     rank: int = 0  # as in `Layer`
+    priority: int = 0  # as in `File`
+    error: str = ""  # as in `File`
+
+    @property
+    def is_for_all(self) -> bool:
+        """Whether it applies whatever the profiles are."""
+        return not any((self.profile, *self.needs, *self.unless))
+
+
+def is_valid_path(path: str) -> bool:
+    return path.isprintable() and len(path.encode()) <= PATH_BYTES_MAX and not _UNSAFE.search(path)
 
 
 def validate_path(path: str) -> None:
     """Raise `InvalidInput` unless it is safe to write this path below a directory."""
-    if not path.isprintable() or len(path.encode()) > PATH_BYTES_MAX or _UNSAFE.search(path):
+    if not is_valid_path(path):
         raise InvalidInput(
             f"{path[:PATH_BYTES_MAX]!r} is not a valid path: use a relative one of up to "
             f"{PATH_BYTES_MAX} bytes, without .., .git, \\, : and control characters"
@@ -98,18 +105,3 @@ def is_server_file(path: str) -> bool:
     return path.endswith((".conf", ".cfg", ".cnf", ".hcl", "Caddyfile")) and not is_project_file(
         path
     )
-
-
-def is_profile(name: str, known: Container[str] = ()) -> bool:
-    """Whether this is a known profile, or a usual name of one."""
-    return name in known or _ENVIRONMENT.fullmatch(name) is not None
-
-
-def whole_file(path: str, name: str, owners: tuple[str, ...], known: Container[str]) -> Place:
-    """`logback-prod.xml` and `prod/logback.xml` are only for the readers of `prod`."""
-    folder, _, rest = name.partition("/")
-    if rest and is_profile(folder, known):
-        return Place(path=path, owners=owners, role="whole", name=rest, profile=folder)
-    endings = [ending for _, ending in hyphen_splits(stem_of(name)) if is_profile(ending, known)]
-    profile = endings[-1] if endings else ""
-    return Place(path=path, owners=owners, role="whole", name=name, profile=profile)

@@ -9,20 +9,19 @@ from typing import Final
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.parsing import format_of
-from registry.features.appconfig.files.content import DEFAULT, MANIFEST
-from registry.features.appconfig.files.manifest import Manifest, Rule, ambiguous
-from registry.features.appconfig.files.paths import Place, is_profile
+from registry.features.appconfig.files.content import DEFAULT, MANIFEST, is_name
+from registry.features.appconfig.files.manifest import Manifest, Rule
+from registry.features.appconfig.files.paths import Place
 
 _TOKEN: Final = re.compile(r"(\{[^{}]*\}|\*\*/|\*\*|\*)")
 _WILDCARDS: Final = {"**/": "(?:[^/]+/)*", "**": ".*", "*": "[^/]*"}
 _TREE: Final = re.compile(r"([^*]*)\*\*(/\*)?[^/]*")
-_LONGEST: Final = "[^/.][^/]*"
-_SHORTEST: Final = "[^/.][^/]*?"
+_NAME: Final = "[^/.][^/]*"
 
 
-def compiled(pattern: str, app: str = _LONGEST, profile: str = _LONGEST) -> re.Pattern[str]:
-    """`app` and `profile` are the regular expressions for the two placeholders."""
-    known = {**_WILDCARDS, "{app}": f"(?P<app>{app})", "{profile}": f"(?P<profile>{profile})"}
+def compiled(pattern: str, app: str = _NAME) -> re.Pattern[str]:
+    """`app` is the regular expression for that placeholder."""
+    known = {**_WILDCARDS, "{app}": f"(?P<app>{app})", "{profile}": f"(?P<profile>{_NAME})"}
     parts = []
     for token in _TOKEN.split(pattern.removeprefix("./").strip("/")):
         parts.append(known.get(token) or re.escape(token))
@@ -41,23 +40,30 @@ def without_ignored(paths: Iterable[str], patterns: Sequence[str]) -> list[str]:
 
 
 class _Matcher:
-    def __init__(self, rule: Rule, rank: int, manifest: Manifest) -> None:
+    def __init__(self, rule: Rule, rank: int) -> None:
         self.rule, self.rank = rule, rank
-        self.patterns = [compiled(rule.path)]
-        if "{app}" in rule.path and "{profile}" in rule.path:
-            self.patterns += [
-                compiled(rule.path, app=_SHORTEST, profile=_SHORTEST),
-                compiled(rule.path, app=_one_of(manifest.applications)),
-                compiled(rule.path, app=_SHORTEST, profile=_one_of(manifest.profiles)),
-            ]
+        self.pattern = compiled(rule.path)
+        self._by_length: dict[int, re.Pattern[str]] = {}  # of the application's name
         literal = _TOKEN.sub("", rule.path)
         self.precision = literal == rule.path, sum(map(str.isalnum, literal))
+
+    def _matches(self, path: str) -> Iterator[re.Match[str]]:
+        """`{app}-{profile}` matches a-b-c in two ways."""
+        if not (longest := self.pattern.fullmatch(path)):
+            return
+        yield longest
+        for length in range(1, len(longest["app"])) if self.pattern.groups == 2 else ():
+            if length not in self._by_length:
+                app = f"[^/.][^/]{{{length - 1}}}"
+                self._by_length[length] = compiled(self.rule.path, app)
+            if match := self._by_length[length].fullmatch(path):
+                yield match
 
     def readings(self, path: str) -> Iterator[Place]:
         rule = self.rule
         format = rule.format or format_of(path) or "whole"
         role = format if format in {"whole", "schema"} else "values"
-        for match in filter(None, (each.fullmatch(path) for each in self.patterns)):
+        for match in self._matches(path):
             names = match.groupdict()
             profile = names.get("profile", rule.profile)
             yield Place(
@@ -80,53 +86,38 @@ def _served_name(pattern: str, path: str) -> str:
     return posixpath.basename(path)
 
 
-def _one_of(names: Sequence[str]) -> str:
-    return "|".join(map(re.escape, sorted(names, key=len, reverse=True))) or "(?!)"
-
-
 def _matchers(manifest: Manifest) -> Iterator[_Matcher]:
     """Adjacent rules for profiles have one rank, so that the reader's order of profiles decides."""
     rank = len(manifest.search_paths) + 2  # above the files of a layout
     for rule in manifest.files:
         rank += rule.sections or not (rule.profile or "{profile}" in rule.path)
-        yield _Matcher(rule, rank, manifest)
+        yield _Matcher(rule, rank)
         rank += rule.sections
 
 
 def places(paths: Iterable[str], manifest: Manifest) -> list[Place]:
     """The files that match a rule, in the order of the rules. The most literal pattern counts."""
     matchers = list(_matchers(manifest))
-    found = []
+    listed = set(manifest.applications)
+    found: list[tuple[int, Place]] = []
     for path in paths:
-        hits = [(at, each) for at, each in enumerate(matchers) if each.patterns[0].fullmatch(path)]
-        if hits:
-            best = max(each.precision for _, each in hits)
-            readings = {
-                place: at
-                for at, each in hits
-                if each.precision == best
-                for place in each.readings(path)
-            }
-            chosen = _chosen(list(readings), manifest)
-            found.append((readings[chosen], path, chosen))
-    return [place for _, _, place in sorted(found)]
+        hits = [(at, each) for at, each in enumerate(matchers) if each.pattern.fullmatch(path)]
+        best = max((each.precision for _, each in hits), default=None)
+        readings = {
+            place: at
+            for at, each in hits
+            if each.precision == best
+            for place in each.readings(path)
+        }
+        found += ((readings[each], each) for each in _chosen(list(readings), listed))
+    return [place for _, place in sorted(found, key=lambda each: (each[0], each[1].path))]
 
 
-def _chosen(readings: list[Place], manifest: Manifest) -> Place:
-    """Decide where the application ends and the profile begins."""
-
-    def evidence(place: Place) -> tuple[int, int, bool]:
-        listed = [len(each) for each in place.owners if each in manifest.applications]
-        declared = len(place.profile) * (place.profile in manifest.profiles)
-        return max(listed, default=0), declared, is_profile(place.profile)
-
-    best = max(map(evidence, readings))
-    first, *others = (each for each in readings if evidence(each) == best)
-    for other in others:
-        if other.owners and first.owners and other.owners != first.owners:
-            longer, shorter = sorted((first, other), key=lambda each: len(each.profile))
-            if longer.profile == shorter.profile:
-                advice = "keep one, with a list such as `app: [web, worker]`"
-                raise InvalidInput(f"{first.path} matches two rules of {MANIFEST}: {advice}")
-            raise ambiguous(first.path, longer.owners[0], shorter.owners[0], shorter.profile)
-    return first
+def _chosen(readings: list[Place], listed: set[str]) -> Iterable[Place]:
+    """A file counts for each application that it can be read for, or else for the listed ones."""
+    valid = [it for it in readings if all(map(is_name, (*it.owners, it.profile or DEFAULT)))]
+    chosen = [each for each in valid if listed.intersection(each.owners)] or valid or readings
+    first: dict[tuple[str, ...], Place] = {}
+    for place in chosen:
+        first.setdefault(place.owners, place)
+    return first.values()

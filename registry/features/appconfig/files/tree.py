@@ -1,0 +1,178 @@
+"""A whole parsed directory. Releases store it, so it imports no parser."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.files.activation import ALWAYS, Condition, joined_groups
+from registry.features.appconfig.files.content import DEFAULT, Content, File, Layer
+from registry.features.appconfig.files.paths import Place
+from registry.features.appconfig.files.policy import Terms
+
+#: As a claim: all names. As the name of a reader in Spring's layout: it can fetch each file whole.
+ANY: Final = "*"
+#: Servers select layers on the event loop. An entry is a file, a layer, or a profile in a
+#: condition, a group or the manifest.
+ENTRIES_PER_APPLICATION_MAX: Final = 2000
+IMPORT_DEPTH_MAX: Final = 16
+#: In Spring, the profile variants of an imported file override the files of all profiles.
+_IMPORTED_VARIANT_RANK: Final = 2
+
+_Entry = TypeVar("_Entry")
+
+
+class Part(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A document or a section of a file."""
+
+    digest: str
+    conditions: tuple[Condition, ...] = ALWAYS
+    section: str = ""  # its profile
+    is_on_top: bool = False  # it overrides the sections of profiles
+    groups: dict[str, list[str]] = {}
+    #: The files that `spring.config.import` adds, the lowest first: a path and its profile.
+    imports: tuple[tuple[str, str], ...] = ()
+
+
+class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The files of a repository, and what each name selects from them."""
+
+    claims: tuple[str, ...] = ()  # sorted names, and prefixes that end in *
+    applications: tuple[str, ...] = ()  # the names that the layout or the manifest gives
+    stopped_names: tuple[str, ...] = ()  # they could select a broken file; `ANY` if all could
+    is_spring: bool = False
+    by_path: dict[str, File] = {}
+    parsed: dict[str, tuple[Part, ...]] = {}  # by path
+    places: tuple[Place, ...] = ()  # the lowest first
+    #: The positions in `places` for each name. Those of "" are for all names.
+    positions: dict[str, tuple[int, ...]] = {}
+    #: The terms and the approval policy for each name. Those of "" are for the other names.
+    policies: dict[str, tuple[Terms, tuple[str, ...]]] = {}
+    needs_known_profiles: bool = False
+    declared_profiles: tuple[str, ...] = ()
+
+    @property
+    def files(self) -> tuple[File, ...]:
+        """All stored files, the manifest too."""
+        return tuple(self.by_path.values())
+
+    @property
+    def parts(self) -> list[str]:
+        """The digests of the files and documents that it needs."""
+        documents = {part.digest for parts in self.parsed.values() for part in parts}
+        return sorted(documents.union(each.digest for each in self.by_path.values()))
+
+    def is_claimed(self, name: str) -> bool:
+        prefixes = tuple(each[:-1] for each in self.claims if each.endswith(ANY))
+        return name in self.claims or name.startswith(prefixes)
+
+    def has_file_of(self, name: str) -> bool:
+        """Whether a file or a folder is named after this application."""
+        return name not in ("", ANY) and name in self.positions
+
+    def content_of(self, name: str) -> Content:
+        """All that this name can select. It is empty if the tree does not claim the name."""
+        return self.selectable(name) if self.is_claimed(name) else Content()
+
+    def selectable(self, name: str) -> Content:
+        """Like `content_of`, whatever the claims.
+
+        Raises `InvalidInput` beyond the limits, but never for a tree from `read_directory`.
+        """
+        positions = {*self.positions.get("", ()), *self.positions.get(name, ())}
+        places = [self.places[at] for at in sorted(positions)]
+        values = sorted((it for it in places if it.role == "values"), key=lambda it: it.rank)
+        loaded = {each.path for each in values if not each.profile}
+        walk = (each for place in values for each in self._walk(place, loaded, ()))
+        steps = _limited(walk)
+        parts = [(place, part) for place, part in steps if part]
+        groups = joined_groups(
+            part.groups for place, part in parts if place.is_for_all and part.conditions == ALWAYS
+        )
+        layers = _limited(each for place, part in parts for each in _layers(place, part, groups))
+        # Ranks are renumbered, so that a rule for another application changes nothing here.
+        ranks = {rank: at for at, rank in enumerate(sorted({each.rank for each in layers}))}
+        files = map(self._file, [*places, *(place for place, _ in steps)])
+        terms, approval = self.policies.get(name) or self.policies.get("", (Terms(), ()))
+        return Content(
+            files=tuple(dict.fromkeys(files)),
+            layers=tuple(replace(each, rank=ranks[each.rank]) for each in layers),
+            terms=terms,
+            approval=approval,
+            needs_known_profiles=self.needs_known_profiles,
+            declared_profiles=self.declared_profiles,
+            prefers_first_file=self.is_spring,
+            groups=tuple(groups.items()),
+        )
+
+    def _walk(
+        self, place: Place, loaded: set[str], importers: tuple[str, ...]
+    ) -> Iterator[tuple[Place, Part | None]]:
+        """Each part of a file, followed by the files that it imports. None for a broken file."""
+        chain = (*importers, place.path)
+        if len(chain) > IMPORT_DEPTH_MAX:
+            raise InvalidInput(f"imports are nested deeper than {IMPORT_DEPTH_MAX}")
+        if place.path not in self.parsed:
+            yield place, None
+        for part in self.parsed.get(place.path, ()):
+            yield place, part
+            for (path, profile), condition in itertools.product(part.imports, part.conditions):
+                if path not in loaded and path not in chain:
+                    yield from self._walk(_imported(path, profile, place, condition), loaded, chain)
+
+    def _file(self, place: Place) -> File:
+        stored = self.by_path[place.path]
+        return replace(
+            stored,
+            role=place.role,
+            name=place.name,
+            profile="" if place.profile == DEFAULT else place.profile,
+            priority=place.priority,
+            error=place.error or (stored.error if place.role == "values" else ""),
+        )
+
+
+def too_many_entries() -> InvalidInput:
+    return InvalidInput(f"over {ENTRIES_PER_APPLICATION_MAX} files and layers: use fewer profiles")
+
+
+def _limited(entries: Iterator[_Entry]) -> list[_Entry]:
+    found = list(itertools.islice(entries, ENTRIES_PER_APPLICATION_MAX + 1))
+    if len(found) > ENTRIES_PER_APPLICATION_MAX:
+        raise too_many_entries()
+    return found
+
+
+def _imported(path: str, profile: str, importer: Place, condition: Condition) -> Place:
+    """An imported file applies only if the document that imports it does."""
+    is_lifted = bool(profile) and importer.rank == 0
+    return Place(
+        path=path,
+        profile=profile if is_lifted else importer.profile,
+        needs=(importer.profile, *importer.needs, *condition.needs, profile),
+        unless=(*importer.unless, *condition.unless),
+        rank=_IMPORTED_VARIANT_RANK if is_lifted else importer.rank,
+    )
+
+
+def _layers(place: Place, part: Part, groups: Mapping[str, Sequence[str]]) -> Iterator[Layer]:
+    """One layer for each profile through which a reader can get this part."""
+    for condition in part.conditions:
+        needs = list(dict.fromkeys(filter(None, (place.profile, *place.needs, *condition.needs))))
+        first = next((each for each in needs if each != DEFAULT), "")
+        through = [first, *(group for group, members in groups.items() if first in members)]
+        for profile in [""] if "" in through or DEFAULT in through else through:
+            yield Layer(
+                path=place.path,
+                digest=part.digest,
+                profile=profile,
+                needs=tuple(each for each in needs if each != profile),
+                unless=(*place.unless, *condition.unless),
+                rank=place.rank + part.is_on_top,
+                slot=place.profile or part.section,
+            )
