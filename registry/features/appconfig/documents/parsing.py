@@ -49,7 +49,8 @@ class Document(msgspec.Struct, frozen=True):
     number: int | None = None  # its position, if the file has several documents
 
     def encode(self) -> bytes:
-        return pack([self.format, self.dialect, self.tree, self.number])
+        number = [] if self.number is None else [self.number]
+        return pack([self.format, self.dialect, self.tree, *number])
 
     @classmethod
     def decode(cls, data: bytes) -> Document:

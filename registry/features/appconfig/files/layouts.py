@@ -34,7 +34,6 @@ _OTHER_FRAMEWORK: Final = re.compile(
     r"package\.json|go\.mod|pyproject\.toml|Gemfile|Cargo\.toml|(.*/)?(Chart\.yaml|appsettings\.json)"
     r"|(values|settings|default|prod|production|config\.\w+)\.(ya?ml|json|toml)"
 )
-_SPRING_SETTING: Final = re.compile(rb"(?m)^(spring|eureka|management)[.:]|^server\.")
 #: Puts the files of `_shared` below those of each rule and layout.
 _SHARED_RANK: Final = -10_000
 
@@ -54,7 +53,7 @@ class Survey(NamedTuple):
     def validate_layout(self, files: Mapping[str, bytes]) -> None:
         """Raise `InvalidInput` if the directory seems to belong to another framework."""
         values = (files[each.path] for each in self.places if each.role == "values")
-        if self.foreign_file and not any(map(_SPRING_SETTING.search, values)):
+        if self.foreign_file and not any(map(spring.SETTING.search, values)):
             raise _unknown_layout(self.foreign_file)
 
 

@@ -1,4 +1,4 @@
-"""Proposes a manifest, from the names that well-known tools give to their files.
+"""Writes the manifest for a framework, from the names that it gives to its files.
 
 This may guess, because a person reads the result, and a plan shows what it means.
 """
@@ -10,7 +10,7 @@ import json
 import posixpath
 import re
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -20,13 +20,11 @@ from registry.errors import InvalidInput
 from registry.features.appconfig.documents.parsing import format_of, parse
 from registry.features.appconfig.files import spring
 from registry.features.appconfig.files.content import DEFAULT, MANIFEST, is_name
-from registry.features.appconfig.files.layers import Parser
-from registry.features.appconfig.files.layouts import CONFIG_FOLDERS, recognize
-from registry.features.appconfig.files.manifest import Manifest, Rule
+from registry.features.appconfig.files.layouts import recognize
+from registry.features.appconfig.files.manifest import Rule
 from registry.features.appconfig.files.paths import (
     is_documentation,
     is_hidden,
-    is_profile,
     is_project_file,
     is_server_file,
     stem_of,
@@ -48,9 +46,15 @@ _UNRELEASED: Final = re.compile(
     r".*[-._](example|sample|template|dist|schema)(\..*)?|\.env.*\.local(\..*)?|\.secrets\..*"
     r"|custom-environment-variables\..*"
 )
+_PROFILE: Final = re.compile(
+    r"(default|dev|develop|development|local|test|testing|qa|sit|uat|fat|stage|staging|stg"
+    r"|pre|preprod|pro|prd|prod|production)\d*",
+    re.IGNORECASE,
+)
+_CONFIG_FOLDERS: Final = ("config", "configs", "configuration", "conf", "etc", "settings")
 #: These folders do not name an application.
 _GENERIC: Final = {
-    *CONFIG_FOLDERS,
+    *_CONFIG_FOLDERS,
     "",
     "src",
     "main",
@@ -73,12 +77,14 @@ _SUFFIXES: Final = ("toml", "yaml", "yml", "ini", "json", "properties", "env")
 class _Folder:
     path: str
     names: list[str]
+    nested: list[str]  # the files in its subfolders, relative to it
     files: Mapping[str, bytes]  # of the whole directory
 
     def rules(self, *patterns: str, dialect: str = "") -> list[Rule]:
         """A rule for each pattern that matches a file. `EXT` stands for each suffix."""
         full = dict.fromkeys(each.replace("EXT", it) for each in patterns for it in _SUFFIXES)
-        found = (each for each in full if any(map(compiled(each).fullmatch, self.names)))
+        paths = self.names + self.nested
+        found = (each for each in full if any(map(compiled(each).fullmatch, paths)))
         return [Rule(path=each, dialect=dialect) for each in found]
 
     def has_sections(self, name: str) -> bool:
@@ -86,7 +92,7 @@ class _Folder:
         with contextlib.suppress(InvalidInput):
             document = parse(data, format_of(name) or "yaml", "yaml-1.1")[0]
             keys = document.tree.keys() - {"dynaconf_merge"}
-            usual = {each.lower() for each in keys if is_profile(each)}
+            usual = {each.lower() for each in keys if _PROFILE.fullmatch(each)}
             is_plausible = DEFAULT in usual or 2 * len(usual) >= len(keys) > 0
             return is_plausible and keys == document.sections().keys()
         return False
@@ -101,25 +107,60 @@ def _has_values(path: str) -> bool:
     return format_of(path) is not None and not (is_project_file(path) or _SKIPPED.search(path))
 
 
-def propose_manifest(paths: list[str], files: dict[str, bytes]) -> str:
-    """`files` has some of the telling ones. Raises `InvalidInput` if it finds no configuration."""
+def propose_manifest(paths: list[str], files: dict[str, bytes], framework: str = "") -> str:
+    """The manifest for one of `FRAMEWORKS`, or else for those whose files the directory has.
+
+    Its first line names them. `files` has some of the telling ones. Raises `InvalidInput`.
+    """
+    choice = f"name one of {', '.join(FRAMEWORKS)}"
+    if framework and framework not in FRAMEWORKS:
+        raise InvalidInput(f"{framework[:64]!r} is not a known framework: {choice}")
     paths = sorted(each for each in paths if each != MANIFEST and not is_documentation(each))
-    visible = [each for each in paths if not is_hidden(each)]
-    folders, layout = _folders(paths, files), ""
-    with contextlib.suppress(InvalidInput):
-        layout = recognize(visible)
-    rules = {each.path: found for each in folders if (found := _rules(each))}
-    if layout == "spring":
-        lines = _spring(visible, files, ())
-    elif layout and _has_our_folders(visible, bool(rules)):
+    folders = _folders(paths, files)
+    names = [framework] if framework else _suggested(paths, folders)
+    if names[0] in ("spring", "nacos"):
+        lines = _spring(paths, folders, names[0])
+    elif names[0] == "folders":
         lines = ["layout: folders"]
-    elif search_paths := _search_paths(folders, rules):
-        lines = _spring(visible, files, search_paths)
-    elif rules := rules or _last_resort(folders) or _of_one_server(visible):
-        lines = _with_rules(rules, paths, files)
     else:
-        raise InvalidInput(f"no configuration found: write {MANIFEST} by hand")
-    return "\n".join(["# `registry release plan` shows what this makes of each file.", *lines, ""])
+        rules = _of_one_server(paths) if names[0] == "nginx" else _rules(folders, names)
+        lines = _with_rules(rules, paths, files) if rules else []
+    if not lines:
+        what = f"no files of {framework} found" if framework else "no configuration found"
+        raise InvalidInput(f"{what}: {choice}, or write {MANIFEST} by hand")
+    title = f"# For {' and '.join(names)}. `registry release plan` shows what each file means."
+    return "\n".join([title, *lines, ""])
+
+
+def _suggested(paths: list[str], folders: list[_Folder]) -> list[str]:
+    """Several, if the directory has programs of several kinds."""
+    if layout := _layout(paths):
+        return [layout]
+    kinds = {folder.path: _framework_of(folder, paths) for folder in folders}
+    served = [it for it in folders if kinds[it.path] in ("", "spring-boot") and _is_served(it)]
+    if served:
+        return ["nacos" if any(re.search("nacos|_GROUP", it.path) for it in served) else "spring"]
+    # The subfolders of Rails' settings look like those of node-config.
+    below = tuple(posixpath.join(it, "") for it, kind in kinds.items() if kind == "rails")
+    found = {kind for it, kind in kinds.items() if kind == "rails" or not it.startswith(below)}
+    names = [each for each in _RULES if each in found]
+    return names or ["plain" if any(map(_plain, _for_plain(folders))) else "nginx"]
+
+
+def _layout(paths: list[str]) -> str:
+    """The layout that the directory has without a manifest, if there is no doubt."""
+    with contextlib.suppress(InvalidInput):
+        layout, foreign_file = recognize([each for each in paths if not is_hidden(each)])
+        near = (it for it in paths if it.count("/") == 1 and not is_hidden(it))
+        is_filled = any(map(_has_values if any(map(_has_values, paths)) else is_server_file, near))
+        return layout if not foreign_file and (layout == "spring" or is_filled) else ""
+    return ""
+
+
+def _framework_of(folder: _Folder, paths: list[str]) -> str:
+    is_ruby = "Gemfile" in paths or folder.rules("database.yml", "settings/*.yml")
+    names = (each for each in _RULES if each != "plain" and (each != "rails" or is_ruby))
+    return next((each for each in names if _RULES[each](folder)), "")
 
 
 def _folders(paths: list[str], files: Mapping[str, bytes]) -> list[_Folder]:
@@ -133,34 +174,18 @@ def _folders(paths: list[str], files: Mapping[str, bytes]) -> list[_Folder]:
         folder, name = posixpath.split(path)
         if _has_values(path) and not (path.startswith(below_charts) or _UNRELEASED.fullmatch(name)):
             found[folder].append(name)
-    return [_Folder(path, names, files) for path, names in found.items()]
+    nested: dict[str, list[str]] = defaultdict(list)
+    for path, names in found.items():
+        parent, last = posixpath.split(path)
+        nested[parent] += (f"{last}/{each}" for each in names if last)
+    return [_Folder(path, names, nested[path], files) for path, names in sorted(found.items())]
 
 
-def _has_our_folders(paths: list[str], needs_proof: bool) -> bool:
-    near = [it for it in paths if it.count("/") == 1 and it.split("/")[0] not in CONFIG_FOLDERS]
-    return any(_has_values(it) if needs_proof else not is_project_file(it) for it in near)
+def _is_stage(name: str) -> bool:
+    return _PROFILE.fullmatch(name) is not None
 
 
-def _is_stage(folder: str) -> bool:
-    """Whether a folder with this name has the files of one profile."""
-    return is_profile(folder) and folder not in {"docker", "k8s", "kubernetes"}
-
-
-# Rules
-
-
-def _rules(folder: _Folder) -> list[Rule]:
-    """The rules of the first tool whose files the folder has. Their paths are relative to it."""
-    return (
-        folder.rules("appsettings.json", "appsettings.{profile}.json", dialect="dotnet")
-        or folder.rules(*_variants("values"), dialect="helm")
-        or _dynaconf(folder)
-        or _with_sections(folder)
-        or folder.rules("application.EXT", "application-{profile}.EXT", dialect="spring")
-        or _named_after_profiles(folder)
-        or folder.rules(*_variants("config"))
-        or folder.rules(".env", "app.env", ".env.{profile}")
-    )
+# The rules of each framework. Their paths are relative to a folder.
 
 
 def _variants(stem: str) -> list[str]:
@@ -174,43 +199,84 @@ def _dynaconf(folder: _Folder) -> list[Rule]:
     return folder.rules(*_variants("settings"))
 
 
-def _with_sections(folder: _Folder) -> list[Rule]:
-    """Rails has several such files. Their names overlap, so each is an application."""
-    found = [each for each in folder.names if folder.has_sections(each)]
-    if all(each.endswith(".yml") for each in found) and folder.path.endswith("config"):
-        return [Rule(path=it, app=stem_of(it), dialect="rails", sections=True) for it in found]
-    return [Rule(path=each, sections=True) for each in found]
+def _rails(folder: _Folder) -> list[Rule]:
+    """The files of the gem `config` are one application. So is each file with sections."""
+    if posixpath.basename(folder.path) not in ("config", ""):
+        return []
+    own = [each for each in folder.names if each.endswith(".yml") and folder.has_sections(each)]
+    found = [Rule(path=it, app=stem_of(it), dialect="rails", sections=True) for it in own]
+    for suffix in () if "settings.yml" in own else (".yml", ".local.yml"):
+        stems = ("settings", "settings/{profile}", "environments/{profile}")
+        found += folder.rules(*(each + suffix for each in stems), dialect="rails")
+    return found
 
 
-def _named_after_profiles(folder: _Folder) -> list[Rule]:
+def _node_config(folder: _Folder) -> list[Rule]:
     stems = set(map(stem_of, folder.names))
-    if not any(map(is_profile, stems)):
+    if not any(map(_is_stage, stems)):
         return []
     bases = (f"{each}.EXT" for each in (DEFAULT, "base", "common", "config"))
-    on_top = ["local.EXT", "local-{profile}.EXT"] if DEFAULT in stems else []  # as in node-config
+    on_top = ["local.EXT", "local-{profile}.EXT"] if DEFAULT in stems else []
     return folder.rules(*bases, "{profile}.EXT", *on_top)
 
 
-def _last_resort(folders: list[_Folder]) -> dict[str, list[Rule]]:
-    """Each file in a folder for configuration, or else in the root, is an application."""
-    chosen = [it for it in folders if posixpath.basename(it.path) in CONFIG_FOLDERS]
+def _plain(folder: _Folder) -> list[Rule]:
+    """Each file is an application, unless its name ends in a usual profile."""
+    stems = {re.sub(rf"[-._]{_PROFILE.pattern}$", "", stem_of(it)) for it in folder.names}
+    return [
+        msgspec.structs.replace(rule, app=stem)
+        for stem in sorted(filter(is_name, stems))
+        for rule in folder.rules(*_variants(stem))
+    ]
+
+
+#: If several fit a folder, the first is suggested.
+_RULES: Final[dict[str, Callable[[_Folder], list[Rule]]]] = {
+    "dotnet": lambda it: it.rules(
+        "appsettings.json", "appsettings.{profile}.json", dialect="dotnet"
+    ),
+    "helm": lambda it: it.rules(*_variants("values"), dialect="helm"),
+    "rails": _rails,
+    "dynaconf": _dynaconf,
+    "sections": lambda it: [
+        Rule(path=name, sections=True) for name in filter(it.has_sections, it.names)
+    ],
+    "spring-boot": lambda it: it.rules(
+        "application.EXT", "application-{profile}.EXT", dialect="spring"
+    ),
+    "node-config": _node_config,
+    "viper": lambda it: _node_config(it) or it.rules(*_variants("config")),
+    "dotenv": lambda it: it.rules(".env", "app.env", ".env.{profile}"),
+    "plain": _plain,
+}
+FRAMEWORKS: Final = ("spring", "nacos", "folders", *_RULES, "nginx")
+
+
+def _rules(folders: list[_Folder], names: list[str]) -> dict[str, list[Rule]]:
+    """By folder, those of the first of these frameworks whose files it has."""
+    found: dict[str, list[Rule]] = {}
+    for folder in _for_plain(folders) if names == ["plain"] else folders:
+        parent, last = posixpath.split(folder.path)
+        is_taken = any(each.path.startswith(f"{last}/") for each in found.get(parent, []))
+        if not is_taken and (
+            rules := next(filter(None, (_RULES[it](folder) for it in names)), None)
+        ):
+            found[folder.path] = rules
+    return found
+
+
+def _for_plain(folders: list[_Folder]) -> list[_Folder]:
+    """The folders for configuration, or else those of profiles, or else the root."""
+    chosen = [it for it in folders if posixpath.basename(it.path) in _CONFIG_FOLDERS]
     chosen = chosen or [it for it in folders if _is_stage(posixpath.basename(it.path))]
-    found = {}
-    for folder in chosen or [each for each in folders if not each.path]:
-        stems = sorted(
-            {re.sub(r"[-._](\w+)$", _unless_profile, stem_of(it)) for it in folder.names}
-        )
-        found[folder.path] = [
-            msgspec.structs.replace(rule, app=stem)
-            for stem in filter(is_name, stems)
-            for rule in folder.rules(*_variants(stem))
-        ]
-    return {path: rules for path, rules in found.items() if rules}
+    return chosen or [each for each in folders if not each.path]
 
 
 def _of_one_server(paths: list[str]) -> dict[str, list[Rule]]:
     """A tree such as /etc/nginx. Its files include each other, so each is served by its path."""
-    paths = [it for it in paths if not (is_project_file(it) or _SKIPPED.search(it))]
+    paths = [
+        it for it in paths if not (is_hidden(it) or is_project_file(it) or _SKIPPED.search(it))
+    ]
     main = next((each for each in paths if "/" not in each and is_server_file(each)), None)
     if main is None:
         return {}
@@ -221,17 +287,13 @@ def _of_one_server(paths: list[str]) -> dict[str, list[Rule]]:
     return {"": [Rule(path=each, app=stem_of(main), format="whole") for each in patterns]}
 
 
-def _unless_profile(match: re.Match[str]) -> str:
-    return "" if is_profile(match[1]) else match[0]
-
-
 def _with_rules(
     by_folder: dict[str, list[Rule]], paths: list[str], files: Mapping[str, bytes]
 ) -> list[str]:
     apps = _application_names(list(by_folder), files)
     rules = [_placed(it, path, apps[path]) for path, each in by_folder.items() for it in each]
     # The files of a profile's folder override the others.
-    rules = _generalized(sorted(rules, key=lambda each: bool(each.profile)), paths)
+    rules.sort(key=lambda each: (*_precedence(each), bool(each.profile)))
     unreleased = (each for each in paths if _UNRELEASED.fullmatch(posixpath.basename(each)))
     suspects = [*unreleased, *(it for it in paths if format_of(it) and is_project_file(it))]
     matched = (it for each in rules for it in filter(compiled(each.path).fullmatch, suspects))
@@ -266,23 +328,6 @@ def _application_names(folders: list[str], files: Mapping[str, bytes]) -> dict[s
     return {it: re.sub(r"[^A-Za-z0-9_.]+", "-", names[it]).strip("-.") or "app" for it in folders}
 
 
-def _generalized(rules: list[Rule], paths: list[str]) -> list[Rule]:
-    """Replace the rules of several folders by one with `{app}`, if that takes no further file."""
-    groups = defaultdict(list)
-    for rule in rules:
-        path = f"/{rule.path}".replace(f"/{rule.app}/", "/{app}/", 1)[1:]
-        is_orderly = path != rule.path and not rule.sections and "local" not in path
-        groups[msgspec.structs.replace(rule, path=path, app=()) if is_orderly else rule].append(
-            rule
-        )
-    found = []
-    for general, group in groups.items():
-        matches = filter(None, map(compiled(general.path).fullmatch, paths))
-        is_exact = len(group) > 1 and {it["app"] for it in matches} == {it.app for it in group}
-        found += [general] if is_exact else group
-    return sorted(found, key=_precedence)
-
-
 def _precedence(rule: Rule) -> tuple[bool, bool]:
     return "local" in posixpath.basename(rule.path), bool(rule.profile) or "{profile}" in rule.path
 
@@ -290,61 +335,32 @@ def _precedence(rule: Rule) -> tuple[bool, bool]:
 # Spring's layout, which Nacos has too
 
 
-def _search_paths(folders: list[_Folder], rules: Mapping[str, list[Rule]]) -> tuple[str, ...]:
-    """The folders whose files are named after applications."""
-    found = []
-    for folder in folders:
-        is_free = all(each.dialect == "spring" for each in rules.get(folder.path, []))
-        if is_free and _has_spring_applications(folder, bool(rules)):
-            parts = ["{profile}" if _is_stage(each) else each for each in folder.path.split("/")]
-            is_own = all(spring.is_in_own_folder(f"{parts[-1]}/{each}") for each in folder.names)
-            found.append("/".join([*parts[:-1], "{app}"] if is_own else parts))
-    return tuple(sorted(set(found), key=lambda each: (each.count("{"), each)))
+def _spring(paths: list[str], folders: list[_Folder], framework: str) -> list[str]:
+    """Folders are searched only if the root has no files, because they override the root."""
+    folders = [it for it in folders if any(name.endswith(spring.SUFFIXES) for name in it.names)]
+    served = [] if _layout(paths) == "spring" else [*filter(_is_served, folders)] or folders
+    found = set()
+    for folder in (each for each in served if each.path):
+        parts = ["{profile}" if _is_stage(each) else each for each in folder.path.split("/")]
+        is_own = all(spring.is_in_own_folder(f"{parts[-1]}/{each}") for each in folder.names)
+        found.add("/".join([*parts[:-1], "{app}"] if is_own else parts))
+    search_paths = _listed("search_paths", sorted(found, key=lambda it: (it.count("{"), it)))
+    encoding = ["encoding: utf-8"] if framework == "nacos" else []
+    return ["layout: spring", *search_paths, *encoding] if folders else []
 
 
-def _has_spring_applications(folder: _Folder, needs_proof: bool) -> bool:
+def _is_served(folder: _Folder) -> bool:
+    """Whether the files of a folder seem to be named after applications of Spring."""
     names = [each for each in folder.names if each.endswith(spring.SUFFIXES)]
     own = [each for each in names if not each.startswith((spring.COMMON, "bootstrap", "."))]
     if not own or folder.path.endswith("/resources"):  # those are the files of one program
         return False
     texts = (folder.files.get(posixpath.join(folder.path, each), b"") for each in own)
     return (
-        len(own) < len([each for each in names if not is_hidden(each)])
+        any(each.startswith(spring.COMMON) for each in names)
         or folder.path.endswith("_GROUP")
-        or any(
-            is_profile(stem_of(it).removeprefix(f"{posixpath.basename(folder.path)}-"))
-            for it in own
-        )
-        or any(re.search(rb"(?m)^(spring[.:]|eureka[.:]|server\.port)", each) for each in texts)
-        or (not needs_proof and any(is_profile(stem_of(it).rpartition("-")[2]) for it in own))
-        or (not folder.path and len({*map(spring.base_of, own)}) < len({*map(stem_of, own)}))
+        or any(map(spring.SETTING.search, texts))
     )
-
-
-def _spring(paths: list[str], files: Mapping[str, bytes], search: tuple[str, ...]) -> list[str]:
-    manifest, parser, parts = Manifest(search_paths=search), Parser(files), {}
-    values = [each for each in spring.search(paths, manifest) if each.has_values]
-    found = [each for each in values if is_name(stem_of(each.name))]
-    for file in (each for each in found if each.path in files):
-        with contextlib.suppress(InvalidInput):  # a plan reports it
-            parts[file.path] = spring.parts_of(file, parser)
-    names = spring.Names(found, manifest, parts)
-    apps = {each.app or names.split(each)[0] for each in found} - {spring.COMMON}
-    lines = ["layout: spring", *_listed("search_paths", list(filter(None, search)))]
-    if re.search("nacos|_GROUP", " ".join(search)):
-        lines.append("encoding: utf-8")
-    doubts = sorted(set(filter(None, map(names.doubt, found))))
-    if doubts:
-        lines.append(
-            "# Spring reads these names in two ways, and so do the lists. Keep one of each:"
-        )
-        lines += ("#   the application {0}, or the profile {2} of {1}".format(*it) for it in doubts)
-        lines += _listed("applications", sorted(apps.union(each[0] for each in doubts)))
-        lines += _listed("profiles", sorted({each[2] for each in doubts}))
-    elif not apps:
-        own = (part.application for each in parts.values() for part in each)
-        lines += _listed("applications", [next(filter(is_name, own), "app")])
-    return lines + _listed("ignore", sorted(each.path for each in {*values} - {*found}))
 
 
 def _listed(key: str, items: list[str]) -> list[str]:

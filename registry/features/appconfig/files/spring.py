@@ -31,6 +31,8 @@ COMMON: Final = "application"
 SUFFIXES: Final = (".yaml", ".yml", ".properties")
 #: Each application has an entry for each of these files. Those nearest to the root are taken.
 WHOLE_FILES_MAX: Final = 400
+#: Finds a setting that only Spring has.
+SETTING: Final = re.compile(rb"(?m)^(spring|eureka|management)[.:]|^server\.")
 
 _SOURCE_TREE: Final = re.compile(r"(^|/)(src/(main|test)|target|node_modules)/")
 

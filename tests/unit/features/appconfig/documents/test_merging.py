@@ -1,4 +1,4 @@
-"""Layers, overrides, secrets, references and the digest."""
+"""Layers, overrides, secrets and the digest."""
 
 from __future__ import annotations
 
@@ -122,61 +122,14 @@ def test_the_digest_covers_what_a_reader_can_see() -> None:
 
 
 def test_only_the_id_of_a_secret_counts() -> None:
-    base = file("{url: 'db://${pw}@x', all: [a, '${pw}']}", has_references=True)
-    hidden = merge([base, override("pw", secret="old"), override("pw", secret="new")])
-    revealed = merge([base, override("pw", '"${p"', secret="new", has_references=True)])
-    assert hidden.digest == revealed.digest != merge([base, override("pw", secret="old")]).digest
+    base = file("all: [a, b]")
+    old = override("all[1]", secret="old")
+    hidden = merge([base, old, override("all[1]", secret="new")])
+    revealed = merge([base, override("all[1]", '"pw"', secret="new")])
+    assert hidden.digest == revealed.digest != merge([base, old]).digest
     assert hidden.secrets == revealed.secrets == {"new"}
-    assert hidden.settings()["url"][:3] == (b'"<hidden>"', "file.yaml", True)
-    assert hidden.settings()["all"][:3] == (b'["a","<hidden>"]', "file.yaml", True)
-    assert revealed.settings()["url"][:3] == (b'"db://${p@x"', "file.yaml", True)
-
-
-def test_references() -> None:
-    referring = file(
-        "a: ['${db.port}', ':${db/port}', '${x:-z}', '$${x}', '${b}']", has_references=True
-    )
-    expected = "{a: [1, ':1', z, '${x}', '${PORT:80}'], db: {port: 1}, b: '${PORT:80}'}"
-    assert_tree([referring, file("{db: {port: 1}, b: '${PORT:80}'}")], expected)
-
-
-@pytest.mark.parametrize(
-    ("text", "reason"),
-    [
-        ("a: ${b}", r"a \(file.yaml\) refers to \$\{b\}, which does not exist"),
-        ("a: ${b:hunter2}", r"\$\{b:…\}"),
-        ("a: ${b}\nb: ${a}", "a -> b -> a"),
-        ("a: ${b", "not closed"),
-        ("a: ${}", "empty reference"),
-        ("a: ${kv:b:-c}", "refers to a key"),
-        pytest.param(
-            "".join(f"a{n}: ${{a{n + 1}:-}}\n" for n in range(40)), "deeper", id="forward"
-        ),
-        pytest.param(
-            "".join(f"a{n}: ${{a{n - 1}:-}}\n" for n in range(40)), "deeper", id="backward"
-        ),
-    ],
-)
-def test_a_broken_reference(text: str, reason: str) -> None:
-    with pytest.raises(InvalidInput, match=reason):
-        merge([file(text, has_references=True)])
-
-
-@pytest.mark.parametrize("target", ["pw", "alias", "url", "users"])
-def test_shared_never_resolves_to_a_secret_of_an_application(target: str) -> None:
-    def sources(reference: str) -> list[Source]:
-        return [
-            file(f"leak: ['{reference}', '${{own}}']", is_shared=True, has_references=True),
-            override("own", '"shared"', secret="1", is_shared=True),
-            file("alias: ${pw}\nurl: ${own}:${alias}", has_references=True),
-            override("pw", '"hunter2"', secret="2"),
-            override("users[0].pw", '"hunter2"', secret="3"),
-            override("leak[2]", "1"),  # the list is now the application's, but its items are not
-        ]
-
-    assert json.loads(written(*sources(f"${{{target}:-}}")))["leak"] == ["", "shared", 1]
-    with pytest.raises(InvalidInput, match="has a secret of the application"):
-        merge(sources(f"${{{target}}}"))
+    assert hidden.settings()["all"][:3] == (b'["a","<hidden>"]', "override", True)
+    assert revealed.settings()["all"][:3] == (b'["a","pw"]', "override", True)
 
 
 def test_an_override_with_a_mapping_replaces_a_scalar() -> None:

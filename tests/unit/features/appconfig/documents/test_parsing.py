@@ -85,8 +85,28 @@ def test_anchors_and_keys_are_read_as_by_pyyaml() -> None:
 
 def test_an_env_file_is_read_as_by_dotenv() -> None:
     text = "export A=x y # z\r\n b = '#\\n'\nC=\"1\\n\n\\\"\\d\" # c\nD=\nE=a#b'\nF=${A}\nG:H=a=b"
-    expected = dotenv_values(stream=io.StringIO(text), interpolate=False)
+    expected = dotenv_values(stream=io.StringIO(text))
     assert environment(merge([file(text, "env")])) == expected
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        ('"${A}:${A:-2}"', "1:1"),
+        ("${LATER:-2}${EMPTY:-3}", "23"),
+        ("'${A}'", "${A}"),
+        ("pa$A", "pa$A"),
+        ("${HOME}/a", "${HOME}/a"),
+    ],
+)
+def test_an_env_file_expands_the_names_of_earlier_lines(value: str, expected: str) -> None:
+    text = f"A=1\nEMPTY=\nB={value}\nLATER=4"
+    assert environment(merge([file(text, "env")]))["B"] == expected
+
+
+def test_the_expansion_of_an_env_file_is_bounded() -> None:
+    with pytest.raises(InvalidInput, match="expands to more than"):
+        file("A=a\n" + ("A=" + "${A}" * 100 + "\n") * 9, "env")
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ def test_our_layout():
         web/eu/php.ini web/README.md web/.env proxy/nginx.conf scripts/run.sh .github/ci.yml""")
     )
     assert found.meanings == {
-        "_shared/default.yaml": "_shared: yaml",
+        "_shared/default.yaml": "each application here: yaml",
         "proxy/nginx.conf": "proxy: served whole as nginx.conf",
         "web/default.yaml": "web: yaml",
         "web/eu.toml": "web, profile eu: toml",
@@ -24,15 +24,51 @@ def test_our_layout():
     assert found.warnings[0].startswith("left out: web/.env. ")
 
 
+def test_shared_files_lie_below_those_of_each_application():
+    paths = "_shared/default.yaml _shared/prod.yaml web/default.yaml web/prod.yaml"
+    others = "_shared/schema.json web/schema.json _shared/a-prod.conf _shared/b.conf web/a.conf"
+    found = read(empty(f"{paths} {others}"))
+    assert found.tree.claims == ("web",)
+    assert order(found, "web", "prod") == paths.split()
+    assert order(found, "mail") == order(found, "_shared") == []
+    assert [each.path for each in found.tree.content_of("web").schemas] == others.split()[:2]
+    assert served(found, "web", "a.conf", "prod") == "web/a.conf"
+    assert served(found, "web", "b.conf", "prod") == "_shared/b.conf"
+
+
+@pytest.mark.parametrize(
+    ("files", "error"),
+    [
+        ({"web/prod.yaml": "a: ["}, "web/prod.yaml: "),
+        (empty("web/prod.yaml web/prod.json"), "have the same name"),
+        (empty("web/a,b.yaml"), "web/a,b.yaml: 'a,b' is not a valid name"),
+        ({"web/a.yml": "x: 1\n---\nspring.profiles: " + "&".join(["(a|b)"] * 7)}, "over 64 sets"),
+        ({"web/a.yml": "x: 1\n---\nspring.profiles: " + "(" * 2000}, "too long"),
+    ],
+)
+def test_a_broken_file_stops_only_its_application(files, error):
+    tree = read(empty("mail/default.yaml") | files).tree
+    assert tree.stopped_names == ("web",)
+    assert error in tree.content_of("web").errors[0]
+
+
+def test_a_rule_for_another_application_changes_nothing():
+    rules = "{path: a.yml, app: a}, {path: a2.yml, app: a}"
+    files = empty("a.yml a2.yml b.yml")
+    before = read(files, f"files: [{rules}]").tree
+    after = read(files, f"files: [{{path: b.yml, app: b}}, {rules}]").tree
+    assert before.content_of("a") == after.content_of("a")
+
+
 @pytest.mark.parametrize(
     ("paths", "expected"),
     [
-        ("web/eu.yaml", "web:eu"),
+        ("web/eu.yaml mail/default.yaml", "mail web:eu"),
         ("web/schema.json", "web"),
         ("config/default.yaml config/application.yaml", "config:application"),
     ],
 )
-def test_exports_of_version_1(paths, expected):
+def test_folders_need_no_manifest(paths, expected):
     assert outline(read(empty(paths))) == expected
 
 
@@ -41,9 +77,8 @@ def test_exports_of_version_1(paths, expected):
     [
         ("README.md", "no application found"),
         ("default.yaml prod.yaml", "release init"),
-        ("application.yml web/default.yaml", "`layout: spring` or `layout: folders`"),
-        ("web/prod.yaml web/prod.json", "have the same name"),
-        ("web/a,b.yaml", "web/a,b.yaml: 'a,b' is not a valid name"),
+        ("dev/web.yaml", "release init"),
+        ("_shared/default.yaml", "names no application"),
         ("web/default.yaml web/a web/a/b", "both a file and a folder"),
     ],
 )
@@ -63,7 +98,7 @@ def test_refused_directories(paths, error):
         ".GIT/config",
         "a\\b",
         "C:a",
-        "a\n",
+        "a\tb",
         "\x1b",
         "é" * 128,
     ],
@@ -74,7 +109,7 @@ def test_hostile_paths(path):
     assert str(raised.value).isprintable()
 
 
-@pytest.mark.parametrize("value", ["{cipher}AQB", "ENC(AQB)", "ENC[AES256_GCM,data:AQB]"])
+@pytest.mark.parametrize("value", ["ENC(AQB)", "ENC[AES256_GCM,data:AQB]"])
 def test_encrypted_values_are_named(value):
     [warning] = read({"web/default.yaml": f"db: {{password: '{value}'}}"}).warnings
     assert warning.startswith("web/default.yaml: the encrypted text of db.password ")
@@ -85,10 +120,9 @@ def test_encrypted_values_are_named(value):
     ("files", "error"),
     [
         ({f"a{n}/x.conf": "" for n in range(1001)}, "over 1000 applications"),
-        ({"a.yml": "---\nx: 1\n" * 1000}, "a: over 1000 files and layers"),
-        ({f"{it}{n}.{it}": "" for n in range(180) for it in ("yml", "xml")}, "over 30000 files"),
-        ({"a.yml": "spring.profiles: " + "&".join(["(a|b)"] * 7)}, "over 64 sets"),
-        ({"a.yml": "spring.profiles: " + "(" * 2000}, "too long"),
+        ({"a.yml": "---\nx: 1\n" * 2000}, "a: over 2000 files and layers"),
+        ({f"{it}/{n}.xml": "" for n in range(180) for it in (n, "_shared")}, "over 30000 files"),
+        ({f"a{n}.yml": f"spring.config.import: a{n + 1}.yml" for n in range(20)}, "deeper"),
         ({"a.yml": f"spring.profiles.include: {list(range(201))}"}, "over 200 profiles"),
     ],
 )
@@ -100,13 +134,12 @@ def test_limits(files, error):
 @pytest.mark.parametrize(
     ("manifest", "error"),
     [
-        ("reference: true", "unknown field `reference`.*references"),
+        ("reference: true", "unknown field `reference`.*The manifest has"),
         ("files: [{path: a, apps: b}]", "unknown field `apps`.*A rule has"),
         ("files:\n- path: {app}/a", "line 2: .*Quote"),
         ("files: [{path: '{env}'}]", "is unknown"),
         ("files: [{path: a, dialect: x}]", "'x' is not a valid dialect"),
         ("files: [{path: '{app}', app: a}]", "use either"),
-        ("files: [{path: a.yml, app: a}, {path: a.yml, app: b}]", "matches two rules"),
         ("files: [{path: '*', app: a, format: schema}]", "are the schema"),
         ("ignore: [a]\nignore: [b]", "repeated"),
         ("applications: [a/b]", "is not a valid name"),
@@ -127,14 +160,13 @@ def test_only_one_of_several_documents_is_chosen_by_profile():
 
 def test_a_manifest_adds_to_a_layout():
     manifest = """
-        references: true
         known_profiles_only: true
         profiles: [no]
         ignore: [old/]
         files: [{path: '{app}/routes.json', format: whole}]"""
     found = read(empty("_shared/default.yaml web/routes.json old/default.yaml"), manifest)
-    assert outline(found) == "_shared:no web:no"
-    assert all(it.has_references and it.needs_known_profiles for it in found.contents.values())
+    assert outline(found) == "web:no"
+    assert found.tree.content_of("web").needs_known_profiles
     assert served(found, "web", "routes.json") == "web/routes.json"
     assert not found.warnings
 
@@ -150,11 +182,11 @@ def test_later_rules_override_and_the_most_literal_one_takes_a_file():
     assert order(found, "a", "prod", "eu") == [*expected, "local.json"]
 
 
-def test_a_pattern_with_two_readings_is_a_question():
+def test_each_reading_of_a_pattern_counts_unless_the_manifest_lists_one():
     files = empty("my-web.toml my-web-prod.toml")
     manifest = "files: [{path: '{app}.toml'}, {path: '{app}-{profile}.toml'}]"
-    with pytest.raises(InvalidInput, match=r"`applications: \[my-web\]`"):
-        read(files, manifest)
+    assert order(read(files, manifest), "my-web", "prod") == [*files]
+    assert order(read(files, manifest), "my", "web") == ["my-web.toml"]
     assert outline(read(files, f"{manifest}\napplications: [my-web]")) == "my-web:prod"
 
 
@@ -162,7 +194,7 @@ def test_a_pattern_with_two_readings_is_a_question():
     ("path", "text", "warning"),
     [
         ("web/prod.yml", "a: <%= 1 %>", "<% … %> is served as it is"),
-        ("web/prod.ini", "[DEFAULT]", "do not inherit"),
+        ("mail/default.ini", "[DEFAULT]", "do not inherit"),
         ("web/prompt.md", "", "left out: web/prompt.md."),
         ("web/.htpasswd", "", "left out: web/.htpasswd."),
         ("nginx.conf", "", "left out: nginx.conf."),

@@ -7,17 +7,17 @@ from registry.features.appconfig.files.proposing import is_telling, propose_mani
 from support.inputs.directories import empty, order, outline, read, values
 
 
-def proposed(files):
+def manifest_for(files, framework=""):
     telling = {path: text.encode() for path, text in files.items() if is_telling(path)}
-    return read(files, propose_manifest([*files], telling))
+    return propose_manifest([*files], telling, framework)
+
+
+def proposed(files, framework=""):
+    return read(files, manifest_for(files, framework))
 
 
 TREES = {
-    "nacos": ("DEFAULT_GROUP/application-dev.yml DEFAULT_GROUP/my-auth-dev.yml", "my-auth:dev"),
-    "nacos by team": ("auth/my-auth-dev.yaml pay/my-pay-prod.yaml", "my-auth:dev my-pay:prod"),
-    "nacos by namespace": ("dev/A_GROUP/web.yml prod/A_GROUP/web.yml", "web:dev:prod"),
     "folders of profiles": ("dev/web.json prod/web.json", "web:dev:prod"),
-    "spring, both readings": ("a.yml a-x.yml b-x-y.yml 说明.yml", "a:x a-x b-x-y"),
     "spring boot": ("web/src/main/resources/application-eu.yml web/pom.xml", "web:eu"),
     "dotnet": (
         "src/A.Api/appsettings.json src/B/appsettings.json src/B/appsettings.Eu.json",
@@ -32,12 +32,12 @@ TREES = {
         "a",
     ),
     "nginx": ("nginx.conf mime.types conf.d/a.conf sites/a.conf", "nginx"),
-    "spring, beside programs": ("a.yml a-dev.yml b/src/main/resources/application.yml", "a:dev"),
     "go": ("go.mod config/config-eu.yml docker/metrics/scrape-local.yml", "app:eu"),
     "go, by profile": ("go.mod config/dev.yml config/local.yml", "app:dev:local"),
     "go-zero": ("user/api/etc/user-api.yaml user/rpc/etc/user.yaml", "user user-api"),
     "env": (".env .env.production .env.example .env.local", "app:production"),
     "env, by service": ("a/.env a/.env.eu b/.env", "a:eu b"),
+    "rails": ("settings.yml settings/production.yml", "app:production"),
     "node": (
         "package.json config/default.json config/eu.yml config/custom-environment-variables.json",
         "app:eu",
@@ -57,7 +57,45 @@ def test_a_foreign_tree_is_not_guessed_but_gets_a_manifest(kind):
     "paths", ["config/default.yaml web/eu.yaml", "a.yml a-dev.yml", "a/nginx.conf"]
 )
 def test_a_known_layout_keeps_its_meaning(paths):
-    assert outline(proposed(empty(paths))) == outline(read(empty(paths)))
+    assert proposed(empty(paths)).tree.places == read(empty(paths)).tree.places
+
+
+@pytest.mark.parametrize(
+    ("paths", "framework", "expected"),
+    [
+        ("A_GROUP/application-dev.yml A_GROUP/web-dev.yml", "", 2),
+        ("dev/A_GROUP/web.yml prod/A_GROUP/web.yml", "", 1),
+        ("auth/web-dev.yaml pay/my-pay-dev.yaml", "nacos", 1),
+        ("config/application.yml config/web.yml", "spring", 2),
+    ],
+)
+def test_springs_files_in_folders_get_search_paths(paths, framework, expected):
+    with pytest.raises(InvalidInput, match="release init"):
+        read(empty(paths))
+    assert order(proposed(empty(paths), framework), "web", "dev") == paths.split()[:expected]
+
+
+def test_a_named_framework_takes_only_its_own_files():
+    files = empty("api/appsettings.json chart/values.yaml")
+    assert manifest_for(files).startswith("# For dotnet and helm.")
+    assert outline(proposed(files)) == "api chart"
+    assert outline(proposed(files, "helm")) == "chart"
+    with pytest.raises(InvalidInput, match="no files of rails found"):
+        proposed(files, "rails")
+    with pytest.raises(InvalidInput, match="'ruby' is not a known framework: name one of spring"):
+        proposed(files, "ruby")
+
+
+@pytest.mark.parametrize("framework", ["", "rails"])
+def test_the_settings_of_rails_are_one_application(framework):
+    stems = ["settings", "settings/production", "environments/production"]
+    paths = [f"config/{stem}{suffix}" for suffix in (".yml", ".local.yml") for stem in stems]
+    files = dict.fromkeys(["Gemfile", "config/settings/test.yml", *paths], "")
+    files |= {paths[0]: "db: {a: yes, b: [1]}", paths[1]: "db: {b: [2]}"}
+    found = proposed(files, framework)
+    assert outline(found) == "app:production:test"
+    assert order(found, "app", "production") == paths
+    assert values(found, "app", "production") == {"db": {"a": True, "b": [2]}}
 
 
 def test_node_config_has_local_files_on_top():

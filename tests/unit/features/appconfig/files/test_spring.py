@@ -1,12 +1,14 @@
 """Spring's layout. The expected orders are those of Spring Cloud Config Server 4.1."""
 
 import itertools
-import re
+import json
 
 import pytest
 
-from registry.errors import InvalidInput
-from support.inputs.directories import empty, order, outline, read, served, values
+from registry.features.appconfig.documents.merging import merge
+from registry.features.appconfig.documents.sources import Source
+from registry.features.appconfig.documents.writing import property_sources
+from support.inputs.directories import empty, order, read, served, values
 
 
 def test_precedence():
@@ -19,41 +21,73 @@ def test_precedence():
     assert order(found, "cart", "other") == [*paths.split()[:3], "cart.yml"]
 
 
-@pytest.mark.parametrize(
-    ("paths", "expected"),
-    [
-        ("vets-service.yml api-gateway.yml README.md compose.yml", "api-gateway vets-service"),
-        ("config-client-dev.properties", "config-client:dev"),
-        ("a.yml a-eu.yml application-eu.yml", "a:eu"),
-        ("a-dev.yml a-st.yml b-dev.yml b-st.yml", "a:dev:st b:dev:st"),
-        ("a.yml a-prod.yml a-prod-db.yml a-db.yml", "a:db:prod:prod-db"),
-        ("a.yml a-api.yml a-api-prod.yml", "a a-api:prod"),
-        ("a/a.yml a/a-aws-dev.yml b/application-eu.yml", "a:aws-dev b:eu"),
-    ],
-)
-def test_hyphens(paths, expected):
-    assert outline(read(empty(paths))) == expected
+def test_a_name_with_a_hyphen_is_both_an_application_and_a_profile():
+    found = read(empty("web.yml web-aws.yml web-aws-eu.yml load-test.yml"))
+    assert order(found, "web") == ["web.yml"]
+    assert order(found, "web", "aws") == ["web.yml", "web-aws.yml"]
+    assert order(found, "web", "aws-eu") == ["web.yml", "web-aws-eu.yml"]
+    assert order(found, "web-aws", "eu") == ["web-aws.yml", "web-aws-eu.yml"]
+    assert order(found, "load-test") == order(found, "load", "test") == ["load-test.yml"]
 
 
-@pytest.mark.parametrize(
-    "paths", ["a.yml a-x.yml", "a.yml a-x-dev.yml", "application-service.yml vets-service.yml"]
-)
-def test_each_answer_to_the_question_about_a_name_works(paths):
-    with pytest.raises(InvalidInput, match="may belong to") as raised:
-        read(empty(paths))
-    first, second = re.findall("`(.*?)`", str(raised.value))
-    assert outline(read(empty(paths), first)) != outline(read(empty(paths), second))
+def test_each_name_gets_the_common_files_unless_the_manifest_lists_names():
+    files = empty("application.yml web.yml")
+    found = read(files)
+    assert (found.tree.claims, found.tree.applications) == (("*",), ())
+    assert order(found, "mail") == order(found, "application") == ["application.yml"]
+    assert found.tree.has_file_of("web")
+    assert not found.tree.has_file_of("mail")
+    found = read(files, "applications: [mail, 'team-*']")
+    assert (found.tree.claims, found.tree.applications) == (("mail", "team-*"), ("mail",))
+    assert order(found, "mail") == order(found, "team-a") == ["application.yml"]
+    assert order(found, "web") == []
 
 
-def test_a_file_may_name_its_application():
-    assert outline(read({"a.yml": "", "a-x.yml": "spring.application.name: a-x"})) == "a a-x"
-    assert outline(read({"application.yml": "spring.application.name: a"})) == "a"
+def test_only_a_file_that_a_name_could_select_changes_its_content():
+    files = empty("application.yml web.yml mail.yml mail/mail.yml")
+    before = read(files).tree.content_of("web")
+    others = {"mail.yml": "a: 1", "README.md": "a", "web2.yml": "[", "mail/logback.xml": ""}
+    manifest = "rollout: {applications: {mail: {bake: 1m}}}"
+    assert read(files | others, manifest).tree.content_of("web") == before
+    assert read(files | {"web-eu.yml": ""}).tree.content_of("web") != before
 
 
-def test_applications_without_files_get_the_common_ones():
-    with pytest.raises(InvalidInput, match="`applications: "):
-        read(empty("application.yml"))
-    assert order(read(empty("application.yml"), "applications: [a]"), "a") == ["application.yml"]
+def test_a_broken_file_stops_only_the_names_that_could_select_it():
+    tree = read({"web.yml": "", "web-aws.yml": "a: [hunter2", "mail.yml": ""}).tree
+    assert tree.stopped_names == ("web", "web-aws")
+    (error,) = tree.content_of("web").errors
+    assert error.startswith("web-aws.yml: ")
+    assert "hunter2" not in error
+    assert tree.content_of("web").errors_for(["aws"]) == [error]
+    assert tree.content_of("web").errors_for([]) == tree.content_of("mail").errors == []
+    assert read({"application.yml": "[", "web.yml": ""}).tree.stopped_names == ("*",)
+
+
+@pytest.mark.parametrize("proof", [{"application.yml": ""}, {"mail.yml": "spring: {a: 1}"}])
+def test_other_files_never_get_a_repository_refused(proof):
+    junk = """package.json pom.xml compose.yml values.yaml 说明.yml a:b.txt a,b.yml a/schema.json
+        a/src/main/resources/application.yml a/src/main/java/A.java k8s/a.yaml chart/Chart.yaml"""
+    many = {f"data/{number}.sql": "" for number in range(3000)}
+    found = read(dict.fromkeys(junk.split(), "{{") | many | {"a\n.yml": "", "web.yml": ""} | proof)
+    assert order(found, "web")[-1] == "web.yml"
+    assert not found.tree.content_of("web").errors
+
+
+def test_imports():
+    files = empty("application.yml web-prod.yml lib/db-prod.yml lib/pool.yml lib/mq.properties")
+    files["lib/db.yml"] = "spring.config.import: [pool.yml, db.yml, ../application.yml]"
+    files["web.yml"] = (
+        "spring.config.import: optional:lib/db.yml, optional:lib/none.yml\n---\n"
+        "spring.config: {activate.on-profile: eu, import: ./lib/mq.properties}"
+    )
+    found = read(files)
+    base = ["application.yml", "web.yml", "lib/db.yml", "lib/pool.yml"]
+    assert order(found, "web") == base
+    assert order(found, "web", "eu") == [*base, "web.yml", "lib/mq.properties"]
+    assert order(found, "web", "prod") == [*base, "web-prod.yml", "lib/db-prod.yml"]
+    assert [each.path for each in found.tree.content_of("mail").files] == ["application.yml"]
+    assert "'optional:lib/none.yml' is not followed" in found.warnings[0]
+    assert read(files | {"lib/pool.yml": "["}).tree.stopped_names == ("web",)
 
 
 @pytest.mark.parametrize("key", ["spring.config.activate.on-profile", "spring.profiles"])
@@ -75,11 +109,10 @@ def test_applications_without_files_get_the_common_ones():
 )
 def test_documents_are_chosen_by_profile(key, expression, expected):
     files = {"web.yml": f"x: 0\n---\n{key}: {expression}\nx: 1"}
-    if expected is None:
-        with pytest.raises(InvalidInput, match=r"web\.yml: .* is no profile expression"):
-            read(files)
-        return
     found = read(files)
+    if expected is None:
+        assert "is no profile expression" in found.tree.content_of("web").errors[0]
+        return
     sets = [each for size in range(4) for each in itertools.combinations("abc", size)]
     assert ["".join(it) or "-" for it in sets if values(found, "web", *it)["x"]] == expected.split()
 
@@ -94,10 +127,24 @@ def test_a_result_has_no_condition():
     assert values(found, "web", "a") == {"spring": {"x": 1}}
 
 
+def test_the_client_gets_each_document_with_all_its_values():
+    condition = "spring.config.activate.on-profile"
+    web = f"{condition}: dev\nx: 2\n---\n{condition}: prod\nx: 3"
+    found = read({"application.yml": "x: 1\ny: [a, b]", "web.yml": web, "web-prod.yml": ""})
+    layers = found.tree.content_of("web").select(["prod"])
+    sources = [Source(origin=it.path, document=found.documents[it.digest]) for it in layers]
+    merged = merge([*sources, Source(origin="override", name="y[1]", value='"c"')])
+    assert json.loads(property_sources(merged)) == [
+        {"path": "application.yml", "document": None, "values": {"x": 1, "y[0]": "a", "y[1]": "b"}},
+        {"path": "web.yml", "document": 1, "values": {condition: "prod", "x": 3}},
+        {"path": "", "document": None, "values": {"y[0]": "a", "y[1]": "c"}},
+    ]
+
+
 def test_groups_and_included_profiles():
     base = "spring.profiles: {include: log, group: {prod: [db, mq], db: prod}}"
     found = read({"a.yml": base, **empty("a-log.yml a-db.yml a-mq.yml a-prod.yml")})
-    layers = found.contents["a"].select(["prod"])
+    layers = found.tree.content_of("a").select(["prod"])
     assert order(found, "a", "prod") == ["a.yml", "a-prod.yml", "a-db.yml", "a-mq.yml", "a-log.yml"]
     assert [each.profile for each in layers] == ["", "prod", "prod", "prod", ""]
     assert order(found, "a") == ["a.yml", "a-log.yml"]
@@ -118,7 +165,7 @@ def test_the_file_of_a_profile_cannot_reach_another(text):
 
 
 def test_each_alternative_needs_the_permission_of_its_profile():
-    layers = read({"a.yml": "spring.profiles: qa | prod"}).contents["a"].layers
+    layers = read({"a.yml": "spring.profiles: qa | prod"}).tree.content_of("a").layers
     assert [each.profile for each in layers] == ["qa", "prod"]
 
 
@@ -127,7 +174,8 @@ def test_whole_files():
     assert served(found, "a", "logback.xml", "qa") == "logback.xml"
     assert served(found, "a", "logback.xml", "eu") == "logback-eu.xml"
     assert served(found, "a", "logback.xml", "dev", "prod") == "logback-dev.xml"
-    assert served(found, "a", "logback-prod.xml", "dev") is None
+    assert served(found, "a", "logback.xml", "default", "prod") == "logback.xml"
+    assert served(found, "*", "a.yml") == "a.yml"
     assert served(found, "a", "a.yml") is served(found, "a", "") is None
 
 
@@ -149,28 +197,24 @@ def test_names_in_capitals_are_not_spellings_of_each_other():
     assert values(found, "a") == {"DB_URL": 1, "DBURL": 2}
 
 
-def test_a_whole_file_belongs_to_the_application_that_its_path_names():
-    own = "b-dev.yml b.env b.key.pem b-prod.json b/logback.xml"
-    found = read(empty(f"a.yml all.xml {own}"))
-    assert {each.path for each in found.contents["a"].files} == {"a.yml", "all.xml"}
-    assert {each.path for each in found.contents["b"].files} == {"all.xml", *own.split()}
-
-
-@pytest.mark.parametrize(
-    "paths", ["application.yml config/application.yml config/a.yml", "a-dev-eu.yml a-prod-eu.yml"]
-)
-def test_an_unclear_application_is_not_guessed(paths):
-    with pytest.raises(InvalidInput, match="profile"):
-        read(empty(paths))
+def test_whole_files_in_folders():
+    found = read(empty("a.yml x.xml sql/init.sql sql/init-eu.sql b/b.yml b/x.xml b/y.xml"))
+    assert (
+        served(found, "a", "sql/init.sql") == served(found, "*", "sql/init.sql") == "sql/init.sql"
+    )
+    assert served(found, "a", "sql/init.sql", "eu") == "sql/init-eu.sql"
+    assert served(found, "b", "x.xml") == "x.xml"
+    assert served(found, "b", "y.xml") == served(found, "*", "b/y.xml") == "b/y.xml"
+    assert served(found, "a", "y.xml") is None
 
 
 @pytest.mark.parametrize(
     ("files", "warning"),
     [
-        ({"a-x.yml": "", "registry.yaml": "{applications: [a, a-x], profiles: [x]}"}, "not both"),
+        ({"config/a.yml": ""}, "no application gets the values of config/a.yml"),
         ({"b.yml": "", "a-keystore.p12": ""}, "can read a-keystore.p12"),
         ({"logback.xml": "${a}"}, "logback.xml keeps"),
-        ({".env": "F=${A}", "registry.yaml": "files: [{path: .env, app: a}]"}, ".env keeps"),
+        ({".env": "F=${A}", "registry.yaml": "files: [{path: .env, app: a}]"}, "${A} is served"),
     ],
 )
 def test_surprises_get_a_warning(files, warning):
