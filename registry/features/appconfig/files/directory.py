@@ -76,8 +76,9 @@ def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Direct
     for place in found.places:
         if place.role == "values":
             parser.read(place)
-    places = [_checked(each, parser) for each in found.places]
-    tree = _tree(places, files, manifest, parser, is_spring=found.layout == "spring")
+    is_spring = found.layout == "spring"
+    places = [_checked(each, parser, is_spring) for each in found.places]
+    tree = _tree(places, files, manifest, parser, is_spring)
     tree = replace(tree, stopped_names=_stopped_names(tree))
     warnings = [*_left_out(found.left_out, places), *dict.fromkeys(parser.warnings)]
     warnings += _about_whole_files(places, files)
@@ -87,13 +88,14 @@ def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Direct
     return Directory(tree, documents, _meanings(tree), warnings)
 
 
-def _checked(place: Place, parser: Parser) -> Place:
+def _checked(place: Place, parser: Parser, is_spring: bool) -> Place:
     """A bad profile stops one application. Raises `InvalidInput` if the application is bad."""
-    if place.role == "whole" and (place.path in parser.parsed or place.path in parser.errors):
+    is_parsed = place.path in parser.parsed or place.path in parser.errors
+    if is_spring and is_parsed and place.role == "whole":
         return replace(place, owners=(ANY,))  # so it concerns only those that import it
     advice = f"or add it to `ignore` in {MANIFEST}"
     try:
-        for name in set(place.owners) - {ANY} if place.dialect == "spring" else place.owners:
+        for name in set(place.owners) - {ANY} if is_spring else place.owners:
             validate_name(name)
     except InvalidInput as error:
         raise InvalidInput(f"{place.path}: {error}, {advice}") from error

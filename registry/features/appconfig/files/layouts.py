@@ -99,8 +99,10 @@ def recognize(paths: list[str], has_rules: bool = False) -> tuple[str, str]:
     if any(spring.is_named_after(each, spring.COMMON) for each in top):
         return "spring", ""
     foreign = next(filter(_OTHER_FRAMEWORK.fullmatch, paths), "")
-    # In a program, config/default.json is a file of node-config.
-    if any(folders.is_typical(it) and not (foreign and it.startswith("config/")) for it in values):
+    # Node-config has config/default.json, and dynaconf may have a default.toml and settings.toml.
+    ours = [it for it in values if not (foreign and it.startswith("config/"))]
+    ours = list(filter(folders.is_typical, ours))
+    if ours and not any("/" not in it and _OTHER_FRAMEWORK.fullmatch(it) for it in values):
         return "folders", ""
     mixed = {posixpath.dirname(each) for each in readable if not spring.is_in_own_folder(each)}
     if top or any(posixpath.dirname(each) not in mixed for each in readable):
@@ -115,6 +117,6 @@ def recognize(paths: list[str], has_rules: bool = False) -> tuple[str, str]:
 
 def _unknown_layout(path: str) -> InvalidInput:
     return InvalidInput(
-        f"cannot tell the application and profile of {path[:255]!r}, because the directory has "
-        f"neither APP/default.yaml nor Spring's application.yml: {ADVICE}"
+        f"cannot tell the application and profile of {path[:255]!r}, because the directory does "
+        f"not look like the folder layout (APP/default.yaml) or like Spring's: {ADVICE}"
     )

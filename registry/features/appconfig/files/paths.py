@@ -25,7 +25,8 @@ _PROJECT: Final = re.compile(
     r"|(package(-lock)?|tsconfig.*|renovate|composer)\.json|(pyproject|cargo)\.toml"
     r"|requirements.*\.txt|sonar-project\.properties|setup\.cfg"
     r"|.*\.(java|kts?|gradle|go|pyc?|rb|[cm]?[jt]sx?|cs|csproj|sln|rs|c|h|cpp|php|sh|bat|cmd|ps1"
-    r"|png|jpe?g|gif|svg|ico|pdf|jar|class|zip|gz|lock)",
+    r"|png|jpe?g|gif|svg|ico|pdf|jar|class|zip|gz|lock"
+    r"|webp|mp4|docx?|xlsx?|pptx?|war|tar|tgz|rar|7z|exe|woff2?|ttf)",
     re.IGNORECASE,
 )
 

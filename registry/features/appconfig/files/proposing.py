@@ -117,50 +117,58 @@ def propose_manifest(paths: list[str], files: dict[str, bytes], framework: str =
         raise InvalidInput(f"{framework[:64]!r} is not a known framework: {choice}")
     paths = sorted(each for each in paths if each != MANIFEST and not is_documentation(each))
     folders = _folders(paths, files)
-    names = [framework] if framework else _suggested(paths, folders)
-    if names[0] in ("spring", "nacos"):
-        lines = _spring(paths, folders, names[0])
-    elif names[0] == "folders":
+    kinds = _frameworks_of(folders, paths, framework)
+    name = framework or _suggested(paths, folders, kinds)
+    if name in ("spring", "nacos"):
+        lines = _spring(paths, folders, name)
+    elif name == "folders":
         lines = ["layout: folders"]
+    elif name == "nginx":
+        lines = _with_rules(_of_one_server(paths), paths, files)
     else:
-        rules = _of_one_server(paths) if names[0] == "nginx" else _rules(folders, names)
-        lines = _with_rules(rules, paths, files) if rules else []
+        kinds = dict.fromkeys(_for_plain(folders), name) if name == "plain" else kinds
+        rules = {it.path: _RULES[kinds[it.path]](it) for it in folders if it.path in kinds}
+        lines = _with_rules(rules, paths, files)
     if not lines:
         what = f"no files of {framework} found" if framework else "no configuration found"
         raise InvalidInput(f"{what}: {choice}, or write {MANIFEST} by hand")
-    title = f"# For {' and '.join(names)}. `registry release plan` shows what each file means."
+    title = f"# For {name}. `registry release plan` shows what each file means."
     return "\n".join([title, *lines, ""])
 
 
-def _suggested(paths: list[str], folders: list[_Folder]) -> list[str]:
-    """Several, if the directory has programs of several kinds."""
-    if layout := _layout(paths):
-        return [layout]
-    kinds = {folder.path: _framework_of(folder, paths) for folder in folders}
-    served = [it for it in folders if kinds[it.path] in ("", "spring-boot") and _is_served(it)]
-    if served:
-        return ["nacos" if any(re.search("nacos|_GROUP", it.path) for it in served) else "spring"]
-    # The subfolders of Rails' settings look like those of node-config.
-    below = tuple(posixpath.join(it, "") for it, kind in kinds.items() if kind == "rails")
-    found = {kind for it, kind in kinds.items() if kind == "rails" or not it.startswith(below)}
-    names = [each for each in _RULES if each in found]
-    return names or ["plain" if any(map(_plain, _for_plain(folders))) else "nginx"]
+def _suggested(paths: list[str], folders: list[_Folder], kinds: dict[str, str]) -> str:
+    """The name of a framework, or "helm and dotenv" for programs of several kinds."""
+    free = (each for each in folders if kinds.get(each.path) in (None, "spring-boot"))
+    served = " ".join(f"/{each.path}" for each in free if _is_served(each))
+    return (
+        _layout(paths)
+        or (served and ("nacos" if re.search("nacos|_GROUP", served) else "spring"))
+        or " and ".join(each for each in _RULES if each in kinds.values())
+        or ("plain" if _for_plain(folders) else "nginx")
+    )
 
 
 def _layout(paths: list[str]) -> str:
     """The layout that the directory has without a manifest, if there is no doubt."""
+    visible = [each for each in paths if not is_hidden(each)]
     with contextlib.suppress(InvalidInput):
-        layout, foreign_file = recognize([each for each in paths if not is_hidden(each)])
-        near = (it for it in paths if it.count("/") == 1 and not is_hidden(it))
-        is_filled = any(map(_has_values if any(map(_has_values, paths)) else is_server_file, near))
-        return layout if not foreign_file and (layout == "spring" or is_filled) else ""
+        layout, foreign_file = recognize(visible)
+        is_filled = any(is_server_file(it) or _has_values(it) for it in visible)
+        return layout if is_filled and not foreign_file else ""
     return ""
 
 
-def _framework_of(folder: _Folder, paths: list[str]) -> str:
-    is_ruby = "Gemfile" in paths or folder.rules("database.yml", "settings/*.yml")
-    names = (each for each in _RULES if each != "plain" and (each != "rails" or is_ruby))
-    return next((each for each in names if _RULES[each](folder)), "")
+def _frameworks_of(folders: list[_Folder], paths: list[str], named: str) -> dict[str, str]:
+    """By folder, the first framework whose files it has."""
+    found: dict[str, str] = {}
+    for folder in folders:
+        is_ruby = "Gemfile" in paths or folder.rules("database.yml", "settings/*.yml")
+        likely = (it for it in _RULES if it != "plain" and (it != "rails" or is_ruby))
+        names = (it for it in (_RULES.keys() & {named} if named else likely) if _RULES[it](folder))
+        # The rules of Rails cover its subfolders.
+        if found.get(posixpath.dirname(folder.path)) != "rails" and (name := next(names, "")):
+            found[folder.path] = name
+    return found
 
 
 def _folders(paths: list[str], files: Mapping[str, bytes]) -> list[_Folder]:
@@ -252,24 +260,12 @@ _RULES: Final[dict[str, Callable[[_Folder], list[Rule]]]] = {
 FRAMEWORKS: Final = ("spring", "nacos", "folders", *_RULES, "nginx")
 
 
-def _rules(folders: list[_Folder], names: list[str]) -> dict[str, list[Rule]]:
-    """By folder, those of the first of these frameworks whose files it has."""
-    found: dict[str, list[Rule]] = {}
-    for folder in _for_plain(folders) if names == ["plain"] else folders:
-        parent, last = posixpath.split(folder.path)
-        is_taken = any(each.path.startswith(f"{last}/") for each in found.get(parent, []))
-        if not is_taken and (
-            rules := next(filter(None, (_RULES[it](folder) for it in names)), None)
-        ):
-            found[folder.path] = rules
-    return found
-
-
-def _for_plain(folders: list[_Folder]) -> list[_Folder]:
+def _for_plain(folders: list[_Folder]) -> list[str]:
     """The folders for configuration, or else those of profiles, or else the root."""
-    chosen = [it for it in folders if posixpath.basename(it.path) in _CONFIG_FOLDERS]
-    chosen = chosen or [it for it in folders if _is_stage(posixpath.basename(it.path))]
-    return chosen or [each for each in folders if not each.path]
+    paths = [each.path for each in folders]
+    chosen = [each for each in paths if posixpath.basename(each) in _CONFIG_FOLDERS]
+    chosen = chosen or [each for each in paths if _is_stage(posixpath.basename(each))]
+    return chosen or [each for each in paths if not each]
 
 
 def _of_one_server(paths: list[str]) -> dict[str, list[Rule]]:
@@ -292,8 +288,7 @@ def _with_rules(
 ) -> list[str]:
     apps = _application_names(list(by_folder), files)
     rules = [_placed(it, path, apps[path]) for path, each in by_folder.items() for it in each]
-    # The files of a profile's folder override the others.
-    rules.sort(key=lambda each: (*_precedence(each), bool(each.profile)))
+    rules.sort(key=_precedence)
     unreleased = (each for each in paths if _UNRELEASED.fullmatch(posixpath.basename(each)))
     suspects = [*unreleased, *(it for it in paths if format_of(it) and is_project_file(it))]
     matched = (it for each in rules for it in filter(compiled(each.path).fullmatch, suspects))
@@ -301,7 +296,8 @@ def _with_rules(
     for rule in rules:
         fields = msgspec.structs.asdict(rule).items()
         lines.append("  - " + "\n    ".join(f"{key}: {_yaml(it)}" for key, it in fields if it))
-    return lines + _listed("ignore", sorted(set(map(posixpath.basename, matched))))
+    ignored = _listed("ignore", sorted(set(map(posixpath.basename, matched))))
+    return lines + ignored if rules else []
 
 
 def _placed(rule: Rule, folder: str, app: str) -> Rule:
@@ -328,8 +324,10 @@ def _application_names(folders: list[str], files: Mapping[str, bytes]) -> dict[s
     return {it: re.sub(r"[^A-Za-z0-9_.]+", "-", names[it]).strip("-.") or "app" for it in folders}
 
 
-def _precedence(rule: Rule) -> tuple[bool, bool]:
-    return "local" in posixpath.basename(rule.path), bool(rule.profile) or "{profile}" in rule.path
+def _precedence(rule: Rule) -> tuple[bool, bool, bool]:
+    """Local files are the highest, and the folder of a profile overrides its other files."""
+    has_profile = bool(rule.profile) or "{profile}" in rule.path
+    return "local" in posixpath.basename(rule.path), has_profile, bool(rule.profile)
 
 
 # Spring's layout, which Nacos has too

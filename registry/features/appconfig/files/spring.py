@@ -34,7 +34,7 @@ WHOLE_FILES_MAX: Final = 400
 #: Finds a setting that only Spring has.
 SETTING: Final = re.compile(rb"(?m)^(spring|eureka|management)[.:]|^server\.")
 
-_SOURCE_TREE: Final = re.compile(r"(^|/)(src/(main|test)|target|node_modules)/")
+_SOURCE_TREE: Final = re.compile(r"(^|/)(src/(main|test)|target|node_modules|docs?|documents?)/")
 
 
 class _Location(NamedTuple):
@@ -56,7 +56,7 @@ def is_in_own_folder(path: str) -> bool:
 
 
 def places(paths: Sequence[str], manifest: Manifest) -> list[Place]:
-    """The lowest first. Source code and files with unsafe names are left out."""
+    """The lowest first. Source code, documentation and files with unsafe names are left out."""
     paths = list(filter(is_valid_path, paths))
     locations = _locations(paths, manifest)
     ordered = []

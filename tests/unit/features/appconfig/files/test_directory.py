@@ -52,6 +52,15 @@ def test_a_broken_file_stops_only_its_application(files, error):
     assert error in tree.content_of("web").errors[0]
 
 
+def test_an_import_claims_nothing():
+    manifest = (
+        "files: [{path: a.yml, app: a, dialect: spring}, {path: b.yml, app: a, format: whole}]"
+    )
+    found = read({"a.yml": "spring.config.import: b.yml", "b.yml": ""}, manifest)
+    assert found.tree.claims == ("a",)
+    assert served(found, "a", "b.yml") == "b.yml"
+
+
 def test_a_rule_for_another_application_changes_nothing():
     rules = "{path: a.yml, app: a}, {path: a2.yml, app: a}"
     files = empty("a.yml a2.yml b.yml")
@@ -77,6 +86,7 @@ def test_folders_need_no_manifest(paths, expected):
     [
         ("README.md", "no application found"),
         ("default.yaml prod.yaml", "release init"),
+        ("settings.toml web/default.toml", "release init"),
         ("dev/web.yaml", "release init"),
         ("_shared/default.yaml", "names no application"),
         ("web/default.yaml web/a web/a/b", "both a file and a folder"),
