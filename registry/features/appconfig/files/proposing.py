@@ -52,17 +52,8 @@ _PROFILE: Final = re.compile(
     re.IGNORECASE,
 )
 _CONFIG_FOLDERS: Final = ("config", "configs", "configuration", "conf", "etc", "settings")
-#: These folders do not name an application.
-_GENERIC: Final = {
-    *_CONFIG_FOLDERS,
-    "",
-    "src",
-    "main",
-    "resources",
-    "wwwroot",
-    "env",
-    "environments",
-}
+#: These folders do not name an application either.
+_GENERIC: Final = ("", "src", "main", "resources", "wwwroot", "env", "environments")
 #: Where a project states its name.
 _TITLES: Final = {
     "Chart.yaml": rb"(?m)^name: *[\"']?([\w.-]+)",
@@ -116,15 +107,16 @@ def propose_manifest(paths: list[str], files: dict[str, bytes], framework: str =
     if framework and framework not in FRAMEWORKS:
         raise InvalidInput(f"{framework[:64]!r} is not a known framework: {choice}")
     paths = sorted(each for each in paths if each != MANIFEST and not is_documentation(each))
+    visible = [each for each in paths if not is_hidden(each)]
     folders = _folders(paths, files)
-    kinds = _frameworks_of(folders, paths, framework)
-    name = framework or _suggested(paths, folders, kinds)
+    kinds = _frameworks_of(folders, framework, has_gemfile="Gemfile" in paths)
+    name = framework or _suggested(visible, folders, kinds)
     if name in ("spring", "nacos"):
-        lines = _spring(paths, folders, name)
+        lines = _spring(visible, folders, name)
     elif name == "folders":
         lines = ["layout: folders"]
     elif name == "nginx":
-        lines = _with_rules(_of_one_server(paths), paths, files)
+        lines = _with_rules(_of_one_server(visible), paths, files)
     else:
         kinds = dict.fromkeys(_for_plain(folders), name) if name == "plain" else kinds
         rules = {it.path: _RULES[kinds[it.path]](it) for it in folders if it.path in kinds}
@@ -150,19 +142,18 @@ def _suggested(paths: list[str], folders: list[_Folder], kinds: dict[str, str]) 
 
 def _layout(paths: list[str]) -> str:
     """The layout that the directory has without a manifest, if there is no doubt."""
-    visible = [each for each in paths if not is_hidden(each)]
     with contextlib.suppress(InvalidInput):
-        layout, foreign_file = recognize(visible)
-        is_filled = any(is_server_file(it) or _has_values(it) for it in visible)
+        layout, foreign_file = recognize(paths)
+        is_filled = any(is_server_file(it) or _has_values(it) for it in paths)
         return layout if is_filled and not foreign_file else ""
     return ""
 
 
-def _frameworks_of(folders: list[_Folder], paths: list[str], named: str) -> dict[str, str]:
+def _frameworks_of(folders: list[_Folder], named: str, has_gemfile: bool) -> dict[str, str]:
     """By folder, the first framework whose files it has."""
     found: dict[str, str] = {}
     for folder in folders:
-        is_ruby = "Gemfile" in paths or folder.rules("database.yml", "settings/*.yml")
+        is_ruby = has_gemfile or folder.rules("database.yml", "settings/*.yml")
         likely = (it for it in _RULES if it != "plain" and (it != "rails" or is_ruby))
         names = (it for it in (_RULES.keys() & {named} if named else likely) if _RULES[it](folder))
         # The rules of Rails cover its subfolders.
@@ -177,16 +168,13 @@ def _folders(paths: list[str], files: Mapping[str, bytes]) -> list[_Folder]:
     below_charts = tuple(
         posixpath.join(each, it) for each in charts for it in ("charts/", "examples/")
     )
-    found = defaultdict(list)
+    names, nested = defaultdict(list), defaultdict(list)
     for path in paths:
         folder, name = posixpath.split(path)
         if _has_values(path) and not (path.startswith(below_charts) or _UNRELEASED.fullmatch(name)):
-            found[folder].append(name)
-    nested: dict[str, list[str]] = defaultdict(list)
-    for path, names in found.items():
-        parent, last = posixpath.split(path)
-        nested[parent] += (f"{last}/{each}" for each in names if last)
-    return [_Folder(path, names, nested[path], files) for path, names in sorted(found.items())]
+            names[folder].append(name)
+            nested[posixpath.dirname(folder)].append(f"{posixpath.basename(folder)}/{name}")
+    return [_Folder(each, names[each], nested[each], files) for each in sorted(names)]
 
 
 def _is_stage(name: str) -> bool:
@@ -204,7 +192,8 @@ def _dynaconf(folder: _Folder) -> list[Rule]:
     found = folder.rules("settings.EXT", "settings.local.EXT", dialect="dynaconf")
     if any(folder.has_sections(each.path) for each in found):
         return [msgspec.structs.replace(each, sections=True) for each in found]
-    return folder.rules(*_variants("settings"))
+    others = [Rule(path=it, sections=True) for it in folder.names if folder.has_sections(it)]
+    return folder.rules(*_variants("settings")) or others
 
 
 def _rails(folder: _Folder) -> list[Rule]:
@@ -246,9 +235,6 @@ _RULES: Final[dict[str, Callable[[_Folder], list[Rule]]]] = {
     "helm": lambda it: it.rules(*_variants("values"), dialect="helm"),
     "rails": _rails,
     "dynaconf": _dynaconf,
-    "sections": lambda it: [
-        Rule(path=name, sections=True) for name in filter(it.has_sections, it.names)
-    ],
     "spring-boot": lambda it: it.rules(
         "application.EXT", "application-{profile}.EXT", dialect="spring"
     ),
@@ -270,9 +256,7 @@ def _for_plain(folders: list[_Folder]) -> list[str]:
 
 def _of_one_server(paths: list[str]) -> dict[str, list[Rule]]:
     """A tree such as /etc/nginx. Its files include each other, so each is served by its path."""
-    paths = [
-        it for it in paths if not (is_hidden(it) or is_project_file(it) or _SKIPPED.search(it))
-    ]
+    paths = [it for it in paths if not (is_project_file(it) or _SKIPPED.search(it))]
     main = next((each for each in paths if "/" not in each and is_server_file(each)), None)
     if main is None:
         return {}
@@ -310,9 +294,9 @@ def _application_names(folders: list[str], files: Mapping[str, bytes]) -> dict[s
     """The last telling word of each folder, or all of them if that is not unique."""
     titles = (re.search(pattern, files.get(name, b"")) for name, pattern in _TITLES.items())
     title = next((each[1].decode() for each in titles if each), "app")
+    generic = {*_CONFIG_FOLDERS, *_GENERIC}
     words = {
-        folder: [it for it in folder.split("/") if it not in _GENERIC and not _is_stage(it)]
-        or [title]
+        folder: [it for it in folder.split("/") if not (it in generic or _is_stage(it))] or [title]
         for folder in folders
     }
 
