@@ -549,10 +549,15 @@ class LoginRefused(Exception):
 
 
 class LoginClaims(msgspec.Struct, frozen=True, kw_only=True):
-    """The verified facts about a login. Binding rules use them as `value.NAME` and `list.NAME`."""
+    """The verified facts about a login. Binding rules use them as `value.NAME` and `list.NAME`.
+
+    `subject` names who has logged in. Tokens with the same subject count as one person when a
+    release is approved. Without a subject, logins with equal `values` do.
+    """
 
     values: dict[str, str] = {}
     lists: dict[str, list[str]] = {}
+    subject: str = ""
 
 
 class LoginType(msgspec.Struct, frozen=True, kw_only=True):

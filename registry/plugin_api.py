@@ -204,6 +204,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
     release: int
     digest: str  # of the values, so equal in all formats; or of the file
     has_secrets: bool = False  # whether the body reveals any
+    repository: str = ""  # the name of the one from which its files come
 
 
 class InstanceReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -531,7 +532,7 @@ class Certificates(Protocol):
 class Configurations(Protocol):
     """What the config server serves. Reads raise `NotFound` if an application or file is missing.
 
-    A plugin declares "read" on the keys `config/APP/` and `config/_shared/`; for a result with
+    A plugin declares "read" on the keys `config/APP/`; for a result with
     secrets also on these secrets; and for `report`, "write" on all services.
     """
 
@@ -549,7 +550,7 @@ class Configurations(Protocol):
         """The merged configuration, or one `file`, as `/v1/appconfig/APP` returns it.
 
         The further format "spring" is a JSON object with names such as `db.hosts[0]`, and
-        "spring-sources" divides it by file: a list of `{path, is_shared, values}`, lowest first.
+        "spring-sources" divides it by file: a list of `{path, values}`, lowest first.
         Raises `InvalidInput` if the format cannot hold the values. The read is no report.
         """
         ...

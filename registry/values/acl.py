@@ -115,6 +115,7 @@ class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     templated_policies: tuple[TemplatedPolicy, ...] = ()
     local: bool = False  # valid only in the datacenter that stores it
     auth_method: str = ""  # the method whose login made the token
+    subject: str = ""  # who has logged in
     expires_ms: TimeMs = 0  # 0 = never
     expires_zone_s: _ZoneOffset = 0  # with which the client wrote the time
     created_ms: TimeMs = 0

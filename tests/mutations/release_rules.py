@@ -1,7 +1,7 @@
 """Rules of releases and rollouts."""
 
 from mutations.rule import Rule, Seed
-from registry.features.appconfig.releases.applying import ApplyRelease
+from registry.features.appconfig.releases.applying import ApplyRelease, _end_rollouts
 from registry.features.appconfig.rollouts import (
     choosing,
     commands,
@@ -10,7 +10,6 @@ from registry.features.appconfig.rollouts import (
     fleet,
 )
 from registry.features.appconfig.serving.query import ReadSources
-from registry.features.appconfig.store.releases import publish
 
 _CALM = "--seconds 30 --servers 3 --engine raft --faults transfer"
 _FLEET = "--fleet state"
@@ -18,7 +17,7 @@ _FLEET = "--fleet state"
 RELEASE_RULES = {
     "release-whole": Rule(
         "only one application of a release is served",
-        [(publish, "in release.changed:", "in release.changed[-1:]:")],
+        [(ApplyRelease.apply, "in prepared.rollouts:", "in prepared.rollouts[-1:]:")],
         Seed(2, _CALM),
     ),
     "release-header": Rule(
@@ -26,8 +25,8 @@ RELEASE_RULES = {
         [
             (
                 ReadSources.run_as,
-                "release.rollout if is_canary else release.number",
-                "release.number",
+                "running if is_canary else current.number",
+                "current.number",
             )
         ],
         Seed(0, _FLEET),
@@ -65,7 +64,7 @@ RELEASE_RULES = {
     ),
     "rollout-chosen": Rule(
         "each reader gets a release in its first step",
-        [(ReadSources.run_as, "release.is_open or", "bool(taken.places) or")],
+        [(ReadSources.run_as, "current.is_open or", "bool(taken.places) or")],
         Seed(0, _FLEET),
     ),
     "rollout-health": Rule(
@@ -95,7 +94,13 @@ RELEASE_RULES = {
     ),
     "rollout-bake": Rule(
         "a step ends before a late failure shows",
-        [(deciding._next_phase, "has_passed(rollout.bake_ms, since)", "has_passed(0, since)")],
+        [
+            (
+                deciding._next_phase,
+                "has_passed(rollout.terms.bake_ms, since)",
+                "has_passed(0, since)",
+            )
+        ],
         Seed(4, _FLEET),
     ),
     "rollout-last-step": Rule(
@@ -103,25 +108,31 @@ RELEASE_RULES = {
         [
             (
                 deciding._next_phase,
-                "has_passed(rollout.bake_ms, since)",
-                "has_passed(0 if rollout.is_open else rollout.bake_ms, since)",
+                "has_passed(rollout.terms.bake_ms, since)",
+                "has_passed(0 if rollout.is_open else rollout.terms.bake_ms, since)",
             )
         ],
         Seed(10, _FLEET),
     ),
     "rollout-silent": Rule(
         "programs that name no instance get a release only after its promotion",
-        [(commands._begin_phase, "open_rollout(tx, owner)", "pass")],
+        [
+            (
+                commands._begin_phase,
+                "current_of(tx, rollout.app), is_open=True",
+                "current_of(tx, rollout.app)",
+            )
+        ],
         Seed(10, _FLEET),
     ),
     "rollout-rollback": Rule(
         "a rollout goes on after a rollback",
-        [(ApplyRelease.apply, "in prepared.aborts:", "in ():")],
+        [(_end_rollouts, "in prepared.ended:", "in ():")],
         Seed(10, _FLEET),
     ),
     "rollout-verdict": Rule(
         "a release that was aborted can still be promoted",
-        [(commands.RolloutCommand.apply, "running_rollout(", "get_rollout(")],
+        [(commands.LeaderCommand.apply, "running_rollout(", "get_rollout(")],
         Seed(0, _FLEET),
     ),
 }

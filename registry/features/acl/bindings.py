@@ -22,6 +22,7 @@ from registry.values.acl import (
 )
 from registry.values.quote import quote
 
+_SUBJECT_CHARACTERS_MAX: Final = 256
 _VARIABLE: Final = re.compile(r"\$\{([^${}]*)\}")
 
 _TEMPLATED: Final = "templated-policy"
@@ -142,6 +143,7 @@ def bound_token(
             lambda found: for_name.get(found[1].strip(), ""), method.token_name_format
         ),
         auth_method=method.name,
+        subject=_subject(method, claims),
         policies=tuple(AclLink(name=name) for name in names("policy")),
         roles=tuple(AclLink(name=name) for name in names("role")),
         service_identities=tuple(map(ServiceIdentity, names("service"))),
@@ -150,6 +152,11 @@ def bound_token(
             _bound_template(rule, variables) for rule in rules if rule.bind_type == _TEMPLATED
         ),
     )
+
+
+def _subject(method: AclAuthMethod, claims: LoginClaims) -> str:
+    values = (f"{name}={value}" for name, value in sorted(claims.values.items()))
+    return (claims.subject or " ".join([method.name, *values]))[:_SUBJECT_CHARACTERS_MAX]
 
 
 def _bound_template(rule: BindingRule, variables: _Variables) -> TemplatedPolicy:

@@ -3,9 +3,7 @@
 from registry.values.metric_specs import counter, gauge
 
 METRICS = (
-    counter(
-        "release.rollouts", "releases", "Rollouts `promoted` or `aborted` by this leader.", "result"
-    ),
+    counter("release.rollouts", "releases", "Rollouts that ended, by their last state.", "result"),
     gauge("release.running", "releases", "Rollouts that have not ended.", "datacenter"),
     gauge(
         "release.held",

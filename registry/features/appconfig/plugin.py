@@ -23,17 +23,24 @@ if TYPE_CHECKING:
 
 @state_hook
 def registry_state() -> list[ModuleType]:
-    from registry.features.appconfig.releases import applications, applying, purging, queries
-    from registry.features.appconfig.rollouts import commands, confirmations, evidence, hints
+    from registry.features.appconfig.releases import applications, applying, queries, retention
+    from registry.features.appconfig.rollouts import commands, confirmations, evidence
     from registry.features.appconfig.rollouts import queries as rollout_queries
     from registry.features.appconfig.rollouts import storage as rollout_storage
     from registry.features.appconfig.serving import instances, query, recording, self_check, status
-    from registry.features.appconfig.store import objects, releases, reports, secrets
+    from registry.features.appconfig.store import (
+        current,
+        objects,
+        releases,
+        reports,
+        repositories,
+        secrets,
+    )
 
     return [
-        *(objects, releases, secrets, reports),
-        *(rollout_storage, evidence, commands, confirmations, rollout_queries, hints),
-        *(applying, purging, queries, applications),
+        *(objects, repositories, current, releases, secrets, reports),
+        *(rollout_storage, evidence, commands, confirmations, rollout_queries),
+        *(applying, retention, queries, applications),
         *(instances, query, recording, self_check, status),
     ]
 
@@ -96,7 +103,6 @@ async def _send_reports(agent: AgentFacade) -> None:
 
 @http_hook
 def registry_http(agent: AgentFacade) -> HttpExtension:
-    from registry.features.appconfig.releases import applications
     from registry.features.appconfig.releases import endpoints as releases
     from registry.features.appconfig.rollouts import endpoints as rollouts
     from registry.features.appconfig.serving import endpoints as serving
@@ -106,7 +112,6 @@ def registry_http(agent: AgentFacade) -> HttpExtension:
         routes=[
             releases.routes,
             rollouts.routes,
-            applications.routes,
             serving.routes,
             kv_view.routes,
         ]

@@ -83,7 +83,7 @@ def mapped_claims(claims: dict[str, Any], settings: JwtSettings) -> LoginClaims:
         if (found := _claim(claims, source)) is not None:
             items = found if isinstance(found, list) else [found]
             lists[name] = [_text(item, source) for item in items]
-    return LoginClaims(values=values, lists=lists)
+    return LoginClaims(values=values, lists=lists, subject=str(claims.get("sub") or ""))
 
 
 def _claim(claims: dict[str, Any], source: str) -> Any:

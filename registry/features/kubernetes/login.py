@@ -93,7 +93,8 @@ async def verify(config: Mapping[str, Any], bearer_token: str) -> LoginClaims:
             account = await _request(settings, path)
             name = account.metadata.annotations.get(_NAME_ANNOTATION) or name
             return LoginClaims(
-                values={"namespace": namespace, "name": name, "uid": status.user.uid}
+                values={"namespace": namespace, "name": name, "uid": status.user.uid},
+                subject=status.user.username,
             )
     raise LoginRefused("the bearer token is not a valid token of a service account")
 

@@ -16,10 +16,16 @@ from typing import Any, Final
 import msgspec
 
 from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.releases.purging import PurgeRelease
+from registry.features.appconfig.releases.retention import PurgeRelease
 from registry.features.appconfig.rollouts import commands as rollouts
 from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
-from registry.features.appconfig.rollouts.records import BAKING, CONFIRMING, STARTING, Instance
+from registry.features.appconfig.rollouts.records import (
+    BAKING,
+    CONFIRMING,
+    STARTING,
+    Instance,
+    State,
+)
 from registry.features.appconfig.store.objects import OBJECTS
 from registry.features.appconfig.store.revisions import Override
 from registry.features.kv.versions.recording import (
@@ -93,7 +99,7 @@ QUERY_NAMES: Final = ("", "web", "we", "by-")
 SECRET_ID: Final = "secret-1"
 OVERRIDES: Final = (
     Override(name="a", profile="p", value="5"),
-    Override(name="a", instance="s1", value="6"),
+    Override(name="a", value="6"),
     Override(name="password", profile="p", secret=SECRET_ID),
 )
 
@@ -277,14 +283,8 @@ class RandomCommands:
     def apply_release(self) -> Command:
         values = self._one({"a": 1}, {"a": 2}, {"a": 2}, None)
         overrides = self._rng.sample(OVERRIDES, self._one(0, 1, 2))
-        return release_of(
-            {self._one("web", "_shared"): values}, overrides=overrides, aborts=self._numbers()
-        )
-
-    def _numbers(self) -> range:
-        """Those of all releases so far. The leader lets a new one abort the rollouts in its way."""
         self._releases += 1
-        return range(1, self._releases)
+        return release_of({self._one("web", "db"): values}, overrides=overrides)
 
     def reencrypt(self) -> Command:
         new, row = self._one(b"1", b"2"), OBJECTS.key(SECRET_ID)
@@ -293,7 +293,9 @@ class RandomCommands:
 
     def start_rollout(self) -> Command:
         terms = Terms(steps=("1", "all"), services=SERVICES)
-        return release_of({"web": {"a": self._one(3, 4)}}, aborts=self._numbers(), terms=terms)
+        self._releases += 1
+        state = self._one(State.RUNNING, State.RUNNING, State.WAITING)
+        return release_of({"web": {"a": self._one(3, 4)}}, terms=terms, state=state)
 
     def advance_rollout(self) -> Command:
         node, service_id = self._one(*NODES), self._one(*SERVICE_IDS)
@@ -306,6 +308,7 @@ class RandomCommands:
             app="web", node=node, id=service_id, service=service, follows=follows, is_attested=True
         )
         return rollouts.AdvanceRollout(
+            app="web",
             number=self._one(1, 2, self._releases),
             step=self._one(0, 1),
             phase=self._one(STARTING, BAKING, CONFIRMING),
@@ -313,11 +316,14 @@ class RandomCommands:
         )
 
     def steer_rollout(self) -> Command:
-        kind = self._one(
-            *(rollouts.AbortRollout, rollouts.PromoteRollout, rollouts.ApproveRollout),
-            *(rollouts.PauseRollout, rollouts.ResumeRollout),
+        number, state = self._one(1, 2, self._releases), self._one(State.FAILED, State.PROMOTED)
+        command: Command = self._one(
+            rollouts.EndRollout(app="web", number=number, state=state),
+            rollouts.ApproveRelease(number=number, applications=("web",)),
+            rollouts.PromoteRollout(app="web"),
+            rollouts.PauseRollout(app="web"),
+            rollouts.ResumeRollout(app="web"),
         )
-        command: Command = kind(number=self._one(1, 2, self._releases))
         return command
 
     def purge_release(self) -> Command:

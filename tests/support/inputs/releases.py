@@ -15,10 +15,10 @@ from registry.features.appconfig.documents.writing import write
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
 from registry.features.appconfig.releases import uploads
 from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
-from registry.features.appconfig.rollouts.records import Rollout, Target
+from registry.features.appconfig.rollouts.records import Rollout, State
 from registry.features.appconfig.serving.query import Served
 from registry.features.appconfig.serving.recording import Notice, StoreReports
-from registry.features.appconfig.store.objects import Stored, encode_revision
+from registry.features.appconfig.store.objects import Stored, encode_object
 from registry.features.appconfig.store.revisions import Override, Revision, unpacked
 
 
@@ -27,29 +27,34 @@ def release_of(
     *,
     overrides: Sequence[Override] = (),
     expected: Mapping[str, int] | None = None,
-    aborts: Sequence[int] = (),
     terms: Terms | None = None,
+    state: State | None = None,
     **fields: Any,
 ) -> ApplyRelease:
     """Each application gets its values as `default.json`, and the overrides. None removes it.
 
-    With `terms`, the release has a rollout.
+    With `terms`, the release is rolled out.
     """
-    revisions = dict.fromkeys(sorted(defaults), "")
     objects = {each.secret: Stored(b"sealed", b"config/") for each in overrides if each.secret}
-    for app, values in defaults.items():
+    rollouts, first = [], State.RUNNING if terms else State.APPLIED
+    for app, values in sorted(defaults.items()):
+        rollout = Rollout(app=app, is_removal=values is None)
         if values is not None:
             upload = uploads.Upload({f"{app}/default.json": json.dumps(values).encode()}, {})
             parsed = uploads.parse(uploads.pack(upload), {})
-            revisions[app], raw = encode_revision(Revision(parsed.contents[app], tuple(overrides)))
-            packed = parsed.objects | {revisions[app]: zlib.compress(raw)}
+            revision, raw = encode_object(Revision(parsed.tree.content_of(app), tuple(overrides)))
+            packed = parsed.objects | {revision: zlib.compress(raw)}
             objects |= {each: Stored(data) for each, data in packed.items()}
-    size_bytes = sum(len(each.packed) for each in objects.values())
-    prepared = Prepared(revisions, objects, dict(expected or {}), tuple(aborts), size_bytes)
-    if terms is not None:
-        targets = tuple(Target(app=app, terms=terms.over(DEFAULT_TERMS)) for app in revisions)
-        rollout = Rollout(owners=tuple(revisions), prefixes=(), targets=targets)
-        prepared = replace(prepared, rollout=rollout)
+            rollout = replace(
+                rollout, revision=revision, state=state or first, after_approval=first
+            )
+        rollouts.append(replace(rollout, terms=terms.over(DEFAULT_TERMS)) if terms else rollout)
+    prepared = Prepared(
+        expected=dict(expected or {}),
+        rollouts=tuple(rollouts),
+        objects=objects,
+        size_bytes=sum(len(each.packed) for each in objects.values()),
+    )
     return ApplyRelease(prepared=prepared, **fields)
 
 

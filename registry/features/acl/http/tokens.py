@@ -100,6 +100,7 @@ _FIELDS: Final = fields_of(
     "expires_zone_s",
     "created_ms",
     "legacy_type",
+    "subject",
     *DISPLAY_FIELDS,
     expiration_time=_expiry,
     expiration_ttl=duration,

@@ -172,6 +172,7 @@ class UpdateToken(AclCommand, tag="acl-token-update", frozen=True, kw_only=True)
             "accessor_id",
             "secret_id",
             "auth_method",
+            "subject",
             "expires_ms",
             "expires_zone_s",
             "created_ms",

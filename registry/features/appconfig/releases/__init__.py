@@ -1,16 +1,19 @@
-"""Releases: new revisions of some applications, served from one index and kept under a number.
+"""Releases: new revisions of some applications of one repository, kept under a number.
 
     proposals     what a client asks for, and the plan that it gets. Start here
-    preparing     the leader's step, which turns a proposal into revisions
-    drafts        how each kind of proposal changes revisions, and the permissions for that
+    preparing     the leader's step, which turns a proposal into a command
+    drafting      what each kind of proposal wants for each application, and who may ask for it
+    drafts        the result of drafting, and what the log gets of it
+    claims        which applications belong to a repository
+    history       what an application was served before
+    judging       stops an application, or plans its rollout
     uploads       in the sandbox: reads the files of a proposal
     comparing     in the sandbox: merges and validates an application, before and after
-    approval      whether a release needs approval
-    pitfalls      warnings for its author and its approver
+    differences   in the sandbox: how single files have changed
     applying      the command that stores a release
-    purging       the command that erases the files of one
+    retention     which releases are removed to make room, and the purge of one
     queries       reads of stored releases
-    applications  the list of applications, and their overrides
+    applications  reads of applications, repositories and overrides
     schemas       the objects of the API
     endpoints     `/v1/release/…`
 

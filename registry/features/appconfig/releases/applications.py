@@ -1,69 +1,71 @@
-"""The applications that a token may read, with their profiles, and the overrides of one."""
+"""The applications and repositories that a token may see, and the overrides of one application."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
-from functools import cache, partial
-from typing import Final
+from collections.abc import Generator
 
 import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
-from registry.features.appconfig.files.content import SHARED
-from registry.features.appconfig.releases.schemas import OverrideObject, override_object
-from registry.features.appconfig.rollouts.endpoints import subjects_of
-from registry.features.appconfig.store.releases import (
-    TOPIC,
-    Release,
-    current_revision,
-    get_release,
-    released,
-    served_release,
+from registry.features.appconfig.releases.comparing import Case, needed_objects
+from registry.features.appconfig.rollouts.queries import is_approvable
+from registry.features.appconfig.rollouts.records import State
+from registry.features.appconfig.rollouts.storage import unfinished_rollout
+from registry.features.appconfig.store.current import (
+    Current,
+    current_of,
+    is_behind,
+    known_applications,
+    revision_of,
     served_topics,
 )
-from registry.features.appconfig.store.revisions import EMPTY, Override, Scope
+from registry.features.appconfig.store.objects import get_revision, packed_object
+from registry.features.appconfig.store.releases import TOPIC, get_release
+from registry.features.appconfig.store.repositories import (
+    REPOSITORIES,
+    claimant_of,
+    held_claims,
+)
 from registry.features.appconfig.store.rights import (
     folder_of,
+    may_list,
     may_read,
-    may_read_folder,
+    may_read_claims,
     prefix_of,
     shown_revision,
-    validate_folder,
+    validate_reader,
 )
-from registry.http.api import ApiRequest, ReadResponse, Routes
-from registry.http.long_responses import set_list
-from registry.http.operations import Parameter, argument
-from registry.http.params import READ
-from registry.http.reads import JsonList, ask, read_response, respond
-from registry.http.schemas.objects import ApiObject
 from registry.state.acl.declarations import any_token, unfiltered
-from registry.state.base import Listing
+from registry.state.base import Listing, Query
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.times import time_text
 
-routes = Routes(is_namespaced=True)
 
-APPLICATION: Final = argument("app", "The application.", "Missing application name")
-_ONLY: Final = Parameter("app", "Only this application.")
+class Unfinished(msgspec.Struct, frozen=True):
+    release: int
+    state: State
+    paused: bool
+    may_approve: bool
 
 
 class Application(msgspec.Struct, frozen=True):
     name: str
     profiles: list[str]
     has_default: bool
+    known: bool
+    repository: str = ""
     release: int = 0
-    rollout: int = 0
     time_ms: int = 0  # of that release, if it is still stored
     message: str = ""
+    behind: bool = False
+    unclaimed: bool = False
+    overrides: int = 0
+    rollout: Unfinished | None = None
 
 
 class ListApplications(Listing, tag="config-release-applications", frozen=True, kw_only=True):
-    """The applications and `_shared`, by name; with `app`, only that one.
-
-    A token sees the profiles that it may read.
-    """
+    """The known applications, by name. With `app`, only that one, also if it is not known."""
 
     app: str = ""
 
@@ -78,115 +80,104 @@ class ListApplications(Listing, tag="config-release-applications", frozen=True, 
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[Application, None, int]:
-        shared = _profiles(permissions, reader, SHARED) - {""}
-        stored = cache(partial(get_release, reader))  # one release may have all applications
-        for name in [self.app] if self.app else [each.owner for each in released(reader)]:
-            if own := _profiles(permissions, reader, name):
-                # A profile of `_shared` needs one layer of the application to complete it.
-                profiles = sorted((own | shared) - {""} if "" in own else own)
-                found = Application(name, profiles, "" in own)
-                yield _with_release(permissions, reader, stored, found)
+        rows = [current_of(reader, self.app)] if self.app else list(known_applications(reader))
+        yield from filter(None, (_application(permissions, reader, each) for each in rows))
         return 0
 
 
-def _profiles(permissions: Permissions, reader: Reader, owner: str) -> set[str]:
-    """Those that the token may read; "" stands for the default layer."""
-    if permissions.hides_all("key", folder_of(owner)):
-        return set()
-    if (revision := current_revision(reader, owner)) == EMPTY:
-        return set()
-    has_default = revision.select((), "") or not revision.profiles
+def _application(permissions: Permissions, reader: Reader, current: Current) -> Application | None:
+    """A token sees the profiles that it may read, and the releases if it may list them."""
+    app, is_listed = current.app, may_list(permissions, current.app)
+    if not is_listed and permissions.hides_all("key", folder_of(app)):
+        return None
+    revision = revision_of(reader, current)
+    if not (current.is_known or revision.content.files):
+        return None
+    has_default = revision.select(()) or not revision.profiles
     names = ["", *revision.profiles] if has_default else revision.profiles
-    return {name for name in names if may_read(permissions, prefix_of(Scope(owner, name)))}
+    readable = [name for name in names if may_read(permissions, prefix_of(app, name))]
+    found = Application(app, list(filter(None, readable)), "" in readable, current.is_known)
+    if not is_listed:
+        return found if readable else None
+    release = get_release(reader, current.number)
+    return replace(
+        found,
+        repository=current.repository,
+        release=current.number,
+        time_ms=release.time_ms if release else 0,
+        message=release.message if release else "",
+        behind=stays_behind(reader, current),
+        unclaimed=claimant_of(reader, app) != current.repository,
+        overrides=sum(not each.secret for each in revision.overrides),
+        rollout=_unfinished(permissions, reader, app),
+    )
 
 
-class ListOverrides(Listing, tag="config-overrides", frozen=True, kw_only=True):
-    """The overrides and secrets that an application is served, the oldest first."""
+def stays_behind(reader: Reader, current: Current) -> bool:
+    """An application is not behind while the files of the head are on their way to it."""
+    if (rollout := unfinished_rollout(reader, current.app)) is None:
+        return is_behind(reader, current, revision_of(reader, current))
+    after = replace(current, files_number=rollout.files_number)
+    return is_behind(reader, after, get_revision(reader, rollout.revision))
+
+
+def _unfinished(permissions: Permissions, reader: Reader, app: str) -> Unfinished | None:
+    rollout = unfinished_rollout(reader, app)
+    if rollout is None or (release := get_release(reader, rollout.number)) is None:
+        return None
+    may_approve = is_approvable(permissions, reader, rollout, release)
+    return Unfinished(rollout.number, rollout.state, rollout.is_paused, may_approve)
+
+
+class ShownRepository(msgspec.Struct, frozen=True):
+    name: str
+    claims: list[str]
+    head: int
+    time_ms: int  # of that release, if it is still stored
+    message: str
+    commit: str
+
+
+class ListRepositories(Listing, tag="config-repositories", frozen=True, kw_only=True):
+    """The repositories by name, with those of their claims that the token may read."""
+
+    waits_for = (TOPIC,)
+    uses_subject_index = True
+    is_slow = True
+    filtered_by = ("key",)
+    authorize = any_token
+    visible = unfiltered
+
+    def rows_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> Generator[ShownRepository, None, int]:
+        for each in list(REPOSITORIES.scan(reader)):
+            held = held_claims(reader, each)
+            claims = [claim for claim in held if may_read_claims(permissions, [claim])]
+            if claims or (not held and may_read_claims(permissions, each.claims)):
+                head = get_release(reader, each.head)
+                about = (head.time_ms, head.message, head.commit) if head else (0, "", "")
+                yield ShownRepository(each.name, claims, each.head, *about)
+        return 0
+
+
+class GetOverrides(Query, tag="config-overrides", frozen=True, kw_only=True):
+    """The revision that an application is served, with the documents below its overrides."""
 
     app: str
 
     uses_subject_index = True
+    is_slow = True
     visible = unfiltered
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        validate_folder(permissions, self.app)
+        validate_reader(permissions, folder_of(self.app))
 
-    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Override, None, int]:
-        yield from shown_revision(permissions, current_revision(reader, self.app)).overrides
-        return 0
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Case]:
+        revision = shown_revision(permissions, revision_of(reader, current_of(reader, self.app)))
+        needed = sorted(needed_objects(revision)) if revision.overrides else []
+        objects = {each: packed_object(reader, each) for each in needed}
+        return 0, Case(self.app, revision, revision, objects)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return served_topics(self.app)
-
-
-def _with_release(
-    permissions: Permissions,
-    reader: Reader,
-    stored: Callable[[int], Release | None],
-    app: Application,
-) -> Application:
-    if not may_read_folder(permissions, app.name):
-        return app
-    served = served_release(reader, app.name)
-    app, release = (
-        replace(app, release=served.number, rollout=served.rollout),
-        stored(served.number),
-    )
-    # As in the list of releases. One of `_shared` alone need not be readable.
-    if release is None or not (
-        may_read_folder(permissions, SHARED) or app.name in release.applications
-    ):
-        return app
-    return replace(app, time_ms=release.time_ms, message=release.message)
-
-
-class ApplicationObject(ApiObject, frozen=True, omit_defaults=True):
-    """Without `HasDefault`, it can only be read with one of its `Profiles`.
-
-    `Release` is the one that it is served, with its `Time` and `Message`. `Rollout` is the number
-    of a running one.
-    """
-
-    name: str
-    profiles: list[str]
-    has_default: bool
-    release: int = 0
-    rollout: int = 0
-    time: str = ""
-    message: str = ""
-
-
-def _object(app: Application) -> ApplicationObject:
-    time = time_text(app.time_ms, digits_min=3) if app.time_ms else ""
-    return ApplicationObject.of(app, time=time)
-
-
-@routes.get("/v1/release/applications", *READ, _ONLY)
-async def applications(request: ApiRequest) -> ReadResponse[list[ApplicationObject]]:
-    """List the applications that have a release, and `_shared`, with their profiles.
-
-    A token sees the profiles that it may read. `Release` needs read on all of `config/APP/`.
-    """
-    query = ListApplications(app=_ONLY.of(request))
-    request.declare(subjects_of([query.app]) if query.app else [])
-    meta = await ask(request, query)
-    paths = request.subjects
-    response = read_response(query, meta, list[ApplicationObject]())
-    await set_list(
-        response,
-        meta.value,
-        _object,
-        lambda each: not paths or paths.allows(subjects_of([each.name])),
-    )
-    return response
-
-
-@routes.get("/v1/release/overrides/", APPLICATION, *READ)
-async def overrides(request: ApiRequest) -> ReadResponse[list[OverrideObject]]:
-    """List the values of an application that are not in its files: overrides and secrets.
-
-    It needs read on all of `config/APP/`.
-    """
-    query = ListOverrides(app=APPLICATION.of(request))
-    request.declare(subjects_of([query.app]))
-    return await respond(request, query, JsonList(partial(override_object, query.app)))
+        return served_topics(current_of(reader, self.app))

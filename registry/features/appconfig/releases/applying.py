@@ -8,38 +8,43 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
-from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.releases.proposals import Plan, Proposal
-from registry.features.appconfig.rollouts.records import Rollout
+from registry.features.appconfig.releases.retention import make_room
+from registry.features.appconfig.rollouts.records import Rollout, State
 from registry.features.appconfig.rollouts.storage import (
     begin_rollout,
     end_rollout,
-    forget_rollout,
-    running_rollout,
-    running_rollouts,
+    get_rollout,
+    put_rollout,
+    unfinished_rollout,
+)
+from registry.features.appconfig.store.current import (
+    CURRENT,
+    Current,
+    current_of,
+    delete_current,
+    put_current,
 )
 from registry.features.appconfig.store.objects import Stored, retain
 from registry.features.appconfig.store.releases import (
-    ABORTED,
-    APPLIED,
     MESSAGE_CHARACTERS_MAX,
-    RELEASES,
-    RUNNING,
     Release,
-    current_release,
-    get_release,
     last_number,
-    make_room,
     note_release,
-    publish,
     put_release,
-    shown_release,
 )
-from registry.features.appconfig.store.rights import validate_any
+from registry.features.appconfig.store.repositories import (
+    Repository,
+    get_repository,
+    holder_of,
+    put_claim,
+    put_repository,
+)
+from registry.features.appconfig.store.rights import person_of, validate_any
 from registry.state.authors import author_of
 from registry.state.base import Command, NeededStep, Refused, Transaction
 from registry.storage.store import Reader
-from registry.values.bounds import Bound, Unsigned
+from registry.values.bounds import Bound
 
 MOVED: Final = Refused(
     "the configuration has changed since the plan; nothing was released: plan it again",
@@ -47,26 +52,38 @@ MOVED: Final = Refused(
 )
 
 
-class Prepared(msgspec.Struct, frozen=True):
+class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What the leader has made of a proposal."""
 
-    revisions: dict[str, str]  # the id for each application
-    objects: dict[str, Stored]  # those that were not stored
-    expected: dict[str, int]  # the `Current.modify_index` of each application that it has judged
-    aborts: tuple[int, ...]  # running rollouts
-    size_bytes: int
-    changes: dict[str, tuple[int, ...]] = {}  # for `Release.changes`
-    repeated: tuple[tuple[int, str], ...] = ()  # withdrawn changes that it has again
-    rollout: Rollout | None = None
+    #: The `modify_index` of each application that it has judged, and of the repository.
+    expected: dict[str, int] = {}
+    expected_repository: int = 0
+    makes_release: bool = True  # False if it only ends rollouts
+    is_rollback: bool = False
+
+    name: str = ""  # of the repository
+    repository: Repository | None = None  # with its new claims
+    tree: str = ""  # the id of a new head
+    held_claims: tuple[str, ...] = ()
+    claims: dict[str, tuple[str, str]] = {}  # the old and the new holder of each one that moves
+
+    rows: tuple[Current, ...] = ()  # of applications that become known, are held, or are moved
+    freed: tuple[str, ...] = ()  # names that were held, and read the head again
+    ended: tuple[str, ...] = ()  # the applications whose unfinished rollout is aborted
+    rollouts: tuple[Rollout, ...] = ()
+    repeated: tuple[tuple[str, int], ...] = ()  # withdrawn rollouts whose changes it has again
+
+    objects: dict[str, Stored] = {}  # those that were not stored
+    size_bytes: int = 0
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    release: Release | None = None  # None if nothing differs
-    plan: Plan | None = None  # of a dry run
+    number: int = 0  # of the new release; 0 if none was made
+    plan: Plan | None = None  # the leader adds it. It is not in the log
 
 
 class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
-    """Store new revisions as the next release, and serve them or begin their rollout.
+    """Store the next release, and serve it to each of its applications or begin their rollouts.
 
     A client sends a `proposal`. The leader checks the permissions, and replaces it by `prepared`.
     A dry run returns the plan, and needs only read access.
@@ -76,7 +93,6 @@ class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
     prepared: Prepared | None = None
     message: Annotated[str, Bound(max_length=MESSAGE_CHARACTERS_MAX)] = ""
     commit: Annotated[str, Bound(max_length=128)] = ""
-    rollback_of: Unsigned = 0
 
     takes_s = 60.0
     is_slow = has_dry_run = True
@@ -84,68 +100,91 @@ class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_any(permissions)  # only the files say which applications they are for
 
-    def visible(self, permissions: Permissions, value: Outcome | Refused) -> Outcome | Refused:
-        if isinstance(value, Refused) or value.release is None:
-            return value
-        return Outcome(shown_release(permissions, value.release))
-
     def apply(self, tx: Transaction) -> Outcome | Refused:
-        if (prepared := self.prepared) is None or any(
-            current_release(tx, app).modify_index != index
-            for app, index in prepared.expected.items()
-        ):
+        if (prepared := self.prepared) is None or _has_moved(tx, prepared):
             return MOVED
-        for number in prepared.aborts:
-            if (rollout := running_rollout(tx, number)) is not None:
-                end_rollout(tx, rollout, ABORTED, "another configuration was applied meanwhile")
-                if rollout.unapproved and (ended := get_release(tx, number)):
-                    put_release(tx, replace(ended, withdrawn=()))  # neither tried nor rejected
-        release = self._release(tx, prepared)
-        if not release.changed:
+        _end_rollouts(tx, prepared, self.message)
+        if not prepared.makes_release:
             return Outcome()
-        if any(SHARED in (*release.changed, *each.owners) for each in running_rollouts(tx)):
-            return MOVED
-        self._note_withdrawals(tx, prepared)
-        if not all(retain(tx, each, prepared.objects) for each in release.revisions.values()):
+        if not all(retain(tx, each, prepared.objects) for each in _used_objects(prepared)):
             return MOVED  # the last release with one of its files was removed meanwhile
-        for number in make_room(tx, release):
-            forget_rollout(tx, number)
+        release = self._release(tx, prepared)
         put_release(tx, release)
-        note_release(tx, release, release.message)
-        if prepared.rollout is not None:
-            return begin_rollout(tx, release, prepared.rollout) or Outcome(release)
-        publish(tx, release)
-        return Outcome(release)
-
-    def _note_withdrawals(self, tx: Transaction, prepared: Prepared) -> None:
-        """A rollback withdraws what came after its release. What is released again no longer is."""
-        repeated = set(prepared.repeated)
-        for old in list(RELEASES.scan(tx)) if repeated or self.rollback_of else ():
-            apps = set(old.withdrawn)
-            if 0 < self.rollback_of < old.number and old.is_published and not old.rollback_of:
-                apps |= old.changes.keys() & prepared.changes.keys()
-            withdrawn = tuple(sorted(app for app in apps if (old.number, app) not in repeated))
-            if withdrawn != old.withdrawn:
-                put_release(tx, replace(old, withdrawn=withdrawn))
+        note_release(tx, release, "made", release.message)
+        _move_names(tx, prepared, release.number)
+        for app, number in prepared.repeated:
+            if (withdrawn := get_rollout(tx, app, number)) is not None:
+                put_rollout(tx, replace(withdrawn, changes=()))
+        for each in prepared.rollouts:
+            files_number = each.files_number or release.number
+            begin_rollout(tx, replace(each, number=release.number, files_number=files_number))
+        make_room(tx)
+        return Outcome(release.number)
 
     def _release(self, tx: Transaction, prepared: Prepared) -> Release:
-        revisions = prepared.revisions
         return Release(
             number=last_number(tx) + 1,
-            modify_index=tx.index,
+            create_index=tx.index,
             time_ms=tx.now_ms,
             author=author_of(tx),
+            person=person_of(tx, tx.origin.accessor) if tx.origin else "",
             message=self.message,
             commit=self.commit,
-            revisions=revisions,
-            changed=tuple(
-                it for it in revisions if current_release(tx, it).revision != revisions[it]
-            ),
-            changes=prepared.changes,
-            rollback_of=self.rollback_of,
+            repository=prepared.name,
+            tree=prepared.tree,
+            claims=prepared.held_claims,
+            applications=tuple(each.app for each in prepared.rollouts),
             size_bytes=prepared.size_bytes,
-            state=APPLIED if prepared.rollout is None else RUNNING,
         )
+
+
+def _has_moved(reader: Reader, prepared: Prepared) -> bool:
+    repository = prepared.repository and get_repository(reader, prepared.repository.name)
+    if repository and repository.modify_index != prepared.expected_repository:
+        return True
+    if any(holder_of(reader, claim) != old for claim, (old, _) in prepared.claims.items()):
+        return True
+    for app, index in prepared.expected.items():
+        if (CURRENT.get(reader, app) or Current(app=app)).modify_index != index:
+            return True
+    # A name that gets its first row must not have read a newer head than the row has.
+    new_rows = (each for each in prepared.rows if not each.modify_index)
+    return any(current_of(reader, each.app).last_head != each.last_head for each in new_rows)
+
+
+def _end_rollouts(tx: Transaction, prepared: Prepared, message: str) -> None:
+    is_rollback = prepared.is_rollback
+    reason = (message or "it was rolled back") if is_rollback else "the change was reverted"
+    for app in prepared.ended:
+        if (rollout := unfinished_rollout(tx, app)) is not None:
+            end_rollout(tx, rollout, State.ABORTED, reason, withdraws=is_rollback)
+
+
+def _used_objects(prepared: Prepared) -> list[str]:
+    """One id for each new use. Both the release and its repository use the tree."""
+    tree = prepared.tree or (prepared.repository.tree if prepared.repository else "")
+    is_kept = prepared.repository is not None and bool(prepared.repository.claims)
+    return [
+        prepared.tree,
+        tree if is_kept else "",
+        *(each.revision for each in prepared.rows if not each.modify_index),
+        *(each.revision for each in prepared.rollouts),
+    ]
+
+
+def _move_names(tx: Transaction, prepared: Prepared, number: int) -> None:
+    """Store the claims, the head, and the rows that change beside any rollout."""
+    for claim, (_, holder) in prepared.claims.items():
+        put_claim(tx, claim, holder)
+    if (repository := prepared.repository) is not None:
+        if prepared.tree:
+            repository = replace(repository, head=number, tree=prepared.tree)
+        put_repository(tx, repository)
+    for row in prepared.rows:
+        old = CURRENT.get(tx, row.app) or row  # this command may have ended its rollout
+        put_current(tx, replace(old, repository=row.repository, is_held=row.is_held))
+    for app in prepared.freed:
+        delete_current(tx, app)
 
 
 PREPARE: Final = NeededStep("prepare release", "appconfig", (ApplyRelease,))

@@ -11,67 +11,81 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.errors import OverLimit
-from registry.features.appconfig.files.content import SHARED
-from registry.features.appconfig.releases.applications import APPLICATION
+from registry.features.appconfig.releases import differences
+from registry.features.appconfig.releases.applications import (
+    GetOverrides,
+    ListApplications,
+    ListRepositories,
+)
 from registry.features.appconfig.releases.applying import ApplyRelease, Outcome
 from registry.features.appconfig.releases.comparing import (
     CHANGES_BYTES_MAX,
-    VARIANTS_MAX,
+    REPORTED_MAX,
     Case,
     compare,
+    file_values,
     needed_objects,
 )
-from registry.features.appconfig.releases.drafts import drift, file_changes
-from registry.features.appconfig.releases.patches import PatchObject, changed_lines, make_patch
-from registry.features.appconfig.releases.pitfalls import pitfalls
+from registry.features.appconfig.releases.drafts import digests_of, drift, file_changes
 from registry.features.appconfig.releases.proposals import Plan
-from registry.features.appconfig.releases.purging import PurgeRelease
 from registry.features.appconfig.releases.queries import (
     GetRelease,
-    GetServed,
+    GetSummary,
     ListReleases,
     StoredRelease,
+    Summary,
 )
+from registry.features.appconfig.releases.retention import PurgeRelease
 from registry.features.appconfig.releases.schemas import (
-    DirectoryBody,
+    ApplicationObject,
+    InitBody,
     ManifestObject,
+    OverrideObject,
     ReleaseBody,
     ReleaseComparisonObject,
     ReleaseContentObject,
     ReleaseObject,
+    ReleaseOutcomeObject,
     ReleasePlanObject,
+    RepositoryObject,
+    application_object,
     content_object,
+    outcome_object,
+    override_object,
     plan_object,
     release_object,
+    repository_object,
 )
 from registry.features.appconfig.releases.uploads import BYTES_MAX, proposed_manifest
+from registry.features.appconfig.rollouts.commands import ApproveRelease
 from registry.features.appconfig.rollouts.endpoints import (
-    CHANGING,
+    APPLICATION,
     CONFLICT,
+    INVALID,
     NO_NUMBER,
-    NUMBER,
     UNKNOWN,
-    number_of,
     subjects_of,
 )
-from registry.features.appconfig.store.releases import unknown_release
+from registry.features.appconfig.rollouts.records import State
 from registry.features.appconfig.store.rights import validate_any
-from registry.http.api import ApiRequest, ReadResponse, Routes
+from registry.http.api import ApiRequest, ReadResponse, Routes, index_headers
 from registry.http.bodies import UNDECODABLE, json_body, validate_shape
-from registry.http.errors import accepted
-from registry.http.operations import UINT64, ErrorResponse, Parameter, Parsed, QueryFlag
+from registry.http.errors import accepted, to_error
+from registry.http.operations import UINT64, Parameter, Parsed, QueryFlag, argument
 from registry.http.params import DATACENTER, READ, REASON, parse_uint
 from registry.http.reads import ask, read_response
 from registry.http.targets import origin_of, write
 from registry.runtime.background import in_background
 from registry.runtime.sandbox import in_sandbox
-from registry.state.base import Query
+from registry.state.base import Query, Refused
 
 T = TypeVar("T")
 
 routes = Routes(is_namespaced=True)
 
-_INVALID: Final = ErrorResponse(400, "…")
+_NUMBER: Final = argument("number", "The number of the release.", "Missing release number", UINT64)
+_CHANGING: Final = (_NUMBER, DATACENTER, REASON, NO_NUMBER, UNKNOWN, CONFLICT)
+_APPROVED: Final = Parameter("app", "Approve only for this application.", repeated=True)
 _ONLY: Final = Parameter("app", "Only this application.")
 _LINES: Final = QueryFlag("lines", "Also compare the files line by line.")
 _FROM: Final = Parsed(
@@ -83,12 +97,28 @@ _FROM: Final = Parsed(
 )
 
 
-async def _objects(show: Callable[[Any], T], rows: Iterable[Any]) -> list[T]:
-    return await in_background(lambda throttle: list(map(show, throttle.through(rows))))
+def _number_of(request: ApiRequest) -> int:
+    try:
+        return parse_uint(text := _NUMBER.of(request))
+    except ValueError:
+        raise NO_NUMBER.error(text) from None
 
 
-async def _ask(request: ApiRequest, query: Query) -> Any:
-    return accepted((await ask(request, query, at_once=True)).value)
+def _names_in(summary: Summary) -> tuple[str, ...]:
+    return (*summary.release.applications, *summary.release.claims)
+
+
+async def _listed(
+    request: ApiRequest,
+    query: Query,
+    show: Callable[[Any], T],
+    names_of: Callable[[Any], Iterable[str]],
+) -> ReadResponse[list[T]]:
+    """Answer with the rows whose applications the request may reach."""
+    meta, paths = await ask(request, query), request.subjects
+    rows = (each for each in meta.value if not paths or paths.allows(subjects_of(names_of(each))))
+    shown = await in_background(lambda throttle: list(map(show, throttle.through(rows))))
+    return read_response(query, meta, shown)
 
 
 # Making a release
@@ -124,49 +154,49 @@ async def _planned(request: ApiRequest, command: ApplyRelease) -> Plan:
     origin = replace(origin_of(request, command.message), is_dry_run=True)
     outcome: Outcome = await write(request, replace(command, origin=origin))
     assert outcome.plan is not None
-    shown = {each.application: None for each in outcome.plan.changes}
-    request.declare(subjects_of(dict.fromkeys(outcome.plan.applications) | shown))
+    request.declare(subjects_of(outcome.plan.claims))
     return outcome.plan
 
 
-_PROPOSAL: Final = (DATACENTER, json_body(ReleaseBody), _INVALID, UNKNOWN, CONFLICT)
+_PROPOSAL: Final = (DATACENTER, json_body(ReleaseBody), INVALID, UNKNOWN, CONFLICT)
 
 
 @routes.put("/v1/release/plan", *_PROPOSAL)
 async def plan(request: ApiRequest) -> ReleasePlanObject:
-    """Show how a release would change the merged configuration of each application and profile.
+    """Show what `apply` would do, and how the configuration of each application would change.
 
-    It writes nothing, and needs read on all of `config/APP/` for each application and `_shared`.
+    It writes nothing, and needs read wherever `apply` needs write.
     """
     found = await _planned(request, await _command(request))
     return await in_background(partial(plan_object, found))
 
 
 @routes.put("/v1/release/apply", *_PROPOSAL)
-async def apply(request: ApiRequest) -> ReleaseObject | None:
-    """Change the configuration of some applications at one index, as a numbered release.
+async def apply(request: ApiRequest) -> ReleaseOutcomeObject:
+    """Release the files of a repository, set overrides, roll back, or remove a repository.
 
-    It needs the permissions of a plan, and write on each layer that it changes. A rollback needs
-    only write on `config/APP/rollback`. The response is null if nothing differs. The status is 409
-    if `Base` is not that of a current plan, or if most values of a profile would be deleted without
-    `AllowDeletes`.
+    Files need write on all that their repository claims. With `Only`, and for overrides, write on
+    all of `config/APP/` is enough. A rollback needs only write on `config/APP/rollback`.
 
-    If instances use what changes, the release is rolled out step by step, unless it has `Now` or is
-    a rollback. The response does not wait for that.
+    Each application is judged alone, so the status is 200 also if some are `Stopped`. It is 409 if
+    `Base` is not that of a current plan, or if another repository has one of the applications. The
+    response does not wait for rollouts.
     """
     command = await _command(request)
     if request.subjects is not None:  # only a plan tells which applications the files are for
         await _planned(request, command)
     outcome: Outcome = await write(request, command)
-    return None if outcome.release is None else release_object(outcome.release)
+    assert outcome.plan is not None
+    return await in_background(partial(outcome_object, outcome.plan, outcome.number))
 
 
-@routes.put("/v1/release/init", json_body(DirectoryBody), _INVALID)
+@routes.put("/v1/release/init", json_body(InitBody), INVALID)
 async def init(request: ApiRequest) -> ManifestObject:
     """Propose a `registry.yaml` for a directory. It needs read on some part of `config/`."""
-    body = await _body(request, DirectoryBody)
+    body = await _body(request, InitBody)
     upload = await in_background(lambda _: body.upload())
-    return ManifestObject(*await in_sandbox(request.team, proposed_manifest, upload))
+    found = await in_sandbox(request.team, proposed_manifest, upload, body.framework)
+    return ManifestObject(*found)
 
 
 # Stored releases
@@ -174,47 +204,102 @@ async def init(request: ApiRequest) -> ManifestObject:
 
 @routes.get("/v1/release/list", *READ, _ONLY)
 async def list_(request: ApiRequest) -> ReadResponse[list[ReleaseObject]]:
-    """List the stored releases, the newest first.
+    """List the stored releases, the newest first. With `app`, it is that application's history.
 
-    A token sees the applications that it may read or roll back. `Author` needs acl read, except
-    for the token's own releases.
+    A token sees the applications that it may read, approve or roll back. `Author` needs acl read,
+    except for the token's own releases.
     """
     query = ListReleases(app=_ONLY.of(request))
     request.declare(subjects_of([query.app] if query.app else []))
+    return await _listed(request, query, release_object, _names_in)
+
+
+@routes.get("/v1/release/state/", _NUMBER, *READ, NO_NUMBER, UNKNOWN)
+async def state(request: ApiRequest) -> ReadResponse[ReleaseObject]:
+    """Return a release with the state of each application. It blocks until one of them changes."""
+    query = GetSummary(number=_number_of(request))
     meta = await ask(request, query)
-    paths = request.subjects
-    shown = (
-        each for each in meta.value if not paths or paths.allows(subjects_of(each.applications))
+    if isinstance(meta.value, Refused):
+        raise to_error(meta.value, tuple(index_headers(meta)))
+    request.declare(subjects_of(_names_in(meta.value)))
+    return read_response(query, meta, await in_background(lambda _: release_object(meta.value)))
+
+
+async def _summary(request: ApiRequest) -> Summary:
+    query = GetSummary(number=_number_of(request))
+    summary: Summary = accepted((await ask(request, query, at_once=True)).value)
+    return summary
+
+
+@routes.put("/v1/release/approve/", *_CHANGING, _APPROVED)
+async def approve(request: ApiRequest) -> list[str]:
+    """Approve a release for each waiting application that the token may approve, and list them.
+
+    It needs write on the key `approvals/APP`, and another person than the release's author.
+    """
+    summary, only = await _summary(request), _APPROVED.of(request)
+    number = summary.release.number
+    wanted = (each for each in summary.applications if not only or each.application in only)
+    if not (waiting := [each for each in wanted if each.state is State.WAITING]):
+        raise to_error(Refused(f"release {number} is not waiting for this approval", "conflict"))
+    # If the token may approve none of them, the leader says why.
+    apps = [each.application for each in [it for it in waiting if it.may_approve] or waiting[:1]]
+    request.declare(subjects_of(apps))
+    reason = REASON.of(request) or ""
+    origin = origin_of(request, reason)
+    await write(
+        request,
+        ApproveRelease(number=number, applications=tuple(apps), reason=reason, origin=origin),
     )
-    return read_response(query, meta, await _objects(release_object, shown))
+    return apps
 
 
-@routes.get("/v1/release/info/", NUMBER, *READ, _ONLY, NO_NUMBER, UNKNOWN)
+@routes.put("/v1/release/purge/", *_CHANGING)
+async def purge(request: ApiRequest) -> None:
+    """Erase the files of a stored release for good. It stays in the list.
+
+    It needs the permissions that the release has needed. The status is 409 while one of its
+    rollouts is unfinished, and if its files are still served.
+    """
+    summary = await _summary(request)
+    request.declare(subjects_of(_names_in(summary)))
+    origin = origin_of(request, REASON.of(request) or "")
+    await write(request, PurgeRelease(number=summary.release.number, origin=origin))
+
+
+@routes.get("/v1/release/info/", _NUMBER, *READ, _ONLY, NO_NUMBER, UNKNOWN)
 async def info(request: ApiRequest) -> ReadResponse[ReleaseContentObject]:
-    """Return a release with the files of its applications, in the form that `apply` takes."""
-    query = GetRelease(number=number_of(request), app=_ONLY.of(request))
+    """Return a release with its files, in the form that `apply` takes."""
+    query = GetRelease(number=_number_of(request), app=_ONLY.of(request))
     meta = await ask(request, query, at_once=True)
-    stored: StoredRelease = accepted(meta.value)
-    request.declare(subjects_of(stored.revisions))
+    stored = _declared(request, accepted(meta.value))
     return read_response(query, meta, await in_background(partial(content_object, stored)))
 
 
-@routes.get("/v1/release/diff/", NUMBER, *READ, _ONLY, _FROM, _LINES, NO_NUMBER, UNKNOWN)
+def _declared(request: ApiRequest, stored: StoredRelease) -> StoredRelease:
+    claims = (*stored.content.tree.claims, *stored.earlier.tree.claims)
+    request.declare(subjects_of((*stored.content.revisions, *claims)))
+    return stored
+
+
+@routes.get("/v1/release/diff/", _NUMBER, *READ, _ONLY, _FROM, _LINES, NO_NUMBER, UNKNOWN)
 async def diff(request: ApiRequest) -> ReadResponse[ReleaseComparisonObject]:
     """Show how the files, overrides and values of a release differ from those of another.
 
-    For an application that the other release lacks, the last release before it counts.
+    By default, each application is compared with what it was served before.
     """
     first = _FROM.of(request) or 0
-    query = GetRelease(number=number_of(request), app=_ONLY.of(request), first=first)
+    query = GetRelease(number=_number_of(request), app=_ONLY.of(request), first=first)
     meta = await ask(request, query, at_once=True)
-    stored: StoredRelease = accepted(meta.value)
-    request.declare(subjects_of(stored.revisions))
-    compared, lines = await _compared(request.team, stored, query.app), list[str]()
+    stored = _declared(request, accepted(meta.value))
+    compared, lines = await _compared(request.team, stored), list[str]()
+    pairs = await in_background(lambda _: _digest_pairs(stored))
+    compared.files = await in_background(lambda _: file_changes(pairs, {}))
     if _LINES.of(request):
-        paths = {each.path for each in compared.files}
         try:
-            lines, has_more = await in_sandbox(request.team, changed_lines, stored, paths)
+            lines, has_more = await in_sandbox(
+                request.team, differences.changed_lines, pairs, stored.objects
+            )
         except OverLimit:
             has_more = True
         compared.has_more |= has_more
@@ -222,60 +307,69 @@ async def diff(request: ApiRequest) -> ReadResponse[ReleaseComparisonObject]:
     return read_response(query, meta, ReleaseComparisonObject.of(found, lines=lines))
 
 
-async def _compared(team: str, stored: StoredRelease, only: str) -> Plan:
-    pairs = {
-        app: (stored.earlier[app], new)
-        for app, new in stored.revisions.items()
-        if only in ("", app)
-    }
-    found, room_bytes = Plan(files=file_changes(pairs.values(), {})), CHANGES_BYTES_MAX
-    for app, (old, new) in pairs.items():
-        found.overrides += (each for each in drift(app, old, new) if each.action != "kept")
+def _digest_pairs(stored: StoredRelease) -> list[tuple[dict[str, str], dict[str, str]]]:
+    old, new = stored.earlier, stored.content
+    pairs = [
+        (old.revisions[app].content.digests, each.content.digests)
+        for app, each in new.revisions.items()
+    ]
+    return [*pairs, (digests_of(old.tree), digests_of(new.tree))]
+
+
+async def _compared(team: str, stored: StoredRelease) -> Plan:
+    found, room_bytes = Plan(has_more=stored.is_partial), CHANGES_BYTES_MAX
+    for app, new in stored.content.revisions.items():
+        old, reported = stored.earlier.revisions[app], stored.reported[app]
+        found.overrides += (it for it in drift(app, old, new, "dropped") if it.action != "kept")
         await asyncio.sleep(0)
-        before, after = (
-            {owner: side[owner] for owner in (SHARED, app) if owner in side}
-            for side in (stored.earlier, stored.revisions)
-        )
-        if before != after and room_bytes >= 0:
-            needed = needed_objects(*before.values(), *after.values())
-            objects, variants = {it: stored.objects[it] for it in needed}, stored.variants[app]
-            case = Case(app, before, after, objects, variants=variants[:VARIANTS_MAX])
-            found.has_more |= len(variants) > VARIANTS_MAX
-            compared = await in_sandbox(team, compare, case, room_bytes, False)
+        if old != new and room_bytes >= 0:
+            objects = {each: stored.objects[each] for each in needed_objects(old, new)}
+            case = Case(app, old, new, objects, reported=reported[:REPORTED_MAX])
+            compared = await in_sandbox(team, compare, case, room_bytes)
             found.changes += compared.changes
+            found.warnings += (f"{app}: {each}" for each in compared.warnings)
             room_bytes = compared.room_bytes
-            found.warnings += () if stored.lacks_shared else compared.broken
-            found.warnings += compared.covered + await _pitfalls(replace(case, variants=variants))
-    found.warnings = list(dict.fromkeys(found.warnings))
-    found.has_more |= stored.is_partial or room_bytes < 0
+    if stored.content.tree.is_spring:
+        files = differences.changed_files(stored.earlier.tree, stored.content.tree)
+        changes, room_bytes = await in_sandbox(
+            team, differences.changed_values, files, stored.objects, room_bytes
+        )
+        found.changes += changes
+    found.has_more |= room_bytes < 0
     return found
 
 
-async def _pitfalls(case: Case) -> list[str]:
-    return await in_background(lambda _: pitfalls(case))
+# Applications and repositories
 
 
-@routes.get("/v1/release/patch/", APPLICATION, *READ, _INVALID)
-async def patch(request: ApiRequest) -> ReadResponse[PatchObject]:
-    """Return the drift of an application as a patch for its files in git.
+@routes.get("/v1/release/applications", *READ, _ONLY)
+async def applications(request: ApiRequest) -> ReadResponse[list[ApplicationObject]]:
+    """List the known applications. With `app`, it also returns a name that only reads the head.
 
-    It needs the permissions of a plan, and does not block.
+    A token sees the profiles that it may read. The fields about releases need the right to read
+    all of `config/APP/`, to approve the application, or to roll it back.
     """
-    query = GetServed(app=APPLICATION.of(request))
+    query = ListApplications(app=_ONLY.of(request))
+    request.declare(subjects_of([query.app] if query.app else []))
+    return await _listed(request, query, application_object, lambda each: [each.name])
+
+
+@routes.get("/v1/release/repositories", *READ)
+async def repositories(request: ApiRequest) -> ReadResponse[list[RepositoryObject]]:
+    """List the repositories, with those of their claims that the token may read."""
+    request.declare([])
+    return await _listed(request, ListRepositories(), repository_object, lambda each: each.claims)
+
+
+@routes.get("/v1/release/overrides/", APPLICATION, *READ, INVALID)
+async def overrides(request: ApiRequest) -> ReadResponse[list[OverrideObject]]:
+    """List the overrides and secrets that an application is served, with the values of its files.
+
+    It needs read on all of `config/APP/`.
+    """
+    query = GetOverrides(app=APPLICATION.of(request))
     request.declare(subjects_of([query.app]))
-    meta = await ask(request, query, at_once=True)
-    return read_response(query, meta, await in_sandbox(request.team, make_patch, meta.value))
-
-
-@routes.put("/v1/release/purge/", *CHANGING)
-async def purge(request: ApiRequest) -> ReleaseObject:
-    """Erase the files of a stored release for good. It stays in the list.
-
-    It needs write on all of `config/APP/` for each application of the release. The status is 409
-    for a running rollout, and if all of its files are still served.
-    """
-    number = number_of(request)
-    release = next((it for it in await _ask(request, ListReleases()) if it.number == number), None)
-    request.declare(subjects_of(accepted(release or unknown_release(number)).applications))
-    command = PurgeRelease(number=number, origin=origin_of(request, REASON.of(request) or ""))
-    return release_object(await write(request, command))
+    meta = await ask(request, query)
+    own = meta.value.new.overrides
+    values = await in_sandbox(request.team, file_values, meta.value) if own else []
+    return read_response(query, meta, list(map(partial(override_object, query.app), own, values)))

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.rollouts.records import Gap
-from registry.features.appconfig.store.revisions import Scope
+from registry.features.appconfig.rollouts.records import Gap, State
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -14,7 +15,6 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     application: str
     profile: str = ""
-    instance: str = ""
     name: str
     value: str | None = None
     type: str = ""  # "text", "json", or "" for the type that the name has
@@ -23,31 +23,20 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def __repr__(self) -> str:
         return f"Assignment({self.name!r})"
 
-    @property
-    def scope(self) -> Scope:
-        return Scope(self.application, self.profile, self.instance)
-
-
-class Edit(msgspec.Struct, frozen=True):
-    application: str
-    before: dict[str, str]  # the digest of each file that it changes or deletes; "" for a new one
-
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Either `upload` and `assignments`, or `rollback`, or `removed` says what is wanted."""
+    """One of `upload`, `assignments`, `rollback` and `removes` says what is wanted."""
 
+    repository: str = ""  # of the upload, or the one to remove
     upload: bytes = b""  # from `uploads.pack`
-    edit: Edit | None = None  # with it, the upload is no directory, but the changed files
-    rollback: int = 0  # the number of a stored release
-    only: tuple[str, ...] = ()  # the applications to take of either; none for all
-    profiles: tuple[str, ...] = ()  # the profiles to take of the upload; none for all files
+    only: tuple[str, ...] = ()  # the applications that get the upload; none for all
     assignments: tuple[Assignment, ...] = ()
-    removed: tuple[str, ...] = ()  # applications
+    rollback: str = ""  # an application
+    rollback_to: int = 0  # a release; 0 for the one that was served before
+    removes: bool = False
     base: str = ""  # of the plan that was reviewed; "" for any
-    allows_deletes: bool = False
-    drops_overrides: bool = False
-    is_forced: bool = False  # a rollback or `_shared` may break configurations
-    restores_secrets: bool = False  # in a rollback
+    prunes: bool = False  # whether results may become empty, and unclaimed applications go
+    takes_over: bool = False  # whether it may take applications from other repositories
     is_retry: bool = False  # whether it may have changes that were rolled back
     is_immediate: bool = False  # whether it skips the rollout
     terms: Terms | None = None  # over those of the manifest
@@ -56,8 +45,9 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One name. Its values are JSON, empty for a secret, and None if it does not exist."""
 
-    application: str
-    profile: str  # or "default", or "instance ID"
+    application: str  # "" for a change of one file
+    path: str  # of that file
+    profile: str  # or "default"
     name: str
     old: bytes | None
     new: bytes | None
@@ -69,6 +59,10 @@ class FileChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
     meaning: str = ""  # how it was understood
 
 
+#: "hides": it stays, and hides a change of the files. "contained": the files now have its value.
+DriftAction = Literal["set", "kept", "hides", "dropped", "contained"]
+
+
 class Drift(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What a release does with an override or a secret."""
 
@@ -76,33 +70,61 @@ class Drift(msgspec.Struct, frozen=True, array_like=True, gc=False):
     profile: str
     name: str
     value: str  # JSON; empty for a secret
-    action: str  # "set", "kept", "dropped", or "contained" if the files now have its value
+    action: DriftAction
+    file_value: bytes | None = None  # the JSON that it hides
+
+
+StopKind = Literal["broken", "invalid", "withdrawn", "empty"]
+
+
+class Stop(msgspec.Struct, frozen=True):
+    """An application that stays on its release."""
+
+    application: str
+    kind: StopKind
+    reason: str
 
 
 class PlannedStep(msgspec.Struct, frozen=True):
-    application: str
     step: int  # from 1
     name: str  # such as "25%"
     count: int  # of the instances that it adds
     instances: list[str]  # the first few
 
 
-class Plan(msgspec.Struct, kw_only=True):
-    """What a proposal would do. With `errors` or `missing`, it would be refused."""
+#: "continues": an unfinished rollout already has what is wanted. "ends": that rollout is aborted.
+Action = Literal["releases", "removes", "continues", "ends"]
 
-    #: The files that were named by a digest, and have to be sent.
-    missing: list[str] = []
-    base: str = ""
-    applications: list[str] = []
-    changed: list[str] = []
-    #: The running rollouts that it aborts, and those that already have what it wants.
-    aborts: list[int] = []
-    running: list[int] = []
+
+class PlannedApplication(msgspec.Struct, frozen=True, kw_only=True):
+    application: str
+    action: Action
+    release: int = 0  # the rollout that continues or ends
+    state: State
+    reason: str = ""
+    after_approval: State | None = None
+    replaces: int = 0  # an unfinished rollout
+    rollback_of: int = 0
     steps: list[PlannedStep] = []
     bake_ms: int = 0
     gaps: list[Gap] = []
-    unapproved: list[str] = []  # the applications whose approval it needs
-    errors: list[str] = []
+
+
+class Plan(msgspec.Struct, kw_only=True):
+    """What a proposal does. With `missing`, nothing else is known yet."""
+
+    #: The files that were named by a digest, and have to be sent.
+    missing: list[str] = []
+    repository: str = ""
+    claims: list[str] = []  # the names and prefixes that it is about
+    base: str = ""
+    has_changes: bool = False  # whether anything is written
+    applications: list[PlannedApplication] = []
+    stopped: list[Stop] = []
+    behind: list[str] = []  # afterwards
+    unclaimed: list[str] = []  # they are served, but the directory no longer has them
+    foreign: list[str] = []  # the directory has them, but they belong to another repository
+    taken_over: list[str] = []
     warnings: list[str] = []
     files: list[FileChange] = []
     overrides: list[Drift] = []

@@ -8,42 +8,105 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
-from registry.features.appconfig.files.content import SHARED
-from registry.features.appconfig.releases.comparing import Case
-from registry.features.appconfig.rollouts.fleet import reported_variants
-from registry.features.appconfig.rollouts.records import Variant
+from registry.features.appconfig.files.tree import Tree
+from registry.features.appconfig.releases.history import revision_as_of, was_head_for
+from registry.features.appconfig.rollouts.commands import is_second_person
+from registry.features.appconfig.rollouts.fleet import reported_profiles
+from registry.features.appconfig.rollouts.records import Rollout, State
 from registry.features.appconfig.rollouts.storage import get_rollout
-from registry.features.appconfig.store.objects import SECRET, get_revision, is_stored, packed_object
+from registry.features.appconfig.store.current import current_of, revision_of
+from registry.features.appconfig.store.objects import SECRET, get_tree, packed_object
 from registry.features.appconfig.store.releases import (
     RELEASES,
-    RUNNING,
     TOPIC,
     Release,
-    current_release,
-    current_revision,
     get_release,
-    shown_release,
+    may_see,
+    release_topic,
     unknown_release,
 )
-from registry.features.appconfig.store.revisions import Revision
+from registry.features.appconfig.store.revisions import Profiles, Revision
 from registry.features.appconfig.store.rights import (
+    folder_of,
+    may_approve,
     may_list,
+    may_read_claims,
     may_read_folder,
     shown_revision,
-    validate_folder,
+    validate_reader,
 )
 from registry.state.acl.declarations import any_token, unfiltered
+from registry.state.authors import shown_author
 from registry.state.base import Listing, Query, Refused
+from registry.state.topics import Topic
 from registry.storage.store import Reader
 
 
+class Standing(msgspec.Struct, frozen=True):
+    """What became of a release for one application."""
+
+    application: str
+    state: State
+    reason: str
+    time_ms: int  # since which it has that state
+    paused: bool
+    withdrawn: bool
+    removed: bool
+    rollback_of: int
+    may_approve: bool
+
+
+class Summary(msgspec.Struct, frozen=True):
+    """A release as one token sees it."""
+
+    release: Release  # without the id of its tree, which would confirm a guess of its files
+    is_head: bool
+    applications: list[Standing]
+
+
+def summary_of(
+    permissions: Permissions, reader: Reader, release: Release, only: str = ""
+) -> Summary:
+    apps = tuple(
+        it for it in release.applications if only in ("", it) and may_list(permissions, it)
+    )
+    is_second = is_second_person(permissions, reader, release)
+
+    def standing(it: Rollout) -> Standing:
+        return Standing(
+            application=it.app,
+            state=it.state,
+            reason=it.reason,
+            time_ms=it.state_ms,
+            paused=it.is_paused and it.state is State.RUNNING,
+            withdrawn=it.is_withdrawn,
+            removed=it.is_removal,
+            rollback_of=it.rollback_of,
+            may_approve=it.state is State.WAITING
+            and is_second
+            and may_approve(permissions, it.app),
+        )
+
+    shown = replace(
+        release,
+        author=shown_author(permissions, release.author),
+        person="",
+        tree="",
+        claims=release.claims if may_read_claims(permissions, release.claims) else (),
+        applications=apps,
+    )
+    rollouts = filter(None, (get_rollout(reader, app, release.number) for app in apps))
+    return Summary(shown, bool(release.tree), list(map(standing, rollouts)))
+
+
 class ListReleases(Listing, tag="config-release-list", frozen=True, kw_only=True):
-    """The stored releases, the newest first; with `app`, those that have this application."""
+    """The stored releases, the newest first. With `app`, the history of that application."""
 
     app: str = ""
 
     waits_for = (TOPIC,)
     uses_subject_index = True
+    is_slow = True
     filtered_by = ("key",)
     authorize = any_token
     visible = unfiltered
@@ -51,23 +114,58 @@ class ListReleases(Listing, tag="config-release-list", frozen=True, kw_only=True
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return bool(self.app) and not may_list(permissions, self.app)
 
-    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Release, None, int]:
-        found = (shown_release(permissions, each) for each in RELEASES.scan(reader))
-        yield from reversed([each for each in found if self._has_app(each)])
+    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Summary, None, int]:
+        current = current_of(reader, self.app)
+        for each in reversed(list(RELEASES.scan(reader))):
+            if not self.app:
+                is_listed = may_see(permissions, each)
+            else:
+                is_own = self.app in each.applications or was_head_for(current, each)
+                is_listed = is_own and may_list(permissions, self.app)
+            if is_listed:
+                yield summary_of(permissions, reader, each, self.app)
         return 0
 
-    def _has_app(self, release: Release) -> bool:
-        return self.app in release.revisions if self.app else bool(release.revisions)
+
+class GetSummary(Query, tag="config-release-state", frozen=True, kw_only=True):
+    """One release, with the state of each of its applications."""
+
+    number: int
+
+    uses_subject_index = True
+    is_slow = True
+    filtered_by = ("key",)
+    authorize = any_token
+    visible = unfiltered
+
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Summary | Refused]:
+        release = get_release(reader, self.number)
+        if release is None or not may_see(permissions, release):
+            return 0, unknown_release(self.number)
+        return 0, summary_of(permissions, reader, release)
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (release_topic(self.number),)
+
+
+class Side(msgspec.Struct, frozen=True):
+    """The content of a release."""
+
+    revisions: dict[str, Revision] = {}
+    tree: Tree = Tree()  # if it was a head, and the token may read all of it
+
+    @property
+    def parts(self) -> set[str]:
+        return set(self.tree.parts).union(*(each.parts for each in self.revisions.values()))
 
 
 class StoredRelease(msgspec.Struct, frozen=True):
-    release: Release
-    revisions: dict[str, Revision]
-    earlier: dict[str, Revision]  # of the same applications, if they were asked for
+    summary: Summary
+    content: Side
+    earlier: Side  # for the same applications, if it was asked for
     objects: dict[str, bytes]  # the files and documents of both, compressed
-    is_partial: bool  # whether the token may not read some of the wanted applications
-    variants: dict[str, list[Variant]] = {}  # that instances report now, if it is compared
-    lacks_shared: bool = False  # then references to its values cannot be resolved
+    is_partial: bool  # whether the token may not read some of what was wanted
+    reported: dict[str, list[Profiles]]  # what instances report now, if it is compared
 
 
 class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
@@ -75,8 +173,7 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
 
     number: int
     app: str = ""
-    #: The release to compare with. For an application that it lacks, and with 0, the last one
-    #: before counts that all instances got.
+    #: The release to compare with; 0 for what each application was served before.
     first: int | None = None
 
     is_slow = True
@@ -85,95 +182,73 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if self.app:
-            validate_folder(permissions, self.app)
+            validate_reader(permissions, folder_of(self.app))
 
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, StoredRelease | Refused]:
-        if isinstance(release := _readable(permissions, reader, self.number), Refused):
+        if isinstance(release := self._readable(permissions, reader, self.number), Refused):
             return 0, release
-        if self.first and isinstance(first := _readable(permissions, reader, self.first), Refused):
-            return 0, first
-        if self.app and self.app not in release.revisions:
-            return 0, Refused(f"release {self.number} has no application {self.app}", "not-found")
+        if self.first and isinstance(
+            it := self._readable(permissions, reader, self.first), Refused
+        ):
+            return 0, it
         wanted = (self.app,) if self.app else release.applications
-        affected = self._affected(release, reader)
-        wanted = tuple(dict.fromkeys((*wanted, *affected)))
         apps = [app for app in wanted if may_read_folder(permissions, app)]
-        new, old = (
-            {it: shown_revision(permissions, get_revision(reader, ids.get(it, ""))) for it in apps}
-            for ids in (affected | release.revisions, affected | self._earlier(release, reader))
+        new = {app: revision_as_of(reader, current_of(reader, app), self.number) for app in apps}
+        content, earlier = self._side(permissions, reader, new, release), Side()
+        if self.first is not None:
+            old = {app: self._earlier_revision(reader, app) for app in apps}
+            head = self._earlier_head(reader, release) if content.tree.files else None
+            earlier = self._side(permissions, reader, old, head)
+        parts = sorted(content.parts | earlier.parts)
+        lacks_tree = bool(release.tree) and not (self.app or content.tree.files)
+        return 0, StoredRelease(
+            summary=summary_of(permissions, reader, release, self.app),
+            content=content,
+            earlier=earlier,
+            objects={it: packed_object(reader, it) for it in parts if not it.startswith(SECRET)},
+            is_partial=len(apps) < len(wanted) or lacks_tree,
+            reported={app: reported_profiles(reader, app) for app in earlier.revisions},
         )
-        objects = _objects(reader, *new.values(), *old.values())
-        shown = shown_release(permissions, release)
-        variants = {
-            app: reported_variants(reader, app, old[app].instances + new[app].instances)
-            for app in apps
-            if self.first is not None
-        }
-        is_partial = len(apps) < len(wanted)
-        lacks_shared = SHARED not in apps and current_release(reader, SHARED).number > 0
-        return 0, StoredRelease(shown, new, old, objects, is_partial, variants, lacks_shared)
 
-    def _affected(self, release: Release, reader: Reader) -> dict[str, str]:
-        """The served revisions of `_shared` and of the applications that have yet to approve."""
-        rollout = get_rollout(reader, self.number)
-        if self.first != 0 or release.state != RUNNING or rollout is None:
-            return {}
-        apps = SHARED, *(() if self.app else rollout.unapproved)
-        served = {app: current_release(reader, app).revision for app in apps}
-        return {app: it for app, it in served.items() if it or app in release.revisions}
+    def _readable(self, permissions: Permissions, reader: Reader, number: int) -> Release | Refused:
+        release = get_release(reader, number)
+        was_head = release and self.app and was_head_for(current_of(reader, self.app), release)
+        if release is None or not (was_head or may_see(permissions, release)):
+            return unknown_release(number)
+        if release.is_purged:
+            return Refused(f"release {number} was purged: its files are gone", "not-found")
+        if (
+            number == self.number
+            and self.app
+            and not (was_head or self.app in release.applications)
+        ):
+            return Refused(f"release {number} does not concern {self.app}", "not-found")
+        return release
 
-    def _earlier(self, release: Release, reader: Reader) -> dict[str, str]:
-        if self.first == 0 and release.state == RUNNING:  # the served release may not be stored
-            served = {app: current_release(reader, app).revision for app in release.changed}
-            return release.revisions | served
+    def _side(
+        self,
+        permissions: Permissions,
+        reader: Reader,
+        revisions: dict[str, Revision],
+        head: Release | None,
+    ) -> Side:
+        tree = get_tree(reader, head.tree if head and not (self.app or head.is_purged) else "")
+        return Side(
+            {app: shown_revision(permissions, each) for app, each in revisions.items()},
+            tree if may_read_claims(permissions, tree.claims) else Tree(),
+        )
+
+    def _earlier_revision(self, reader: Reader, app: str) -> Revision:
+        current, rollout = current_of(reader, app), get_rollout(reader, app, self.number)
+        if not self.first and rollout and rollout.former == current.number:
+            return revision_of(reader, current)  # its release may no longer be stored
+        number = self.first or (rollout.former if rollout else self.number - 1)
+        return revision_as_of(reader, current, number)
+
+    def _earlier_head(self, reader: Reader, release: Release) -> Release | None:
         until = self.first or self.number - 1
-        return {
-            app: revision
-            for each in (() if self.first is None else RELEASES.scan(reader))
-            if each.number <= until and not each.is_purged
-            if each.is_published or each.number == self.first
-            for app, revision in each.revisions.items()
-        }
-
-
-class GetServed(Query, tag="config-served-get", frozen=True, kw_only=True):
-    """The current revisions of an application and `_shared`, with files. It does not block."""
-
-    app: str
-
-    is_slow = True
-    visible = unfiltered
-
-    def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        validate_folder(permissions, self.app)
-        if current_release(reader, SHARED).revision:
-            validate_folder(permissions, SHARED)
-
-    def run(self, reader: Reader) -> tuple[int, Case]:
-        stored = {each: current_revision(reader, each) for each in (SHARED, self.app)}
-        revisions = {owner: _without_authors(each) for owner, each in stored.items()}
-        variants = reported_variants(reader, self.app, ()) if stored[self.app].overrides else []
-        objects = _objects(reader, *revisions.values())
-        originals = (each.original for each in stored[self.app].edits if each.original)
-        objects |= {it: packed_object(reader, it) for it in originals if is_stored(reader, it)}
-        return 0, Case(self.app, revisions, revisions, objects, variants=variants)
-
-
-def _without_authors(revision: Revision) -> Revision:
-    return replace(revision, overrides=tuple(replace(it, author=()) for it in revision.overrides))
-
-
-def _objects(reader: Reader, *revisions: Revision) -> dict[str, bytes]:
-    parts = {part for each in revisions for part in each.parts}
-    return {it: packed_object(reader, it) for it in sorted(parts) if not it.startswith(SECRET)}
-
-
-def _readable(permissions: Permissions, reader: Reader, number: int) -> Release | Refused:
-    release = get_release(reader, number)
-    if release is None or not any(may_read_folder(permissions, it) for it in release.revisions):
-        return unknown_release(number)
-    if release.is_purged:
-        return Refused(f"release {number} was purged: its files are gone", "not-found")
-    return release
+        heads = (it for it in RELEASES.scan(reader) if it.tree and it.number <= until)
+        own = [each for each in heads if each.repository == release.repository]
+        return own[-1] if own else None

@@ -9,8 +9,19 @@ import msgspec
 from msgspec import UNSET, Meta, field
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.releases.proposals import Assignment, Change, Edit, Plan, Proposal
-from registry.features.appconfig.releases.queries import StoredRelease
+from registry.features.appconfig.releases.applications import Application, ShownRepository
+from registry.features.appconfig.releases.drafts import digests_of
+from registry.features.appconfig.releases.proposals import (
+    Action,
+    Assignment,
+    Change,
+    DriftAction,
+    Plan,
+    PlannedApplication,
+    Proposal,
+    StopKind,
+)
+from registry.features.appconfig.releases.queries import StoredRelease, Summary
 from registry.features.appconfig.releases.uploads import Upload, pack
 from registry.features.appconfig.rollouts.deciding import duration_text
 from registry.features.appconfig.rollouts.endpoints import (
@@ -18,7 +29,8 @@ from registry.features.appconfig.rollouts.endpoints import (
     RolloutGapObject,
     gap_objects,
 )
-from registry.features.appconfig.store.releases import MESSAGE_CHARACTERS_MAX, Release
+from registry.features.appconfig.rollouts.records import State
+from registry.features.appconfig.store.releases import MESSAGE_CHARACTERS_MAX
 from registry.features.appconfig.store.revisions import Override
 from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.objects import ApiObject
@@ -30,11 +42,10 @@ _Name = Annotated[str, Meta(max_length=512)]
 
 
 class UnsetBody(ApiObject, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """An override for all profiles, for one `Profile`, or for one `Instance`."""
+    """An override for all profiles, or for one `Profile`."""
 
     application: _Name
     profile: _Name = ""
-    instance: _Name = ""
     name: _Name
 
     def assignment(self, **fields: Any) -> Assignment:
@@ -62,181 +73,88 @@ class DirectoryBody(ApiObject, frozen=True, forbid_unknown_fields=True):
         return Upload(texts | self.binary, self.digests)
 
 
-class EditBody(ApiObject, frozen=True, forbid_unknown_fields=True):
-    """Changes some served files of an application, and of the readable ones that share them.
+class InitBody(DirectoryBody, frozen=True):
+    """Without a `Framework`, the manifest is for the frameworks whose files the directory has."""
 
-    `Before` has the SHA-256 that each has now, or "" for a new one. An unsent one is deleted.
-    """
+    framework: _Name = ""
 
-    application: _Name
-    before: Annotated[dict[_Name, _Name], Meta(min_length=1, max_length=1000)]
+
+class RollbackBody(ApiObject, frozen=True, forbid_unknown_fields=True):
+    """Without `To`, it ends a rollout, or else returns to the release that was served before."""
+
+    application: Annotated[str, Meta(min_length=1, max_length=512)]
+    to: Annotated[int, Meta(ge=0, le=1 << 53)] = 0
 
 
 class ReleaseBody(DirectoryBody, frozen=True):
-    """Either any of a directory, `Set` and `Unset`, or the number for a `Rollback`, or `Remove`.
+    """Either the files of a `Repository`, or `Set` and `Unset`, or a `Rollback`, or the name of a
+    repository to `Remove`.
 
-    A file that the servers have may be in `Digests`. `Only` names the applications to take, and
-    `Profiles` the profiles. `Force` lets a rollback or `_shared` break configurations.
-    `Now` skips the rollout. `Retry` allows changes that were rolled back. With `Secrets`, a
-    rollback also returns to the secrets of that time.
+    A file that the repository has may be in `Digests`. `Only` names the applications that get the
+    files. `Prune` lets results become empty, and removes applications that are no longer claimed.
+    `TakeOver` moves applications from other repositories. `Retry` allows changes that were rolled
+    back. `Now` skips the rollout.
     """
 
-    edit: EditBody | None = None
-    rollback: Annotated[int, Meta(ge=0, le=1 << 53)] = 0
+    repository: _Name = "default"
     only: list[_Name] = field(default_factory=list)
-    profiles: list[_Name] = field(default_factory=list)
     set: list[SetBody] = field(default_factory=list)
     unset: list[UnsetBody] = field(default_factory=list)
-    remove: list[_Name] = field(default_factory=list)
+    rollback: RollbackBody | None = None
+    remove: _Name = ""
     message: Annotated[str, Meta(max_length=MESSAGE_CHARACTERS_MAX)] = ""
     commit: Annotated[str, Meta(max_length=128)] = ""
     base: Annotated[str, Meta(max_length=64)] = ""
-    allow_deletes: bool = False
-    drop_overrides: bool = False
-    force: bool = False
-    secrets: bool = False
+    prune: bool = False
+    take_over: bool = False
     retry: bool = False
     now: bool = False
     rollout: RolloutBody | None = None
 
     def proposal(self) -> Proposal:
         """Raises `InvalidInput`. It compresses the files, so call it in the background."""
-        has_files = bool(self.files or self.binary or self.digests or self.edit)
-        if self.edit and (self.digests or self.profiles or self.drop_overrides):
-            raise InvalidInput("an Edit takes no Digests, Profiles or DropOverrides")
-        if self.edit and {*self.files, *self.binary} - self.edit.before.keys():
-            raise InvalidInput("name each file of an Edit in its Before")
-        if sum(map(bool, (has_files or self.set or self.unset, self.rollback, self.remove))) != 1:
-            raise InvalidInput("send either Files, Set and Unset, or Rollback, or Remove")
-        if not has_files and (
-            self.drop_overrides or self.profiles or (self.only and not self.rollback)
-        ):
-            raise InvalidInput(
-                "Only needs Files or Rollback; DropOverrides and Profiles need Files"
-            )
-        if self.now and self.rollout:
-            raise InvalidInput("send either Now or Rollout")
+        has_files = bool(self.files or self.binary or self.digests)
+        if not has_files and (self.only or self.prune or self.take_over):
+            raise InvalidInput("Only, Prune and TakeOver need files")
+        if self.rollout and (self.now or self.rollback or self.remove):
+            raise InvalidInput("Rollout does not go with Now, Rollback or Remove")
         sets = (it.assignment(value=it.value, type=it.type, is_secret=it.secret) for it in self.set)
         return Proposal(
+            repository=self.remove or self.repository,
             upload=pack(self.upload()) if has_files else b"",
-            edit=Edit(self.edit.application, self.edit.before) if self.edit else None,
-            rollback=self.rollback,
             only=tuple(self.only),
-            profiles=tuple(self.profiles),
             assignments=(*(each.assignment() for each in self.unset), *sets),
-            removed=tuple(self.remove),
+            rollback=self.rollback.application if self.rollback else "",
+            rollback_to=self.rollback.to if self.rollback else 0,
+            removes=bool(self.remove),
             base=self.base,
-            allows_deletes=self.allow_deletes,
-            drops_overrides=self.drop_overrides,
-            is_forced=self.force,
-            restores_secrets=self.secrets,
+            prunes=self.prune,
+            takes_over=self.take_over,
             is_retry=self.retry,
             is_immediate=self.now,
             terms=self.rollout.terms() if self.rollout else None,
         )
 
 
-class ReleaseObject(ApiObject, frozen=True, omit_defaults=True):
-    """`Changed` are those of its `Applications` that it has changed, at `Index`.
+class ManifestObject(ApiObject, frozen=True):
+    """If files are `Missing`, ask again with their content."""
 
-    `State` is applied, running, promoted or aborted. The last two have a `Reason`. `Purged`: its
-    files were erased. `Unaffected` are those of `Changed` whose configurations stayed the same.
-    """
-
-    number: int
-    index: int
-    time: str
-    message: str
-    applications: tuple[str, ...]
-    changed: tuple[str, ...]
-    state: Literal["applied", "running", "promoted", "aborted"]
-    reason: str = ""
-    author: AuthorObject | None = None
-    commit: str = ""
-    rollback_of: int = 0
-    purged: bool = False
-    unaffected: list[str] = field(default_factory=list)
+    manifest: str
+    missing: list[str]
 
 
-def release_object(release: Release) -> ReleaseObject:
-    return ReleaseObject.of(
-        release,
-        index=release.modify_index,
-        time=time_text(release.time_ms, digits_min=3),
-        applications=release.applications,
-        author=AuthorObject.of(release.author) if release.author else None,
-        purged=release.is_purged,
-        unaffected=[app for app in release.changed if app not in release.changes],
-    )
-
-
-class OverrideObject(ApiObject, frozen=True):
-    """A value that is not in the files. A `Secret` has no `Value` here."""
-
-    application: str
-    profile: str
-    instance: str
-    name: str
-    secret: bool
-    time: str
-    message: str
-    author: AuthorObject | None
-    value: Any = UNSET
-
-
-def override_object(app: str, override: Override) -> OverrideObject:
-    return OverrideObject.of(
-        override,
-        application=app,
-        secret=bool(override.secret),
-        time=time_text(override.time_ms, digits_min=3),
-        author=AuthorObject.of(Author(*override.author)) if override.author else None,
-        value=_raw(override.value),
-    )
-
-
-class ReleaseContentObject(ApiObject, frozen=True):
-    """`Files`, `Binary` and `Digests` are as in `apply`. The `Edited` paths differ from the
-    directory that was last released. `More`: the token may not read all applications.
-    """
-
-    release: ReleaseObject
-    files: dict[str, str]
-    binary: dict[str, bytes]
-    overrides: list[OverrideObject]
-    more: bool
-    digests: dict[str, str]
-    edited: list[str]
-
-
-def content_object(stored: StoredRelease, throttle: Throttle) -> ReleaseContentObject:
-    """Raises `InvalidInput` if its applications came from directories that cannot be joined."""
-    digests: dict[str, str] = {}
-    edited = sorted({it.path for each in stored.revisions.values() for it in each.edits})
-    found = ReleaseContentObject(
-        release_object(stored.release), {}, {}, [], stored.is_partial, digests, edited
-    )
-    for app, revision in stored.revisions.items():
-        found.overrides.extend(override_object(app, each) for each in revision.overrides)
-        for file in throttle.through(revision.content.files):
-            if digests.setdefault(file.path, file.digest) != file.digest:
-                raise InvalidInput(f"its applications differ in {file.path}: name one of them")
-    for path in throttle.through(sorted(digests)):
-        data = zlib.decompress(stored.objects[digests[path]])
-        try:
-            found.files[path] = data.decode()
-        except UnicodeDecodeError:
-            found.binary[path] = data
-    return found
+# Plans
 
 
 class ReleaseChangeObject(ApiObject, frozen=True):
-    """`Profile` is also `default`, `instance ID`, `prod,eu` or `instance ID with prod,eu`.
+    """A change of the result of an `Application`, or else of the file with this `Path` alone.
 
-    A value is missing if the name does not exist on that side, or if it contains a secret.
+    `Profile` is also `default` or `prod,eu`. A value is missing if the name does not exist on that
+    side, or if it contains a secret.
     """
 
     application: str
+    path: str
     profile: str
     name: str
     action: Literal["added", "changed", "removed"]
@@ -253,85 +171,318 @@ class ReleaseFileObject(ApiObject, frozen=True):
 
 
 class ReleaseDriftObject(ApiObject, frozen=True):
-    """An override is `contained` if the files now have its value. A secret has no `Value`."""
+    """An override is `contained` if the files now have its value. It `hides` a change if the files
+    now have another `FileValue`, or none. A secret has no `Value`.
+    """
 
     application: str
     profile: str
     name: str
-    action: Literal["set", "kept", "dropped", "contained"]
+    action: DriftAction
     value: Any = UNSET
+    file_value: Any = UNSET
 
 
-class ReleaseDifferenceObject(ApiObject, frozen=True):
-    """`More`: changes may be missing, because they are too many or the token may not read them."""
+class ReleaseComparisonObject(ApiObject, frozen=True):
+    """`Lines` is a unified diff of the files, if it was asked for.
+
+    `More`: changes may be missing, because they are too many or the token may not read them.
+    """
 
     files: list[ReleaseFileObject]
     changes: list[ReleaseChangeObject]
     overrides: list[ReleaseDriftObject]
     more: bool
-
-
-class ReleaseComparisonObject(ReleaseDifferenceObject, frozen=True):
-    """`Lines` is a unified diff of the files, if it was asked for."""
-
     lines: list[str]
     warnings: list[str]
 
 
 class ReleaseStepObject(ApiObject, frozen=True):
-    """The step adds `Count` instances of the application. `Instances` are the first few."""
+    """The step adds `Count` instances. `Instances` are the first few."""
 
-    application: str
     step: int
     name: str
     count: int
     instances: list[str]
 
 
-class ReleasePlanObject(ReleaseDifferenceObject, frozen=True):
-    """With `Errors`, the release would be refused. `Aborts` are the numbers of running rollouts,
-    and `Running` of those that already have what it wants. Without `Steps`, it has no rollout.
+class PlannedApplicationObject(ApiObject, frozen=True):
+    """A release `releases` to an application, or `removes` it. It `Replaces` an unfinished rollout.
+    If that rollout already has what is wanted, it `continues`; if the current release has, it
+    `ends`. Then `Release` is the number of that rollout. In a plan, a new release has the number 0.
 
-    If files are `Missing`, nothing else is known yet: ask again with their content.
+    `State` is that of `Release` for this application. Without `Steps`, `Reason` says why it is
+    served at once. If it is `waiting` for approval, it then begins in the state `AfterApproval`.
+    """
+
+    application: str
+    action: Action
+    release: int
+    state: State
+    reason: str
+    after_approval: State | None
+    replaces: int
+    rollback_of: int
+    steps: list[ReleaseStepObject]
+    bake: str
+    gaps: list[RolloutGapObject]
+
+
+class StoppedObject(ApiObject, frozen=True):
+    """An application that stays on its release. It could select a `broken` file, its result is
+    `invalid` or would become `empty`, or the changes were rolled back and are `withdrawn`.
+    """
+
+    application: str
+    kind: StopKind
+    reason: str
+
+
+class ReleaseOutcomeObject(ApiObject, frozen=True):
+    """`Number` is that of the new release, or 0 if none was made. `Changed`: anything is written.
+
+    `Behind` are the applications that then have older files than their repository. The directory
+    no longer has the `Unclaimed` ones. It has the `Foreign` ones, but they belong to another
+    repository and are left alone.
+    """
+
+    number: int
+    repository: str
+    changed: bool
+    applications: list[PlannedApplicationObject]
+    stopped: list[StoppedObject]
+    behind: list[str]
+    unclaimed: list[str]
+    foreign: list[str]
+    taken_over: list[str]
+    warnings: list[str]
+
+
+class ReleasePlanObject(ReleaseOutcomeObject, frozen=True):
+    """What `apply` would answer, with the changes. `Base` stands for what the plan builds on.
+
+    `More`: changes may be missing, because they are too many or the token may not read them. If
+    files are `Missing`, nothing else is known yet: ask again with their content.
     """
 
     missing: list[str]
     base: str
-    changed: list[str]
-    aborts: list[int]
-    running: list[int]
-    steps: list[ReleaseStepObject]
-    bake: str
-    untried: list[RolloutGapObject]
-    unapproved: list[str]
-    warnings: list[str]
-    errors: list[str]
+    files: list[ReleaseFileObject]
+    changes: list[ReleaseChangeObject]
+    overrides: list[ReleaseDriftObject]
+    more: bool
 
 
-class ManifestObject(ApiObject, frozen=True):
-    """If files are `Missing`, ask again with their content."""
+def outcome_object(plan: Plan, number: int, throttle: Throttle) -> ReleaseOutcomeObject:
+    return ReleaseOutcomeObject.of(
+        plan,
+        number=number,
+        changed=plan.has_changes,
+        applications=[_planned_object(it, number) for it in throttle.through(plan.applications)],
+        stopped=[StoppedObject.of(each) for each in throttle.through(plan.stopped)],
+    )
 
-    manifest: str
-    missing: list[str]
+
+def _planned_object(planned: PlannedApplication, number: int) -> PlannedApplicationObject:
+    return PlannedApplicationObject.of(
+        planned,
+        release=planned.release or number,
+        steps=[ReleaseStepObject.of(each) for each in planned.steps],
+        bake=duration_text(planned.bake_ms) if planned.steps else "",
+        gaps=gap_objects(planned.gaps),
+    )
 
 
 def plan_object(plan: Plan, throttle: Throttle) -> ReleasePlanObject:
-    overrides = throttle.through(plan.overrides)
     return ReleasePlanObject.of(
-        plan,
+        outcome_object(plan, 0, throttle),
+        missing=plan.missing,
+        base=plan.base,
         files=[ReleaseFileObject.of(each) for each in throttle.through(plan.files)],
         changes=list(map(_change_object, throttle.through(plan.changes))),
-        overrides=[ReleaseDriftObject.of(each, value=_raw(each.value)) for each in overrides],
+        overrides=[
+            ReleaseDriftObject.of(each, value=_raw(each.value), file_value=_raw(each.file_value))
+            for each in throttle.through(plan.overrides)
+        ],
         more=plan.has_more,
-        steps=[ReleaseStepObject.of(each) for each in throttle.through(plan.steps)],
-        bake=duration_text(plan.bake_ms),
-        untried=gap_objects(plan.gaps),
     )
 
 
 def _change_object(change: Change) -> ReleaseChangeObject:
     action = "added" if change.old is None else "removed" if change.new is None else "changed"
     return ReleaseChangeObject.of(change, action=action, old=_raw(change.old), new=_raw(change.new))
+
+
+# Stored releases
+
+
+class ReleaseStandingObject(ApiObject, frozen=True):
+    """What became of a release for one application. It has had its `State` since `Time`.
+
+    `Withdrawn`: it was taken back, in its rollout or later. `Removed`: it removes the application.
+    `MayApprove`: it waits for an approval that this token can give.
+    """
+
+    application: str
+    state: State
+    reason: str
+    time: str
+    paused: bool
+    withdrawn: bool
+    removed: bool
+    rollback_of: int
+    may_approve: bool
+
+
+class ReleaseObject(ApiObject, frozen=True):
+    """`Applications` are the known ones that it concerns. `Head`: it has the whole directory of
+    its `Repository`, which all other claimed names read. `Purged`: its files were erased.
+    """
+
+    number: int
+    index: int
+    time: str
+    message: str
+    commit: str
+    author: AuthorObject | None
+    repository: str
+    head: bool
+    purged: bool
+    applications: list[ReleaseStandingObject]
+
+
+def release_object(summary: Summary) -> ReleaseObject:
+    release = summary.release
+    return ReleaseObject.of(
+        release,
+        index=release.create_index,
+        time=_time(release.time_ms),
+        author=AuthorObject.of(release.author) if release.author else None,
+        head=summary.is_head,
+        purged=release.is_purged,
+        applications=[
+            ReleaseStandingObject.of(each, time=_time(each.time_ms))
+            for each in summary.applications
+        ],
+    )
+
+
+class OverrideObject(ApiObject, frozen=True):
+    """A value that is not in the files. A `Secret` has no `Value` here.
+
+    In the list of overrides, `FileValue` is the value that it hides, if the files have one.
+    """
+
+    application: str
+    profile: str
+    name: str
+    secret: bool
+    time: str
+    message: str
+    author: AuthorObject | None
+    value: Any = UNSET
+    file_value: Any = UNSET
+
+
+def override_object(app: str, override: Override, file_value: bytes | None) -> OverrideObject:
+    return OverrideObject.of(
+        override,
+        application=app,
+        secret=bool(override.secret),
+        time=_time(override.time_ms),
+        author=AuthorObject.of(Author(*override.author)) if override.author else None,
+        value=_raw(override.value),
+        file_value=_raw(file_value),
+    )
+
+
+class ReleaseContentObject(ApiObject, frozen=True):
+    """`Files`, `Binary` and `Digests` are as in `apply`. `More`: the token may not read all."""
+
+    release: ReleaseObject
+    files: dict[str, str]
+    binary: dict[str, bytes]
+    digests: dict[str, str]
+    overrides: list[OverrideObject]
+    more: bool
+
+
+def content_object(stored: StoredRelease, throttle: Throttle) -> ReleaseContentObject:
+    """Raises `InvalidInput` if its applications have different versions of a file."""
+    digests = digests_of(stored.content.tree)
+    found = ReleaseContentObject(
+        release_object(stored.summary), {}, {}, digests, [], stored.is_partial
+    )
+    for app, revision in stored.content.revisions.items():
+        found.overrides.extend(override_object(app, each, None) for each in revision.overrides)
+        for file in throttle.through(revision.content.files):
+            if digests.setdefault(file.path, file.digest) != file.digest:
+                raise InvalidInput(f"its applications differ in {file.path}: name one of them")
+    for path in throttle.through(sorted(digests)):
+        data = zlib.decompress(stored.objects[digests[path]])
+        try:
+            found.files[path] = data.decode()
+        except UnicodeDecodeError:
+            found.binary[path] = data
+    return found
+
+
+# Applications and repositories
+
+
+class UnfinishedObject(ApiObject, frozen=True):
+    """A release that is `waiting` for approval, or `running`."""
+
+    release: int
+    state: State
+    paused: bool
+    may_approve: bool
+
+
+class ApplicationObject(ApiObject, frozen=True):
+    """Without `HasDefault`, it can only be read with one of its `Profiles`.
+
+    `Release` is the one that it is served, with its `Time` and `Message`. `Behind`: its repository
+    has newer files for it. `Unclaimed`: its repository no longer has it. `Overrides` counts those
+    that are no secrets.
+    """
+
+    name: str
+    profiles: list[str]
+    has_default: bool
+    known: bool
+    repository: str
+    release: int
+    time: str
+    message: str
+    behind: bool
+    unclaimed: bool
+    overrides: int
+    rollout: UnfinishedObject | None
+
+
+def application_object(app: Application) -> ApplicationObject:
+    rollout = UnfinishedObject.of(app.rollout) if app.rollout else None
+    return ApplicationObject.of(app, time=_time(app.time_ms), rollout=rollout)
+
+
+class RepositoryObject(ApiObject, frozen=True):
+    """`Head` is its last release of all files, with its `Time`, `Message` and `Commit`."""
+
+    name: str
+    claims: list[str]
+    head: int
+    time: str
+    message: str
+    commit: str
+
+
+def repository_object(repository: ShownRepository) -> RepositoryObject:
+    return RepositoryObject.of(repository, time=_time(repository.time_ms))
+
+
+def _time(time_ms: int) -> str:
+    return time_text(time_ms, digits_min=3) if time_ms else ""
 
 
 def _raw(json: str | bytes | None) -> Any:

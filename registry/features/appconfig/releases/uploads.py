@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.files.content import MANIFEST, Content, digest_of
-
-if TYPE_CHECKING:
-    from registry.features.appconfig.files.directory import Known
+from registry.features.appconfig.files.content import MANIFEST
+from registry.features.appconfig.files.tree import Tree
 
 #: Limits of one release. What is new in it must fit into an entry of the log.
 BYTES_MAX: Final = 8 << 20
@@ -26,11 +23,10 @@ class Upload(msgspec.Struct, frozen=True):
 
 
 class Parsed(msgspec.Struct, frozen=True):
-    contents: dict[str, Content]
+    tree: Tree
     objects: dict[str, bytes]  # files and documents, compressed, by digest
     meanings: dict[str, str]
     warnings: list[str]
-    shared: set[str]  # the paths that are not for one application alone
 
 
 def too_large(limit: str) -> InvalidInput:
@@ -77,34 +73,24 @@ def unsent(packed: bytes) -> dict[str, str]:
 
 def parse(packed: bytes, stored: dict[str, bytes]) -> Parsed:
     """Read the directory. `stored` has each `unsent` file, compressed, by digest."""
+    from registry.features.appconfig.files.directory import read_directory
+
     upload, paths = _wanted(packed)
     files = upload.files | {
         path: zlib.decompress(stored[it]) for path, it in upload.digests.items()
     }
-    return parse_files(files, stored, paths)
-
-
-def parse_files(
-    files: dict[str, bytes],
-    stored: dict[str, bytes],
-    paths: Sequence[str] = (),
-    known: Known | None = None,
-) -> Parsed:
-    from registry.features.appconfig.files.directory import read_directory
-
     if sum(map(len, files.values())) > BYTES_MAX:
         raise too_large(f"{BYTES_MAX >> 20} MiB")
-    found = read_directory(files, paths, known)
-    used = {each.path for content in found.contents.values() for each in content.files}
-    raw = {digest_of(files[path]): files[path] for path in used} | found.documents
+    found = read_directory(files, paths)
+    raw = {each.digest: files[each.path] for each in found.tree.files} | found.documents
     objects = {digest: stored.get(digest) or zlib.compress(data) for digest, data in raw.items()}
-    return Parsed(found.contents, objects, found.meanings, found.warnings, found.shared)
+    return Parsed(found.tree, objects, found.meanings, found.warnings)
 
 
-def proposed_manifest(upload: Upload) -> tuple[str, list[str]]:
+def proposed_manifest(upload: Upload, framework: str) -> tuple[str, list[str]]:
     """A manifest for these files, or else the unsent ones whose content tells their meaning."""
     from registry.features.appconfig.files.proposing import is_telling, propose_manifest
 
     if missing := [path for path, digest in upload.digests.items() if digest and is_telling(path)]:
         return "", missing
-    return propose_manifest(sorted({*upload.files, *upload.digests}), upload.files), []
+    return propose_manifest(sorted({*upload.files, *upload.digests}), upload.files, framework), []

@@ -1,7 +1,8 @@
-"""Rollouts: a release goes to its instances step by step, and is rolled back if they fail.
+"""Rollouts: a release goes to the instances of an application step by step, or goes back.
 
     records     a rollout, and the trial of each instance that has got it. Start here
     fleet       the instances of an application, as the catalog and their reports show them
+    planning    how a new release begins: at once, or in which steps
     choosing    which instances a step takes next. Pure
     deciding    what the evidence means, and what the leader does next. Pure
     storage     the rollouts in the state; how one begins and ends

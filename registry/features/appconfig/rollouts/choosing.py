@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from registry.features.appconfig.rollouts.fleet import Candidate
 from registry.features.appconfig.rollouts.records import Instance, Trial, is_failure
-from registry.values.catalog import PASSING
+from registry.values.catalog import PASSING, fold
 
 T = TypeVar("T")
 K = TypeVar("K", bound=Hashable)
@@ -74,14 +74,14 @@ def groups_of(trials: Sequence[Trial], fleet: Iterable[Candidate], salt: str) ->
         order = hashlib.sha256(f"{salt} {it.node} {it.id}".encode()).digest()
         return not it.has_checks, it.is_flapping, not it.is_attested, each.changes, order
 
-    taken = {(each.instance.app, each.instance.place) for each in trials}
-    free = [each for each in fleet if (each.instance.app, each.instance.place) not in taken]
+    taken = {each.instance.place for each in trials}
+    free = [each for each in fleet if each.instance.place not in taken]
     tried = grouped(trials, lambda each: each.instance.group)
     others = grouped(sorted(free, key=rank), lambda each: each.instance.group)
     seen = [it.instance for it in trials if not it.has_left]
     seen += (it.instance for it in free if it.health == PASSING)
-    services = {each.group[:2] for each in seen}
-    apps = {each.app for each in seen} | {it.instance.app for it in free if it.is_newly_down}
+    services = {fold(each.service) for each in seen}
+    has_life = bool(seen) or any(each.is_newly_down for each in free)
 
     def is_reserve(each: Candidate) -> bool:
         """A short failure must not exempt a group, nor any failure a whole application.
@@ -89,8 +89,8 @@ def groups_of(trials: Sequence[Trial], fleet: Iterable[Candidate], salt: str) ->
         Beside healthy instances, one that does not follow may only be too broken to report.
         """
         it = each.instance
-        is_missed = each.is_newly_down and (it.follows or it.group[:2] not in services)
-        return is_failure(each.health) and (is_missed or it.is_flapping or it.app not in apps)
+        is_missed = each.is_newly_down and (it.follows or fold(it.service) not in services)
+        return is_failure(each.health) and (is_missed or it.is_flapping or not has_life)
 
     pairs = ((tried.get(key, ()), others.get(key, ())) for key in {**tried, **others})
     return [Group(own, rest, list(filter(is_reserve, rest))) for own, rest in pairs]
@@ -106,5 +106,4 @@ def is_weakened(groups: Sequence[Group]) -> bool:
 def paced(lacking: Sequence[tuple[Group, list[Instance]]]) -> list[Instance]:
     """Those of one service that may restart together. `lacking` has each of its groups."""
     batch = [each for group, own in lacking for each in own[: max(1, group.size // PACE)]]
-    apps = {group.sample.app for group, _ in lacking}  # an instance is in a group for each
-    return batch[: max(1, sum(group.size for group, _ in lacking) // len(apps) // PACE)]
+    return batch[: max(1, sum(group.size for group, _ in lacking) // PACE)]

@@ -8,20 +8,19 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.errors import NotFound, PermissionDenied
-from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.evidence import asked_again, new_trial
 from registry.features.appconfig.rollouts.records import (
-    APPROVAL,
     BAKING,
     CONFIRMING,
-    STARTING,
     Gap,
     Instance,
     Rollout,
+    State,
 )
 from registry.features.appconfig.rollouts.storage import (
     TAKEN,
     Taken,
+    begin_rollout,
     end_rollout,
     get_rollout,
     in_phase,
@@ -33,174 +32,166 @@ from registry.features.appconfig.rollouts.storage import (
     taken_of,
     taken_topic,
     trials_of,
+    unfinished_rollout,
 )
+from registry.features.appconfig.store.current import current_of, put_current
 from registry.features.appconfig.store.releases import (
-    ABORTED,
-    APPLIED,
     MESSAGE_CHARACTERS_MAX,
-    PROMOTED,
+    Release,
     get_release,
-    open_rollout,
+    may_see,
+    touch_release,
     unknown_release,
 )
 from registry.features.appconfig.store.rights import (
-    may_list,
-    may_roll_back,
+    person_of,
     validate_approver,
     validate_rollback,
+    validate_writer,
 )
-from registry.state.acl.declarations import servers_only, validate_stored
+from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Refused, Transaction
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR
 from registry.values.bounds import Bound, Unsigned
 
+_App = Annotated[str, Bound(max_length=128)]
 _Reason = Annotated[str, Bound(max_length=MESSAGE_CHARACTERS_MAX)]
 
 OVERTAKEN: Final = Refused("the rollout has changed since it was judged", "conflict")
 
+# The decisions of people
 
-class RolloutCommand(Command, frozen=True, kw_only=True):
-    """A change of a running rollout."""
 
-    number: Unsigned
+class _Steering(Command, frozen=True, kw_only=True):
+    """A change of the running rollout of an application."""
+
+    app: _App
     reason: _Reason = ""
-    #: The `modify_index` of the rollout as the leader has judged it; 0 for any.
-    judged_index: Unsigned = 0
 
     is_slow = True  # it may change the trials of thousands of instances
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        rollout = get_rollout(reader, self.number)
-        # An unknown number may belong to another team's rollout by the time of `apply`.
-        if rollout is None or not may_see(permissions, rollout):
-            raise NotFound(unknown_release(self.number).reason)
-        self.validate_right(permissions, rollout)
-
-    def validate_right(self, permissions: Permissions, rollout: Rollout) -> None:
-        validate_stopper(permissions, rollout)
+        validate_rollback(permissions, self.app)
 
     def apply(self, tx: Transaction) -> Refused | None:
-        if (rollout := running_rollout(tx, self.number)) is not None:
-            is_current = self.judged_index in (0, rollout.modify_index)
-            return self.change(tx, rollout) if is_current else OVERTAKEN
-        if (release := get_release(tx, self.number)) is None:
-            return unknown_release(self.number)
-        advice = ": `registry release rollback` returns to an earlier one" * release.is_published
-        return Refused(f"release {self.number} was already {release.state}{advice}", "conflict")
+        if (rollout := unfinished_rollout(tx, self.app)) is None:
+            return Refused(f"no release of {self.app} is being rolled out", "conflict")
+        if rollout.state is State.WAITING:
+            return Refused(f"release {rollout.number} needs approval first", "conflict")
+        self.change(tx, rollout)
+        touch_release(tx, rollout.number)
+        return None
 
-    def change(self, tx: Transaction, rollout: Rollout) -> Refused | None:
+    def change(self, tx: Transaction, rollout: Rollout) -> None:
         raise NotImplementedError
 
 
-def applications_of(rollout: Rollout) -> list[str]:
-    """Those that it changes, also by way of `_shared`."""
-    return sorted({*rollout.owners, *rollout.unapproved, *(each.app for each in rollout.targets)})
-
-
-def may_see(permissions: Permissions, rollout: Rollout) -> bool:
-    return any(may_list(permissions, app) for app in applications_of(rollout))
-
-
-def may_promote(permissions: Permissions, rollout: Rollout) -> bool:
-    return all(
-        permissions.enforced.would_allow("key", each, "write-tree") for each in rollout.prefixes
-    )
-
-
-def validate_stopper(permissions: Permissions, rollout: Rollout) -> None:
-    """A token may stop what it could have released, and what changes an application that it may
-    roll back."""
-    if not may_promote(permissions, rollout):
-        own = [app for app in applications_of(rollout) if may_roll_back(permissions, app)]
-        validate_rollback(permissions, own[:1] or rollout.owners)
-
-
-def _validate_writer(permissions: Permissions, rollout: Rollout) -> None:
-    for prefix in rollout.prefixes:
-        validate_stored(permissions, "key", prefix, "write-tree")
-
-
-class AbortRollout(RolloutCommand, tag="config-rollout-abort", frozen=True, kw_only=True):
-    """Serve the former release to all instances again."""
-
-    culprit: Annotated[str, Bound(max_length=128)] = ""
-
-    def change(self, tx: Transaction, rollout: Rollout) -> None:
-        end_rollout(tx, rollout, ABORTED, self.reason, self.culprit)
-
-
-class PromoteRollout(RolloutCommand, tag="config-rollout-promote", frozen=True, kw_only=True):
+class PromoteRollout(_Steering, tag="config-rollout-promote", frozen=True, kw_only=True):
     """Serve the release to all instances, and stop watching them."""
 
-    def validate_right(self, permissions: Permissions, rollout: Rollout) -> None:
-        _validate_writer(permissions, rollout)
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        validate_writer(permissions, [self.app])
 
-    def change(self, tx: Transaction, rollout: Rollout) -> Refused | None:
-        if rollout.unapproved:
-            return Refused(f"release {self.number} needs approval first", "conflict")
-        end_rollout(tx, rollout, PROMOTED, self.reason)
-        return None
+    def change(self, tx: Transaction, rollout: Rollout) -> None:
+        end_rollout(tx, rollout, State.PROMOTED, self.reason)
 
 
-class PauseRollout(RolloutCommand, tag="config-rollout-pause", frozen=True, kw_only=True):
+class PauseRollout(_Steering, tag="config-rollout-pause", frozen=True, kw_only=True):
     """Take no further instance. A failure still rolls the release back."""
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         if not rollout.is_paused:
             put_rollout(tx, replace(rollout, is_paused=True))
-            note_rollout(tx, self.number, "paused", self.reason)
+            note_rollout(tx, rollout, "paused", self.reason)
 
 
-class ResumeRollout(RolloutCommand, tag="config-rollout-resume", frozen=True, kw_only=True):
+class ResumeRollout(_Steering, tag="config-rollout-resume", frozen=True, kw_only=True):
     """Continue after a pause, with new confirmations of the checks."""
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         if rollout.is_paused:
             rollout = in_phase(tx, rollout, BAKING) if rollout.phase == CONFIRMING else rollout
-            put_rollout(tx, rollout := replace(rollout, is_paused=False))
-            note_rollout(tx, self.number, "resumed", self.reason)
-            _apply_if_due(tx, rollout)
+            put_rollout(tx, replace(rollout, is_paused=False))
+            note_rollout(tx, rollout, "resumed", self.reason)
 
 
-class ApproveRollout(RolloutCommand, tag="config-rollout-approve", frozen=True, kw_only=True):
-    """Approve a release for these applications. It starts once it has the approval of all."""
+def is_second_person(permissions: Permissions, reader: Reader, release: Release) -> bool:
+    accessor = permissions.accessor
+    return accessor != ANONYMOUS_ACCESSOR and person_of(reader, accessor) != release.person
 
-    applications: tuple[str, ...] = ()
 
-    def validate_right(self, permissions: Permissions, rollout: Rollout) -> None:
-        validate_approver(permissions.enforced, self.applications or rollout.unapproved)
-        if permissions.accessor in (rollout.accessor, ANONYMOUS_ACCESSOR):
-            raise PermissionDenied("Permission denied: approval needs the token of somebody else")
+class ApproveRelease(Command, tag="config-release-approve", frozen=True, kw_only=True):
+    """Begin the rollouts of a release for those of these applications that wait for approval."""
 
-    def change(self, tx: Transaction, rollout: Rollout) -> Refused | None:
-        left = tuple(
-            it for it in rollout.unapproved if self.applications and it not in self.applications
-        )
-        if left == rollout.unapproved:
+    number: Unsigned
+    applications: tuple[_App, ...]
+    reason: _Reason = ""
+
+    is_slow = True
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        release = get_release(reader, self.number)
+        # An unknown number may belong to a release of the same person by the time of `apply`.
+        if release is None or not may_see(permissions, release):
+            raise NotFound(unknown_release(self.number).reason)
+        for app in self.applications:
+            validate_approver(permissions, app)
+        if not is_second_person(permissions, reader, release):
+            raise PermissionDenied("Permission denied: a release is approved by a second person")
+
+    def apply(self, tx: Transaction) -> Refused | None:
+        found = (get_rollout(tx, app, self.number) for app in dict.fromkeys(self.applications))
+        waiting = [each for each in found if each and each.state is State.WAITING]
+        if not waiting:
             return Refused(f"release {self.number} is not waiting for this approval", "conflict")
-        note_rollout(tx, self.number, "approved", self.reason)
-        rollout = replace(rollout, unapproved=left, began_ms=tx.now_ms)
-        put_rollout(tx, rollout := in_phase(tx, rollout, APPROVAL if left else STARTING))
-        _apply_if_due(tx, rollout)
+        for rollout in waiting:
+            note_rollout(tx, rollout, "approved", self.reason)
+            begin_rollout(tx, replace(rollout, state=rollout.after_approval))
         return None
 
 
-def _apply_if_due(tx: Transaction, rollout: Rollout) -> None:
-    """A release without steps is applied as soon as it is approved and not paused."""
-    if not (rollout.targets or rollout.unapproved or rollout.is_paused):
-        end_rollout(tx, rollout, APPLIED, "it was approved")
+# The decisions of the leader
 
 
-class AdvanceRollout(RolloutCommand, tag="config-rollout-advance", frozen=True, kw_only=True):
-    """Store a decision of the leader. With a `reason`, the rollout is held."""
+class LeaderCommand(Command, frozen=True, kw_only=True):
+    app: _App
+    number: Unsigned
+    reason: _Reason = ""
+    #: The `modify_index` of the rollout as the leader has judged it; 0 for any.
+    judged_index: Unsigned = 0
+
+    is_slow = True
+    authorize = servers_only
+
+    def apply(self, tx: Transaction) -> Refused | None:
+        rollout = running_rollout(tx, self.app, self.number)
+        if rollout is None or self.judged_index not in (0, rollout.modify_index):
+            return OVERTAKEN
+        self.change(tx, rollout)
+        return None
+
+    def change(self, tx: Transaction, rollout: Rollout) -> None:
+        raise NotImplementedError
+
+
+class EndRollout(LeaderCommand, tag="config-rollout-end", frozen=True, kw_only=True):
+    """Serve the release to all instances, or the former release again."""
+
+    state: State
+
+    def change(self, tx: Transaction, rollout: Rollout) -> None:
+        withdraws = self.state in (State.FAILED, State.UNCONFIRMED)
+        end_rollout(tx, rollout, self.state, self.reason, withdraws=withdraws)
+
+
+class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, kw_only=True):
+    """Go to a step or a phase, or take instances. With a `reason`, the rollout is held."""
 
     step: Unsigned
     phase: str
     taken: tuple[Instance, ...] = ()
     gaps: tuple[Gap, ...] | None = None
-
-    authorize = servers_only
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         gaps = rollout.gaps if self.gaps is None else self.gaps
@@ -208,33 +199,31 @@ class AdvanceRollout(RolloutCommand, tag="config-rollout-advance", frozen=True, 
         if (rollout.step, rollout.phase) != (self.step, self.phase):
             new = _begin_phase(tx, in_phase(tx, new, self.phase))
         if bool(new.held) != bool(rollout.held):
-            note_rollout(tx, self.number, "held" if new.held else "resumed", new.held)
-        if self.taken and all(each.step < new.step for each in trials_of(tx, new)):
-            note_rollout(tx, self.number, "step", f"step {new.step + 1} of {new.steps} begins")
-        by_application = grouped(self.taken, lambda each: each.app)
-        for target in new.targets:
-            if instances := by_application.get(target.app):
-                _take(tx, new, instances, tx.now_ms + target.terms.grace_ms)
+            note_rollout(tx, new, "held" if new.held else "resumed", new.held)
+        if self.taken:
+            if all(each.step < new.step for each in trials_of(tx, new.app)):
+                note_rollout(tx, new, "step", f"step {new.step + 1} of {new.steps} begins")
+            _take(tx, new, self.taken)
         put_rollout(tx, new)
 
 
 def _begin_phase(tx: Transaction, rollout: Rollout) -> Rollout:
     if rollout.phase == CONFIRMING:
-        for trial in trials_of(tx, rollout):
+        for trial in trials_of(tx, rollout.app):
             put_trial(tx, trial, asked_again(tx, trial))
     if rollout.phase != BAKING or rollout.is_open or not rollout.is_last_step:
         return rollout
-    for owner in rollout.owners:
-        open_rollout(tx, owner)
-    note_rollout(tx, rollout.number, "step", "released to all instances; watching their health")
+    put_current(tx, replace(current_of(tx, rollout.app), is_open=True))
+    note_rollout(tx, rollout, "step", "released to all instances; watching their health")
     return replace(rollout, is_open=True)
 
 
-def _take(tx: Transaction, rollout: Rollout, instances: list[Instance], until_ms: int) -> None:
-    """Begin the trials of some instances of one application."""
+def _take(tx: Transaction, rollout: Rollout, instances: tuple[Instance, ...]) -> None:
+    """Begin the trials of some instances."""
+    app, until_ms = rollout.app, tx.now_ms + rollout.terms.grace_ms
     for each in instances:
         put_trial(tx, None, replace(new_trial(tx, rollout, each), restart_until_ms=until_ms))
-    old = taken_of(tx, app := instances[0].app)
+    old = taken_of(tx, app)
     hashes = {place_hash(node, it.id) for it in instances if it.follows for node in (it.node, "")}
     places = (*old.places, *(each.place for each in instances))
     TAKEN.put(tx, Taken(places, tuple(sorted(hashes.union(old.hashes))), tx.index), app)

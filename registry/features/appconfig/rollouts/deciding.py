@@ -19,13 +19,13 @@ from registry.features.appconfig.rollouts.choosing import (
 )
 from registry.features.appconfig.rollouts.fleet import Candidate
 from registry.features.appconfig.rollouts.records import (
-    APPROVAL,
     BAKING,
     CONFIRMING,
     GONE,
     STARTING,
     Instance,
     Rollout,
+    State,
     Trial,
     is_failure,
 )
@@ -66,7 +66,6 @@ class Judgement(NamedTuple):
 
     verdict: str = "pass"  # or "fail", "wait" (not yet), "error"
     reason: str = ""  # a wait has none if all judges have passed, but before the end of the bake
-    culprit: str = ""  # the application that it is about
 
 
 class Advance(NamedTuple):
@@ -79,9 +78,8 @@ class Advance(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    promotes: bool
-    reason: str  # it names no application or instance, because all readers of the release see it
-    culprit: str = ""  # the application that has failed, if that is known
+    state: State
+    reason: str  # it names no instance, because all readers of the release see it
 
 
 class _Finding(NamedTuple):
@@ -102,18 +100,15 @@ def decide(
     """What is due at this time of a monotonic clock. After None, `watch.due_ms` is the next."""
     marks = [index for each in trials for index in (each.changed_index, each.unready_index)]
     watch.begin(now_ms, [rollout.phase_index, *marks])
-    if rollout.phase == APPROVAL:
-        return None
-    terms = {each.app: each.terms for each in rollout.targets}
     groups, waiting = groups_of(trials, fleet, rollout.salt), set[str]()
     for group in groups:
-        found = _assess(group, terms[group.sample.app], watch, rollout.is_open)
+        found = _assess(group, rollout.terms, watch, rollout.is_open)
         if found.failure:
-            return Verdict(False, f"{found.failure}, in step {rollout.step + 1}", group.sample.app)
+            return Verdict(State.FAILED, f"{found.failure}, in step {rollout.step + 1}")
         if found.is_waiting:
             waiting.add(fold(group.sample.service))
     if judgement.verdict == "fail":
-        return Verdict(False, f"in step {rollout.step + 1}, {judgement.reason}", judgement.culprit)
+        return Verdict(State.FAILED, f"in step {rollout.step + 1}, {judgement.reason}")
     if trials and (verdict := _harm_to_others(rollout, groups)):
         return verdict
     if rollout.is_paused:
@@ -181,7 +176,7 @@ def _departures(group: Group, terms: Terms, watch: Stopwatch, is_open: bool) -> 
 
 def _lasting_failures(trials: Sequence[Trial], terms: Terms, watch: Stopwatch) -> _Finding | None:
     """An instance that reports nothing may be the only one of its profile, so it has to recover."""
-    steady = (it for it in trials if it.instance.variant is None and not it.instance.is_flapping)
+    steady = (it for it in trials if it.instance.profiles is None and not it.instance.is_flapping)
     down = [each for each in steady if not (each.is_ready or each.has_left)]
     if late := [text for each in down if (text := _lateness(each, terms, watch))]:
         return _Finding(f"{_some(len(late), trials)} {late[0]}")
@@ -226,13 +221,13 @@ def _is_pending(trial: Trial, terms: Terms, watch: Stopwatch, restarts: bool) ->
 
 def _harm_to_others(rollout: Rollout, groups: Sequence[Group]) -> Verdict | None:
     """An instance may pass its own checks while it overloads what the others need."""
-    for (app, _), own in grouped(groups, lambda each: each.sample.group[:2]).items():
+    for own in grouped(groups, lambda each: fold(each.sample.service)).values():
         others = [it for group in own for it in group.others if not it.instance.is_flapping]
         fallen = sum(each.failed_ms > rollout.began_ms for each in others)
         standing = sum(group.tried for group in own) + sum(it.health == PASSING for it in others)
         if fallen and fallen >= standing:
             text = f"{fallen} of {fallen + standing} instances failed before it reached them"
-            return Verdict(False, f"{text}, in step {rollout.step + 1}", app)
+            return Verdict(State.FAILED, f"{text}, in step {rollout.step + 1}")
     return None
 
 
@@ -243,16 +238,8 @@ def _take_more(rollout: Rollout, groups: Sequence[Group], waiting: set[str]) -> 
     """Give the release to the next instances of each service whose last ones are ready."""
     if rollout.is_open:
         return None
-    steps = {each.app: rollout.step_of(each) for each in rollout.targets}
-    lacking = [
-        (
-            group,
-            []
-            if rollout.phase == CONFIRMING and group.tried
-            else group.lacking(steps[group.sample.app]),
-        )
-        for group in groups
-    ]
+    step, is_confirming = rollout.terms.steps[rollout.step], rollout.phase == CONFIRMING
+    lacking = [(it, [] if is_confirming and it.tried else it.lacking(step)) for it in groups]
     following = (each for each in lacking if each[0].sample.follows)
     by_service = grouped(following, lambda each: fold(each[0].sample.service))
     taken = [it for name, own in by_service.items() if name not in waiting for it in paced(own)]
@@ -267,7 +254,11 @@ def _take_more(rollout: Rollout, groups: Sequence[Group], waiting: set[str]) -> 
 def _take_joiners(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> Advance | None:
     """Watch those that start during the last bake. Later ones must not put off the end forever."""
     since = rollout.phase_index
-    if not rollout.is_open or rollout.phase != BAKING or watch.has_passed(rollout.bake_ms, since):
+    if (
+        not rollout.is_open
+        or rollout.phase != BAKING
+        or watch.has_passed(rollout.terms.bake_ms, since)
+    ):
         return None
     new = [it.instance for group in groups for it in group.others if it.create_index > since]
     return Advance(rollout.step, BAKING, new[:TAKEN_MAX], rollout.held) if new else None
@@ -279,8 +270,7 @@ def _awaits_recovery(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch
     services = grouped(following, lambda each: fold(each.sample.service)).values()
     if rollout.step or not any(map(is_weakened, (*services, *([each] for each in following)))):
         return False
-    grace_ms = max(each.terms.grace_ms for each in rollout.targets)
-    return not watch.has_passed(grace_ms, rollout.phase_index)
+    return not watch.has_passed(rollout.terms.grace_ms, rollout.phase_index)
 
 
 def _next_phase(
@@ -289,20 +279,21 @@ def _next_phase(
     step, since = rollout.step, rollout.phase_index
     if rollout.phase == STARTING:
         if rollout.is_last_step and not trials:
-            return Verdict(False, "no healthy instance was left to try it on")
+            return Verdict(State.UNCONFIRMED, "no healthy instance was left to try it on")
         is_empty = not rollout.is_last_step and all(each.step < step for each in trials)
         return Advance(step + 1, STARTING) if is_empty else Advance(step, BAKING)
     if judgement.verdict != "pass":
-        limit_ms = rollout.bake_ms + max(each.terms.timeout_ms for each in rollout.targets)
+        limit_ms = rollout.terms.bake_ms + rollout.terms.timeout_ms
         is_late = rollout.held or watch.has_passed(limit_ms, since)
         return _hold(rollout, judgement.reason if is_late else "")
-    if rollout.phase == BAKING and not watch.has_passed(rollout.bake_ms, since):
+    if rollout.phase == BAKING and not watch.has_passed(rollout.terms.bake_ms, since):
         return _hold(rollout, "")
     if rollout.phase == BAKING:
         return Advance(step, CONFIRMING)
     if not rollout.is_open:
         return Advance(step + 1, STARTING)
-    return Verdict(True, "; ".join(filter(None, (_success(rollout, trials), judgement.reason))))
+    reasons = filter(None, (_success(rollout, trials), judgement.reason))
+    return Verdict(State.PROMOTED, "; ".join(reasons))
 
 
 def _hold(rollout: Rollout, reason: str) -> Advance | None:
@@ -329,7 +320,7 @@ def _success(rollout: Rollout, trials: Sequence[Trial]) -> str:
         "failed, which is within the tolerance": len(present) - len(good),
     }
     found = "; ".join(f"{_some(count, present)} {text}" for text, count in counts.items() if count)
-    return f"{found} (watched for {duration_text(rollout.bake_ms)} per step)"
+    return f"{found} (watched for {duration_text(rollout.terms.bake_ms)} per step)"
 
 
 def _some(count: int, trials: Sequence[Trial]) -> str:

@@ -6,25 +6,22 @@ from collections.abc import Iterable
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, field
-from msgspec.structs import replace
 
+from registry.features.appconfig.files.content import validate_name
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.commands import (
-    AbortRollout,
-    ApproveRollout,
     PauseRollout,
     PromoteRollout,
     ResumeRollout,
-    RolloutCommand,
 )
 from registry.features.appconfig.rollouts.deciding import duration_text
 from registry.features.appconfig.rollouts.queries import GetRollout, Progress
-from registry.features.appconfig.rollouts.records import Gap, Trial
-from registry.features.appconfig.store.rights import folder_of
+from registry.features.appconfig.rollouts.records import Gap, State, Trial
+from registry.features.appconfig.store.rights import claim_prefix
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes, index_headers
-from registry.http.errors import accepted, to_error
-from registry.http.operations import UINT64, ErrorResponse, Parameter, argument
+from registry.http.errors import to_error
+from registry.http.operations import UINT64, ErrorResponse, Parsed, argument
 from registry.http.params import DATACENTER, READ, REASON, parse_uint
 from registry.http.reads import ask, read_response
 from registry.http.schemas.objects import ApiObject
@@ -34,14 +31,20 @@ from registry.values.times import time_text
 
 routes = Routes(is_namespaced=True)
 
-NUMBER: Final = argument("number", "The number of the release.", "Missing release number", UINT64)
+APPLICATION: Final = argument("app", "The application.", "Missing application name")
 NO_NUMBER: Final = ErrorResponse(400, 'Invalid release number "…"')
+INVALID: Final = ErrorResponse(400, "…")
 UNKNOWN: Final = ErrorResponse(404, "…")
 CONFLICT: Final = ErrorResponse(409, "…")
-#: What a change of one release takes and answers.
-CHANGING: Final = (NUMBER, DATACENTER, REASON, NO_NUMBER, UNKNOWN, CONFLICT)
 
-_APPROVED: Final = Parameter("app", "Approve only for this application.", repeated=True)
+_RELEASE: Final = Parsed(
+    "release",
+    "The number of the release; by default the application's last one.",
+    UINT64,
+    parse=parse_uint,
+    invalid=NO_NUMBER,
+)
+_STEERING: Final = (APPLICATION, DATACENTER, REASON, INVALID, CONFLICT)
 
 _Name = Annotated[str, Meta(min_length=1, max_length=512)]
 
@@ -61,12 +64,11 @@ class RolloutBody(ApiObject, frozen=True, forbid_unknown_fields=True):
 
 
 class RolloutInstanceObject(ApiObject, frozen=True):
-    """`Running`: it reports the release. `Ready`: its checks have also run and passed since.
+    """`State` is what it reports about this release. `Ready`: its checks have also passed since.
 
     One that never `Follows` is only watched. `Problem` is its last failure, `Error` its rejection.
     """
 
-    application: str
     node: str
     instance: str
     service: str
@@ -74,7 +76,7 @@ class RolloutInstanceObject(ApiObject, frozen=True):
     step: int
     follows: bool
     has_checks: bool
-    running: bool
+    state: Literal["", "fetched", "applied", "rejected"]
     ready: bool
     health: str
     failures: int
@@ -82,18 +84,23 @@ class RolloutInstanceObject(ApiObject, frozen=True):
     error: str
 
 
+class RolloutStepObject(ApiObject, frozen=True):
+    """The step adds `Count` instances. `Step` counts from 1, also the steps that take nobody."""
+
+    step: int
+    name: str
+    count: int
+    state: Literal["done", "current", "pending"]
+
+
 class RolloutGapObject(ApiObject, frozen=True):
     """Why `Count` instances cannot be tried, or give weaker evidence. With 0, there are none."""
 
-    application: str
     count: int
     reason: str
 
 
 class RolloutTermsObject(ApiObject, frozen=True):
-    """The terms in force, for those `Applications` that the token may read."""
-
-    applications: list[str]
     steps: tuple[str, ...]
     bake: str
     grace: str
@@ -102,140 +109,124 @@ class RolloutTermsObject(ApiObject, frozen=True):
 
 
 class RolloutObject(ApiObject, frozen=True):
-    """`Ready` of the `Taken` instances run the release with passing checks.
+    """What became of one release for one application. It has had its `State` since `Time`.
 
-    `Phase` is empty after the end. `Until` is the end of a bake. `Held` says why a judge holds it.
-    `Instances` has up to 200, those with problems first. `MayPromote`: the token's rules allow all
-    that the release has changed.
+    `Former` is the release that it follows. `Steps` are those that take instances; after a failure,
+    the step that failed stays `current`. `Phase` is `returning` while instances go back, and
+    otherwise empty unless it runs. `Until` is the end of a bake. `Held` says why a judge holds it.
+
+    `Ready` of the `Taken` instances have the release and pass their checks. `Instances` has up to
+    200, those with problems first. `RequestedBy` is the author, for those who may approve.
     """
 
+    application: str
     release: int
-    state: Literal["running", "promoted", "aborted", "applied"]
+    former: int
+    state: State
     reason: str
-    applications: list[str]
-    step: int
-    steps: int
-    phase: Literal["approval", "starting", "baking", "confirming", ""]
+    time: str
+    message: str
+    steps: list[RolloutStepObject]
+    phase: Literal["starting", "baking", "confirming", "returning", ""]
     until: str
     paused: bool
     held: str
-    unapproved: list[str]
+    requested_by: str
+    may_approve: bool
     may_promote: bool
     taken: int
     ready: int
     instances: list[RolloutInstanceObject]
-    untried: list[RolloutGapObject]
-    terms: list[RolloutTermsObject]
+    gaps: list[RolloutGapObject]
+    terms: RolloutTermsObject | None
 
 
 def rollout_object(progress: Progress) -> RolloutObject:
     return RolloutObject.of(
         progress,
+        time=time_text(progress.time_ms, digits_min=3),
+        steps=[RolloutStepObject.of(each) for each in progress.steps],
         until=time_text(progress.until_ms, digits_min=3) if progress.until_ms else "",
         instances=list(map(_instance_object, progress.trials)),
-        untried=gap_objects(progress.gaps),
-        terms=[_terms_object(*each) for each in progress.terms],
+        gaps=gap_objects(progress.gaps),
+        terms=_terms_object(progress.terms) if progress.terms else None,
     )
 
 
-def _terms_object(terms: Terms, apps: list[str]) -> RolloutTermsObject:
+def _terms_object(terms: Terms) -> RolloutTermsObject:
     bake, grace, timeout = map(duration_text, (terms.bake_ms, terms.grace_ms, terms.timeout_ms))
-    return RolloutTermsObject(apps, terms.steps, bake, grace, timeout, terms.services)
+    return RolloutTermsObject(terms.steps, bake, grace, timeout, terms.services)
 
 
 def gap_objects(gaps: Iterable[Gap]) -> list[RolloutGapObject]:
-    return [RolloutGapObject(each.app, each.count, each.reason) for each in gaps]
+    return [RolloutGapObject.of(each) for each in gaps]
 
 
 def _instance_object(trial: Trial) -> RolloutInstanceObject:
     instance = trial.instance
+    state = "applied" if trial.has_applied else "fetched" if trial.has_release else ""
     return RolloutInstanceObject.of(
         trial,
-        application=instance.app,
         node=instance.node,
         instance=instance.id,
         service=instance.service,
-        profiles=list(instance.variant.profiles) if instance.variant else [],
+        profiles=list(instance.profiles or ()),
         step=trial.step + 1,
         follows=instance.follows,
         has_checks=instance.has_checks,
-        running=trial.has_release,
+        state="rejected" if trial.error else state,
         ready=trial.is_ready,
     )
 
 
-def subjects_of(apps: Iterable[str]) -> list[subjects.Subject]:
-    return [each for app in apps for each in subjects.of_key(folder_of(app), is_prefix=True)]
+def subjects_of(claims: Iterable[str]) -> list[subjects.Subject]:
+    """The subjects of some applications or claims."""
+    return [each for it in claims for each in subjects.of_key(claim_prefix(it), is_prefix=True)]
 
 
-def number_of(request: ApiRequest) -> int:
-    try:
-        return parse_uint(text := NUMBER.of(request))
-    except ValueError:
-        raise NO_NUMBER.error(text) from None
-
-
-@routes.get("/v1/release/rollout/", NUMBER, *READ, NO_NUMBER, UNKNOWN)
+@routes.get("/v1/release/rollout/", APPLICATION, *READ, _RELEASE, UNKNOWN)
 async def rollout(request: ApiRequest) -> ReadResponse[RolloutObject]:
-    """Return the rollout of a release, also after its end.
+    """Return what became of a release for one application.
 
-    It needs the right to read, approve or roll back one of its applications. `Instances` has those
-    whose service and node the token may read.
+    It needs the right to read, approve or roll back the application. `Instances` has those whose
+    service and node the token may read.
     """
-    query = GetRollout(number=number_of(request))
+    query = GetRollout(app=APPLICATION.of(request), number=_RELEASE.of(request) or 0)
+    request.declare(subjects_of([query.app]))
     meta = await ask(request, query)
     if isinstance(meta.value, Refused):
         raise to_error(meta.value, tuple(index_headers(meta)))
-    request.declare(subjects_of(meta.value.applications))
     return read_response(query, meta, rollout_object(meta.value))
 
 
-async def _steer(request: ApiRequest, command: RolloutCommand) -> None:
-    found = accepted((await ask(request, GetRollout(number=command.number), at_once=True)).value)
-    request.declare(subjects_of(found.applications))
+async def _steer(
+    request: ApiRequest, kind: type[PromoteRollout | PauseRollout | ResumeRollout]
+) -> None:
+    validate_name(app := APPLICATION.of(request))
+    request.declare(subjects_of([app]))
     reason = REASON.of(request) or "requested by an operator"
-    await write(request, replace(command, reason=reason, origin=origin_of(request, reason)))
+    await write(request, kind(app=app, reason=reason, origin=origin_of(request, reason)))
 
 
-@routes.put("/v1/release/promote/", *CHANGING)
+@routes.put("/v1/release/promote/", *_STEERING)
 async def promote(request: ApiRequest) -> None:
-    """End a rollout by serving its release to all instances now, whatever their checks say.
+    """End the rollout of an application by serving its release to all instances now.
 
-    It needs the permissions that the release has needed.
+    It needs write on all of `config/APP/`.
     """
-    await _steer(request, PromoteRollout(number=number_of(request)))
+    await _steer(request, PromoteRollout)
 
 
-@routes.put("/v1/release/abort/", *CHANGING)
-async def abort(request: ApiRequest) -> None:
-    """End a rollout by serving the former release to all instances again.
-
-    It needs write on `config/APP/rollback` for one of its applications, or the permissions that
-    the release has needed.
-    """
-    await _steer(request, AbortRollout(number=number_of(request)))
-
-
-@routes.put("/v1/release/pause/", *CHANGING)
+@routes.put("/v1/release/pause/", *_STEERING)
 async def pause(request: ApiRequest) -> None:
-    """Give a release to no further instance. A failure still rolls it back.
+    """Give a release to no further instance of an application. A failure still rolls it back.
 
-    It needs the permissions of an abort.
+    It needs write on `config/APP/rollback`.
     """
-    await _steer(request, PauseRollout(number=number_of(request)))
+    await _steer(request, PauseRollout)
 
 
-@routes.put("/v1/release/resume/", *CHANGING)
+@routes.put("/v1/release/resume/", *_STEERING)
 async def resume(request: ApiRequest) -> None:
-    """Continue a paused rollout. It needs the permissions of an abort."""
-    await _steer(request, ResumeRollout(number=number_of(request)))
-
-
-@routes.put("/v1/release/approve/", *CHANGING, _APPROVED)
-async def approve(request: ApiRequest) -> None:
-    """Approve a release that waits for that.
-
-    It needs write on `config/APP/approve`, with another token than the one of the release.
-    """
-    apps = tuple(_APPROVED.of(request))
-    await _steer(request, ApproveRollout(number=number_of(request), applications=apps))
+    """Continue a paused rollout. It needs write on `config/APP/rollback`."""
+    await _steer(request, ResumeRollout)

@@ -14,11 +14,11 @@ from registry.features.appconfig.rollouts.records import GONE, Instance, Rollout
 from registry.features.appconfig.rollouts.storage import (
     TRIALS,
     get_rollout,
+    is_any_running,
     put_rollout,
     put_trial,
-    running_numbers,
 )
-from registry.features.appconfig.store.reports import REPORTS, Report
+from registry.features.appconfig.store.reports import APPLIED, REPORTS, Report
 from registry.state.base import Listener, Transaction
 from registry.state.catalog.records import checks_of_instance, fold, get_service, node_level_checks
 from registry.storage.store import Reader
@@ -29,7 +29,7 @@ _PROBLEM_MAX: Final = 200
 
 @Listener
 def after_command(tx: Transaction) -> None:
-    if tx.catalog_changes and running_numbers(tx):
+    if tx.catalog_changes and is_any_running(tx):
         for key in _touched(tx):
             for trial in list(TRIALS.scan(tx, *key)):
                 _record(tx, trial, _with_health(tx, trial))
@@ -53,14 +53,16 @@ def _effect(check: Check) -> tuple[str, str]:
 
 def note_report(tx: Transaction, app: str, report: Report, *, is_repeated: bool) -> None:
     """Record that an instance runs a release, and perhaps has just rejected a newer one."""
-    if not running_numbers(tx):
+    if not is_any_running(tx):
         return
     old = TRIALS.get(tx, fold(report.node), fold(report.instance), app)
     if old is not None and old.health != GONE:
         # In doubt, a new error without a number is about this release.
         is_meant = report.rejected == old.number if report.rejected else not is_repeated
         error = old.error or (report.error if is_meant else "")
-        new = replace(old, has_release=report.release == old.number, error=error)
+        has_release = report.release == old.number
+        has_applied = has_release and report.state == APPLIED
+        new = replace(old, has_release=has_release, has_applied=has_applied, error=error)
         _record(tx, old, new if new.has_release == old.has_release else asked_again(tx, new))
 
 
@@ -68,13 +70,15 @@ def new_trial(reader: Reader, rollout: Rollout, instance: Instance) -> Trial:
     """One that joins may have reported the release, or rejected it, before it is taken."""
     health, problem = _health_now(reader, instance)
     report = REPORTS.get(reader, instance.app, *instance.place) if rollout.is_open else None
+    is_reported = report is not None and report.release == rollout.number
     return Trial(
         instance=instance,
         number=rollout.number,
         step=rollout.step,
         health=health,
         problem=problem,
-        has_release=report is not None and report.release == rollout.number,
+        has_release=is_reported,
+        has_applied=is_reported and report is not None and report.state == APPLIED,
         error=report.error if report and report.rejected == rollout.number else "",
         is_recovering=is_failure(health),
         has_joined=rollout.is_open,
@@ -93,7 +97,7 @@ def _record(tx: Transaction, old: Trial, new: Trial) -> None:
     put_trial(tx, old, new)
     # A decision that is on its way has not seen this. Flapping must not void each one.
     is_news = new.error != old.error or (old.is_ready and not new.instance.is_flapping)
-    if is_news and (rollout := get_rollout(tx, new.number)) is not None:
+    if is_news and (rollout := get_rollout(tx, new.instance.app, new.number)) is not None:
         put_rollout(tx, rollout)
 
 
@@ -119,7 +123,7 @@ def _with_health(tx: Transaction, old: Trial) -> Trial:
         return old
     new = replace(old, health=health, problem=problem or old.problem)
     if health == GONE:
-        new = replace(new, has_release=False)
+        new = replace(new, has_release=False, has_applied=False)
         # One that fails and then leaves was not just scaled in. Its grace time runs on.
         return asked_again(tx, replace(new, health=old.health) if is_failure(old.health) else new)
     if health == PASSING and old.health != GONE:

@@ -10,11 +10,11 @@ from registry.features.appconfig.rollouts.records import (
     Gap,
     Instance,
     Place,
-    Target,
-    Variant,
+    Rollout,
     is_failure,
 )
 from registry.features.appconfig.store.reports import REPORTS, Report
+from registry.features.appconfig.store.revisions import Profiles
 from registry.membership.agent_tags import is_consul
 from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.history import HOUR_MS, history_of
@@ -76,40 +76,31 @@ def attesting_nodes(members: Iterable[Member]) -> set[str]:
     return {fold(each.name) for each in members if not is_consul(each.tags)}
 
 
-def services_of(reader: Reader, target: Target) -> list[str]:
-    """Those that the terms name; else the one with the application's name, and all that report."""
-    names = target.terms.services or (
-        target.app,
-        *(it.service for it in REPORTS.scan(reader, target.app)),
-    )
-    return sorted(set(map(fold, names)))
+def services_of(rollout: Rollout) -> list[str]:
+    """The service with the name of the application, and those that the terms name."""
+    return sorted(set(map(fold, (rollout.app, *rollout.terms.services))))
 
 
 def read_fleet(
-    reader: Reader, target: Target, attesting: Collection[str], now_ms: int
+    reader: Reader, rollout: Rollout, attesting: Collection[str], now_ms: int
 ) -> Iterator[Candidate]:
     """Yield the instances of an application, except those whose configuration stays as it is."""
-    unchanged = set(target.unchanged)
-    for service in services_of(reader, target):
+    app, unchanged = rollout.app, set(rollout.unchanged)
+    for service in services_of(rollout):
         for each in _instances(reader, service):
-            report = REPORTS.get(reader, target.app, *_place(each))
-            if report is None or variant_of(report, target.overridden) not in unchanged:
-                yield _candidate(reader, target, each, report, _place(each)[0] in attesting, now_ms)
+            report = REPORTS.get(reader, app, *_place(each))
+            if report is None or report.profiles not in unchanged:
+                yield _candidate(reader, app, each, report, _place(each)[0] in attesting, now_ms)
 
 
-def variant_of(report: Report, overridden: Collection[str]) -> Variant:
-    return Variant(report.profiles, report.instance if report.instance in overridden else "")
-
-
-def reported_variants(reader: Reader, app: str, overridden: Iterable[str]) -> list[Variant]:
-    """The distinct variants that the instances of an application report, sorted."""
-    ids = set(overridden)
-    return sorted({variant_of(each, ids) for each in REPORTS.scan(reader, app)})
+def reported_profiles(reader: Reader, app: str) -> list[Profiles]:
+    """The distinct sets of profiles that the readers of an application report, sorted."""
+    return sorted({each.profiles for each in REPORTS.scan(reader, app)})
 
 
 def _candidate(
     reader: Reader,
-    target: Target,
+    app: str,
     found: InstanceHealth,
     report: Report | None,
     has_agent: bool,
@@ -120,11 +111,11 @@ def _candidate(
     histories = [(each, past) for each in checks if (past := history_of(reader, each))]
     has_checks = any(each.service_id for each in checks)
     instance = Instance(
-        app=target.app,
+        app=app,
         node=service.node,
         id=service.id,
         service=service.name,
-        variant=variant_of(report, target.overridden) if report else None,
+        profiles=report.profiles if report else None,
         follows=report is not None and report.follows,
         has_checks=has_checks,
         is_attested=has_checks and (has_agent or service.node == lease_node(service.name)),
@@ -153,11 +144,10 @@ def _labels(found: InstanceHealth, report: Report | None) -> Iterator[str]:
         yield f"zone:{zone}"
 
 
-def gaps_of(app: str, fleet: Collection[Candidate]) -> list[Gap]:
+def gaps_of(fleet: Collection[Candidate]) -> list[Gap]:
     """What a rollout cannot show about these instances."""
     counts = Counter(filter(None, map(_weakness, fleet)))
-    gaps = [Gap(app, count, reason) for reason, count in sorted(counts.items())]
-    return gaps if fleet else [Gap(app, 0, "no instance is affected by this change")]
+    return [Gap(count, reason) for reason, count in sorted(counts.items())]
 
 
 def _weakness(candidate: Candidate) -> str:
@@ -166,7 +156,7 @@ def _weakness(candidate: Candidate) -> str:
         return "already unhealthy, so used only if its profile has no healthy instance"
     if not instance.has_checks:
         return "no health check, so a bad release would go unnoticed"
-    if instance.variant is None:
+    if instance.profiles is None:
         return "not reporting a release, so only monitored in the last step"
     if not instance.follows:
         return "the configuration is read only at startup, so the release cannot be tested"

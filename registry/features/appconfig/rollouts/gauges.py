@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from registry.agent.telemetry.server_gauges import StateGauge
-from registry.features.appconfig.rollouts.storage import running_rollouts
-from registry.features.appconfig.store.releases import RELEASES
+from registry.features.appconfig.rollouts.records import State
+from registry.features.appconfig.rollouts.storage import ROLLOUTS, running_rollouts
 from registry.storage.store import Reader
 
 
@@ -14,5 +14,6 @@ def rollout_gauges(reader: Reader) -> Iterator[StateGauge]:
     running = list(running_rollouts(reader))
     yield StateGauge("release.running", len(running))
     yield StateGauge("release.held", sum(bool(it.held) and not it.is_paused for it in running))
-    failed_ms = max((each.failed_ms for each in RELEASES.scan(reader)), default=0)
-    yield StateGauge("release.last_taken_back", failed_ms // 1000)
+    taken_back = (State.FAILED, State.UNCONFIRMED)
+    times = (each.state_ms for each in ROLLOUTS.scan(reader) if each.state in taken_back)
+    yield StateGauge("release.last_taken_back", max(times, default=0) // 1000)

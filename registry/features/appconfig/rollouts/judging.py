@@ -8,13 +8,11 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from registry.errors import RegistryError
-from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
 from registry.features.appconfig.rollouts.fleet import read_fleet
 from registry.features.appconfig.rollouts.records import BAKING, CONFIRMING, Instance, Rollout
 from registry.features.appconfig.rollouts.storage import running_rollout, trials_of
 from registry.hooks import RolloutInstance, RolloutJudge, RolloutStep
-from registry.runtime.tasks import task_group
 from registry.runtime.wall_clock import now_ms
 from registry.server.extensions import ServerParts
 from registry.server.long_reads import read_on_snapshot
@@ -41,13 +39,13 @@ class Question(NamedTuple):
         if not rollout.judges or rollout.phase not in (BAKING, CONFIRMING):
             return cls()
         since = rollout.phase_index
-        is_baked = rollout.phase == CONFIRMING or watch.has_passed(rollout.bake_ms, since)
+        is_baked = rollout.phase == CONFIRMING or watch.has_passed(rollout.terms.bake_ms, since)
         return cls(rollout.judges, since, is_baked)
 
 
 class Answers(NamedTuple):
     question: Question = Question()
-    #: None from a judge without an opinion on any of the applications.
+    #: None from a judge without an opinion on the application.
     by_judge: Mapping[str, Judgement | None] = {}
 
     def judgement(self, rollout: Rollout) -> Judgement:
@@ -80,8 +78,10 @@ def _worst(found: list[Judgement | None]) -> Judgement | None:
 class Judges:
     """The judges of one rollout on one leader."""
 
-    def __init__(self, server: ServerParts, number: int, group: asyncio.TaskGroup) -> None:
-        self._server, self._number, self._group = server, number, group
+    def __init__(
+        self, server: ServerParts, app: str, number: int, group: asyncio.TaskGroup
+    ) -> None:
+        self._server, self._app, self._number, self._group = server, app, number, group
         self._tasks: list[asyncio.Task[None]] = []
         self._answers, self._changed = Answers(), asyncio.Event()
 
@@ -110,17 +110,9 @@ class Judges:
             await asyncio.sleep(judge.interval_s if judge else MISSING_S)
 
     async def _ask_once(self, judge: RolloutJudge, question: Question) -> None:
-        async def about(step: RolloutStep) -> Judgement | None:
-            if _is_fail(found := await _judgement(judge, step)):
-                self._note(judge.name, found)  # without waiting for the other applications
-            return found
-
-        read = partial(_steps, self._number, question)
-        steps = await read_on_snapshot(self._server.state.machine.snapshot(), read)
-        async with task_group() as group:
-            calls = [group.create_task(about(each)) for each in steps]
-        if calls:
-            self._note(judge.name, _worst([each.result() for each in calls]))
+        read = partial(_step, self._app, self._number, question)
+        if step := await read_on_snapshot(self._server.state.machine.snapshot(), read):
+            self._note(judge.name, await _judgement(judge, step))
 
     def _note(self, name: str, found: Judgement | None) -> None:
         question, old = self._answers
@@ -138,34 +130,31 @@ async def _judgement(judge: RolloutJudge, step: RolloutStep) -> Judgement | None
     if found is None or found.result == "pass":
         return None if found is None else Judgement()
     text = f"{who} {'failed it' if found.result == 'fail' else 'cannot tell yet'}: {found.reason}"
-    return Judgement(found.result, text.removesuffix(": "), step.application)
+    return Judgement(found.result, text.removesuffix(": "))
 
 
-def _steps(number: int, question: Question, reader: Reader) -> list[RolloutStep]:
-    """One for each application of which an instance has the release. Runs in the background."""
-    rollout = running_rollout(reader, number)
+def _step(app: str, number: int, question: Question, reader: Reader) -> RolloutStep | None:
+    """The step to judge, if an instance has the release. Runs in the background."""
+    rollout = running_rollout(reader, app, number)
     if rollout is None or rollout.phase_index != question.phase_index:
-        return []
-    trials, steps = grouped(trials_of(reader, rollout), lambda it: it.instance.app), []
-    for target in (each for each in rollout.targets if each.app in trials):
-        taken = {each.instance.place for each in trials[target.app]}
-        own = [each.instance for each in trials[target.app] if not each.has_left]
-        fleet = () if rollout.is_open else read_fleet(reader, target, (), now_ms())
-        healthy = (each.instance for each in fleet if each.health == PASSING)
-        step = RolloutStep(
-            release=number,
-            application=target.app,
-            step=rollout.step + 1,
-            steps=rollout.steps,
-            instances=tuple(_described(reader, own)),
-            others=tuple(_described(reader, [it for it in healthy if it.place not in taken])),
-            began_ms=rollout.began_ms,
-            since_ms=rollout.ready_ms,
-            is_baked=question.is_baked,
-        )
-        if step.instances:
-            steps.append(step)
-    return steps
+        return None
+    trials = trials_of(reader, app)
+    taken = {each.instance.place for each in trials}
+    own = [each.instance for each in trials if not each.has_left]
+    fleet = () if rollout.is_open else read_fleet(reader, rollout, (), now_ms())
+    healthy = (each.instance for each in fleet if each.health == PASSING)
+    step = RolloutStep(
+        release=number,
+        application=app,
+        step=rollout.step + 1,
+        steps=rollout.steps,
+        instances=tuple(_described(reader, own)),
+        others=tuple(_described(reader, [it for it in healthy if it.place not in taken])),
+        began_ms=rollout.began_ms,
+        since_ms=rollout.ready_ms,
+        is_baked=question.is_baked,
+    )
+    return step if step.instances else None
 
 
 def _described(reader: Reader, instances: list[Instance]) -> Iterator[RolloutInstance]:
@@ -180,5 +169,5 @@ def _described(reader: Reader, instances: list[Instance]) -> Iterator[RolloutIns
                 port=service.port,
                 tags=tuple(service.tags or ()),
                 meta=dict(service.meta or {}),
-                profiles=each.variant.profiles if each.variant else (),
+                profiles=each.profiles or (),
             )

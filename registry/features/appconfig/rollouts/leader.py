@@ -13,13 +13,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from registry.errors import NotLeader, RegistryError, StorageError
-from registry.features.appconfig.rollouts.choosing import grouped
-from registry.features.appconfig.rollouts.commands import (
-    AbortRollout,
-    AdvanceRollout,
-    PromoteRollout,
-    RolloutCommand,
-)
+from registry.features.appconfig.rollouts.commands import AdvanceRollout, EndRollout, LeaderCommand
 from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
 from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch, Verdict, decide
 from registry.features.appconfig.rollouts.fleet import (
@@ -30,16 +24,16 @@ from registry.features.appconfig.rollouts.fleet import (
     services_of,
 )
 from registry.features.appconfig.rollouts.judging import Answers, Judges, Question
-from registry.features.appconfig.rollouts.records import BAKING, Gap, Rollout, Trial
+from registry.features.appconfig.rollouts.records import BAKING, Gap, Rollout, State, Trial
 from registry.features.appconfig.rollouts.renewals import Renewals, lease_confirmations
 from registry.features.appconfig.rollouts.storage import (
     TOPIC,
+    get_rollout,
     rollout_topic,
-    running_numbers,
     running_rollout,
+    running_rollouts,
     trials_of,
 )
-from registry.features.appconfig.store.releases import ABORTED, PROMOTED, get_release
 from registry.features.appconfig.store.reports import reports_topic
 from registry.runtime.tasks import is_set_within, task_group
 from registry.runtime.wall_clock import now_ms
@@ -63,40 +57,45 @@ _RESTORED: Final = "a snapshot was restored, so its evidence is out of date"
 
 async def run_rollouts(server: ServerParts) -> None:
     """Run until cancelled, with one task for each running rollout."""
-    machine, attended = server.state.machine, set[int]()
+    machine, attended = server.state.machine, set[tuple[str, int]]()
 
-    async def attend(number: int) -> None:
-        judges = Judges(server, number, group)
-        await _Attendant(server, number).run(judges, group)
+    async def attend(app: str, number: int) -> None:
+        judges = Judges(server, app, number, group)
+        await _Attendant(server, app, number).run(judges, group)
         judges.ask(Question())
-        attended.remove(number)
+        attended.remove((app, number))
 
     async with task_group() as group:
         while True:
             with machine.topics.waiting((TOPIC,)) as changed:
-                for number in sorted(set(running_numbers(machine.reader)) - attended):
-                    attended.add(number)
-                    group.create_task(attend(number))
+                running = await read_on_snapshot(machine.snapshot(), _running)
+                for key in sorted(running - attended):
+                    attended.add(key)
+                    group.create_task(attend(*key))
                 await changed.event.wait()
 
 
+def _running(reader: Reader) -> set[tuple[str, int]]:
+    return {(each.app, each.number) for each in running_rollouts(reader)}
+
+
 class _Look(NamedTuple):
-    command: RolloutCommand | None
+    command: LeaderCommand | None
     topics: tuple[Topic, ...] = ()  # of its fleet
     question: Question = Question()
     confirmations: Sequence[ConfirmChecks] = ()
 
 
 class _Attendant:
-    def __init__(self, server: ServerParts, number: int) -> None:
-        self._server, self._number, self._watch = server, number, Stopwatch()
+    def __init__(self, server: ServerParts, app: str, number: int) -> None:
+        self._server, self._app, self._number, self._watch = server, app, number, Stopwatch()
 
     async def run(self, judges: Judges, group: asyncio.TaskGroup) -> None:
         """Run until the rollout has ended. Sleeps until it changes or something is due."""
         machine, topics = self._server.state.machine, tuple[Topic, ...]()
         renewals = Renewals(machine.topics, group, self._propose)
-        while self._number in running_numbers(machine.reader):
-            with machine.topics.waiting((rollout_topic(self._number), *topics)) as changed:
+        while running_rollout(machine.reader, self._app, self._number):
+            with machine.topics.waiting((rollout_topic(self._app), *topics)) as changed:
                 began_ms = _monotonic_ms()
                 members = self._server.members.pool.members()
                 answers = judges.answers(changed.event)
@@ -112,10 +111,10 @@ class _Attendant:
                     await self._sleep(changed.event)
                 topics = found.topics
         renewals.expect(())
-        if (release := get_release(machine.reader, self._number)) is not None:
-            self._server.recorder.count("release.rollouts", result=release.state)
-            result = {PROMOTED: "rolled out", ABORTED: "rolled back"}.get(release.state, "ended")
-            logger.info("release %s: release=%d reason=%r", result, self._number, release.reason)
+        if (ended := get_rollout(machine.reader, self._app, self._number)) is not None:
+            self._server.recorder.count("release.rollouts", result=ended.state.value)
+            text = "rollout ended: application=%s release=%d state=%s reason=%r"
+            logger.info(text, ended.app, ended.number, ended.state, ended.reason)
 
     async def _sleep(self, changed: asyncio.Event) -> None:
         due_ms, began_ms = self._watch.due_ms, _monotonic_ms()
@@ -123,7 +122,7 @@ class _Attendant:
         if due_ms is not None and _monotonic_ms() > max(due_ms, began_ms) + _LATE_MS_MAX:
             self._watch = Stopwatch()
 
-    async def _propose(self, command: RolloutCommand | ConfirmChecks) -> None:
+    async def _propose(self, command: LeaderCommand | ConfirmChecks) -> None:
         try:
             await self._server.state.propose(command)
         except (NotLeader, StorageError):
@@ -136,15 +135,14 @@ class _Attendant:
         self, members: Sequence[Member], answers: Answers, at_ms: int, reader: Reader
     ) -> _Look:
         """Runs in the background."""
-        if (rollout := running_rollout(reader, self._number)) is None:
+        app, number = self._app, self._number
+        if (rollout := running_rollout(reader, app, number)) is None:
             return _Look(None)
-        if rollout.create_index < last_indexes(reader).restore_index:
-            return _Look(AbortRollout(number=self._number, reason=_RESTORED))
-        attesting, targets = attesting_nodes(members), rollout.targets
-        fleet = [it for each in targets for it in read_fleet(reader, each, attesting, now_ms())]
-        services = (service_topic(name) for each in targets for name in services_of(reader, each))
-        topics = (*services, *(reports_topic(each.app) for each in targets))
-        trials = trials_of(reader, rollout)
+        if rollout.began_index < last_indexes(reader).restore_index:
+            return _Look(EndRollout(app=app, number=number, state=State.ABORTED, reason=_RESTORED))
+        fleet = list(read_fleet(reader, rollout, attesting_nodes(members), now_ms()))
+        topics = (*map(service_topic, services_of(rollout)), reports_topic(app))
+        trials = trials_of(reader, app)
         command = next_command(
             rollout, trials, fleet, answers.judgement(rollout), self._watch, at_ms
         )
@@ -160,17 +158,19 @@ def next_command(
     judgement: Judgement,
     watch: Stopwatch,
     at_ms: int,
-) -> RolloutCommand | None:
-    """The command for what `decide` finds. Only an abort holds whatever has happened since."""
-    number, index = rollout.number, rollout.modify_index
+) -> LeaderCommand | None:
+    """The command for what `decide` finds. Only going back holds whatever has happened since."""
+    app, number, index = rollout.app, rollout.number, rollout.modify_index
     if (due := decide(rollout, trials, fleet, judgement, watch, at_ms)) is None:
         return None
     if isinstance(due, Verdict):
-        if due.promotes:
-            return PromoteRollout(number=number, reason=due.reason, judged_index=index)
-        return AbortRollout(number=number, reason=due.reason, culprit=due.culprit)
+        index = index if due.state.is_published else 0
+        return EndRollout(
+            app=app, number=number, judged_index=index, state=due.state, reason=due.reason
+        )
     opens = due.phase == BAKING and rollout.is_last_step and not rollout.is_open
     return AdvanceRollout(
+        app=app,
         number=number,
         judged_index=index,
         step=due.step,
@@ -184,10 +184,8 @@ def next_command(
 def _final_gaps(rollout: Rollout, trials: list[Trial], fleet: list[Candidate]) -> tuple[Gap, ...]:
     """The gaps when all have got the release. Those of the plan about whole profiles stay."""
     taken = (Candidate(each.instance) for each in trials if not each.has_left)
-    known = {(each.instance.app, each.instance.place): each for each in (*fleet, *taken)}
-    by_application = grouped(known.values(), lambda each: each.instance.app)
-    counted = (gap for app, own in by_application.items() for gap in gaps_of(app, own))
-    return (*(each for each in rollout.gaps if not each.count), *counted)
+    known = {each.instance.place: each for each in (*fleet, *taken)}
+    return (*(each for each in rollout.gaps if not each.count), *gaps_of(known.values()))
 
 
 def _monotonic_ms() -> int:

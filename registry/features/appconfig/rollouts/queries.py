@@ -7,88 +7,135 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.rollouts.commands import applications_of, may_promote, may_see
-from registry.features.appconfig.rollouts.records import BAKING, Gap, Instance, Rollout, Trial
+from registry.features.appconfig.rollouts.commands import is_second_person
+from registry.features.appconfig.rollouts.records import (
+    BAKING,
+    Gap,
+    Instance,
+    Rollout,
+    State,
+    Trial,
+)
 from registry.features.appconfig.rollouts.storage import (
     RESULTS,
     Evidence,
     get_rollout,
+    last_rollout,
     rollout_topic,
     trials_of,
 )
-from registry.features.appconfig.store.releases import (
-    RUNNING,
-    TOPIC,
-    get_release,
-    part_of,
-    shown_release,
-    unknown_release,
+from registry.features.appconfig.store.releases import Release, get_release, part_of
+from registry.features.appconfig.store.rights import (
+    folder_of,
+    may_approve,
+    may_list,
+    may_read_folder,
+    may_write,
 )
-from registry.features.appconfig.store.rights import folder_of, may_list, may_read_folder
 from registry.state.acl.declarations import any_token, unfiltered
+from registry.state.authors import shown_author
 from registry.state.base import Query, Refused
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
 
 
+class StepProgress(msgspec.Struct, frozen=True):
+    step: int  # from 1
+    name: str
+    count: int
+    state: str  # "done", "current" or "pending"
+
+
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
     """A rollout for its observers. The counts include instances that the token may not read."""
 
+    application: str
     release: int
-    state: str
+    former: int
+    state: State
     reason: str
-    applications: list[str]
-    step: int  # from 1
-    steps: int
-    phase: str  # "" after its end
+    time_ms: int
+    message: str
+    steps: list[StepProgress]
+    phase: str  # "" unless it runs
     until_ms: int  # the time of day at which a bake ends, unless the leader changes; else 0
     paused: bool
     held: str
-    unapproved: list[str]
+    requested_by: str
+    may_approve: bool
     may_promote: bool
     taken: int
     ready: int
     trials: list[Trial]
     gaps: list[Gap]
-    terms: list[tuple[Terms, list[str]]]  # with the applications that have them
+    terms: Terms | None
 
 
 def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> Progress:
-    release = get_release(reader, rollout.number)
+    app, release = rollout.app, get_release(reader, rollout.number)
     assert release is not None, "a rollout is removed with its release"
-    evidence = RESULTS.get(reader, part_of(rollout.number)) or Evidence.of(
-        trials_of(reader, rollout)
+    is_running, is_listed = rollout.state is State.RUNNING, may_list(permissions, app)
+    evidence = RESULTS.get(reader, app, part_of(rollout.number)) or Evidence.of(
+        trials_of(reader, app) if is_running else ()
     )
-    apps = {app: None for app in applications_of(rollout) if may_list(permissions, app)}
-    phase = rollout.phase if release.state == RUNNING else ""
-    trials = (it for it in evidence.trials if it.instance.app in apps)
-    terms: dict[Terms, list[str]] = {}
-    bake_ms = rollout.bake_ms
-    for target in rollout.targets:
-        if may_read_folder(permissions, target.app):  # they may be from its manifest
-            terms.setdefault(replace(target.terms, bake_ms=bake_ms), []).append(target.app)
+    trials = (it for it in evidence.trials if may_read_instance(permissions, it.instance))
+    phase = rollout.phase if is_running else ""
     return Progress(
+        application=app,
         release=rollout.number,
-        state=release.state,
-        reason=release.reason if apps else "",
-        applications=list(apps),
-        step=min(rollout.step + 1, rollout.steps),
-        steps=rollout.steps,
+        former=rollout.former,
+        state=rollout.state,
+        reason=rollout.reason if is_listed else "",
+        time_ms=rollout.state_ms,
+        message=release.message if is_listed else "",
+        steps=_steps(rollout) if is_listed else [],
         phase=phase,
-        until_ms=rollout.phase_ms + bake_ms if phase == BAKING else 0,
-        paused=rollout.is_paused and bool(phase),
-        held=rollout.held if phase and apps else "",
-        unapproved=[app for app in rollout.unapproved if app in apps],
-        may_promote=may_promote(permissions, rollout),
+        until_ms=rollout.phase_ms + rollout.terms.bake_ms if phase == BAKING else 0,
+        paused=rollout.is_paused and is_running,
+        held=rollout.held if is_running and is_listed else "",
+        requested_by=_requester(permissions, app, release),
+        may_approve=is_approvable(permissions, reader, rollout, release),
+        may_promote=is_running and may_write(permissions, app),
         taken=evidence.taken,
         ready=evidence.ready,
-        trials=[
-            _shown(permissions, it) for it in trials if may_read_instance(permissions, it.instance)
-        ],
-        gaps=[each for each in rollout.gaps if each.app in apps],
-        terms=list(terms.items()),
+        trials=[_shown(permissions, each) for each in trials] if is_listed else [],
+        gaps=list(rollout.gaps) if is_listed else [],
+        terms=rollout.terms if rollout.steps and may_read_folder(permissions, app) else None,
     )
+
+
+def is_approvable(
+    permissions: Permissions, reader: Reader, rollout: Rollout, release: Release
+) -> bool:
+    """Whether the rollout waits for an approval that this token can give."""
+    return (
+        rollout.state is State.WAITING
+        and may_approve(permissions, rollout.app)
+        and is_second_person(permissions, reader, release)
+    )
+
+
+def _requester(permissions: Permissions, app: str, release: Release) -> str:
+    """An approver has to know who asks, also without the right to read tokens."""
+    author = release.author
+    if not (author and (may_approve(permissions, app) or shown_author(permissions, author))):
+        return ""
+    is_login = release.person != author.accessor_id
+    return release.person if is_login else author.description or author.accessor_id
+
+
+def _steps(rollout: Rollout) -> list[StepProgress]:
+    planned = rollout.planned_steps
+    reached = [each.position for each in planned if each.position <= rollout.step]
+    current = max(reached, default=-1) if rollout.began_index else -1
+
+    def state(position: int) -> str:
+        if position < current or rollout.state.is_published:
+            return "done"
+        return "current" if position == current else "pending"
+
+    return [StepProgress(it.position + 1, it.name, it.count, state(it.position)) for it in planned]
 
 
 def may_read_instance(permissions: Permissions, instance: Instance) -> bool:
@@ -103,9 +150,10 @@ def _shown(permissions: Permissions, trial: Trial) -> Trial:
 
 
 class GetRollout(Query, tag="config-rollout-get", frozen=True, kw_only=True):
-    """The rollout of a release, also after its end. It needs a right on one of its applications."""
+    """A rollout of an application, also after its end."""
 
-    number: int
+    app: str
+    number: int = 0  # of the release; 0 for the application's last one
 
     uses_subject_index = True
     filtered_by = ("key", "node", "service")
@@ -113,12 +161,14 @@ class GetRollout(Query, tag="config-rollout-get", frozen=True, kw_only=True):
     visible = unfiltered
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Progress | Refused]:
-        rollout, release = get_rollout(reader, self.number), get_release(reader, self.number)
-        if release is not None and rollout is not None and may_see(permissions, rollout):
-            return 0, progress_of(permissions, reader, rollout)
-        if rollout is None and release and shown_release(permissions, release).revisions:
-            return 0, Refused(f"release {self.number} was applied without a rollout", "not-found")
-        return 0, unknown_release(self.number)
+        if self.number:
+            rollout = get_rollout(reader, self.app, self.number)
+        else:
+            rollout = last_rollout(reader, self.app)
+        if rollout is None or not may_list(permissions, self.app):
+            text = "the application has no such release, or the token may not read it"
+            return 0, Refused(text, "not-found")
+        return 0, progress_of(permissions, reader, rollout)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return rollout_topic(self.number), TOPIC
+        return (rollout_topic(self.app),)

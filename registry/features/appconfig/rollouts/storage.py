@@ -1,12 +1,12 @@
 """The rollouts in the state, and how one begins and ends.
 
-    config-rollouts         number                      -> Rollout, while its release is stored
-    config-rollout-results  number                      -> Evidence, after its end
+    config-rollouts         application, number         -> Rollout, while its release is stored
+    config-rollout-results  application, number         -> Evidence, after it has run
     config-rollout-running  "all"                       -> Running, while any runs
-    config-rollout-taken    application                 -> Taken, while one runs
+    config-rollout-taken    application                 -> Taken, while its rollout runs
     config-trials           node, instance, application -> Trial, likewise
 
-An application is in at most one rollout, also by way of `_shared`. So a failure has one suspect.
+An application has at most one unfinished rollout. `Current.rollout` has its number.
 """
 
 from __future__ import annotations
@@ -19,31 +19,33 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.features.appconfig.rollouts.records import (
-    APPROVAL,
     BAKING,
     STARTING,
     Place,
     Rollout,
+    State,
     Trial,
 )
-from registry.features.appconfig.store.releases import (
-    ABORTED,
-    Release,
-    get_release,
-    mark_rollout,
-    note_release,
-    part_of,
-    publish,
-    put_release,
+from registry.features.appconfig.store.current import (
+    CURRENT,
+    current_of,
+    delete_current,
+    put_current,
 )
-from registry.state.base import Refused, Transaction
+from registry.features.appconfig.store.objects import discard, retain
+from registry.features.appconfig.store.releases import (
+    get_release,
+    part_of,
+    put_release,
+    touch_release,
+)
+from registry.features.appconfig.store.rights import folder_of
+from registry.state.base import Event, Transaction
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
-from registry.storage.store import Reader
+from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import PASSING, fold
 
-#: The rollouts that one token may run at a time, and that all may.
-RUNNING_MAX, ALL_RUNNING_MAX = 64, 512
 #: The trials that are shown, and kept after the end.
 SHOWN_MAX: Final = 200
 
@@ -54,7 +56,7 @@ TOPIC: Final = table_topic("config-rollouts")
 class Running(msgspec.Struct, frozen=True):
     """One row, so that a write without any rollout pays for one lookup."""
 
-    numbers: tuple[int, ...] = ()
+    apps: tuple[str, ...] = ()
 
 
 class Taken(msgspec.Struct, frozen=True):
@@ -88,9 +90,9 @@ _ALL: Final = "all"
 _RUNNING_KEY: Final = RUNNING.key(_ALL)
 
 
-def rollout_topic(number: int) -> Topic:
-    """Touched by each change of the rollout or of a trial."""
-    return ("config-rollout", str(number))
+def rollout_topic(app: str) -> Topic:
+    """Touched by each change of a rollout of the application, or of a trial."""
+    return ("config-rollout", app)
 
 
 def taken_topic(app: str) -> Topic:
@@ -107,36 +109,59 @@ def place_hash(node: str, instance: str) -> int:
     return int.from_bytes(hashlib.sha256(fold(f"{node}\0{instance}").encode()).digest()[:8]) >> 1
 
 
-def get_rollout(reader: Reader, number: int) -> Rollout | None:
-    return ROLLOUTS.get(reader, part_of(number))
+def get_rollout(reader: Reader, app: str, number: int) -> Rollout | None:
+    return ROLLOUTS.get(reader, app, part_of(number)) if app.isascii() else None
 
 
-def running_numbers(reader: Reader) -> tuple[int, ...]:
-    raw = reader.get(_RUNNING_KEY)
-    return () if raw is None else RUNNING.decode(raw).numbers
+def rollouts_of(reader: Reader, app: str) -> list[Rollout]:
+    """The stored rollouts of an application, the oldest first."""
+    return list(ROLLOUTS.scan(reader, app)) if app.isascii() else []
 
 
-def running_rollout(reader: Reader, number: int) -> Rollout | None:
-    return get_rollout(reader, number) if number in running_numbers(reader) else None
+def last_rollout(reader: Reader, app: str) -> Rollout | None:
+    if not app.isascii():
+        return None
+    start = ROLLOUTS.key(app)
+    rows = reader.scan(start, prefix_stop(start), reverse=True, limit=1)
+    return next((ROLLOUTS.decode(raw) for _, raw in rows), None)
+
+
+def unfinished_rollout(reader: Reader, app: str) -> Rollout | None:
+    """The rollout that waits for approval or runs."""
+    current = CURRENT.get(reader, app) if app.isascii() else None
+    return get_rollout(reader, app, current.rollout) if current and current.rollout else None
+
+
+def running_rollout(reader: Reader, app: str, number: int) -> Rollout | None:
+    rollout = get_rollout(reader, app, number)
+    return rollout if rollout and rollout.state is State.RUNNING else None
+
+
+def is_any_running(reader: Reader) -> bool:
+    return reader.get(_RUNNING_KEY) is not None
 
 
 def running_rollouts(reader: Reader) -> Iterator[Rollout]:
-    return filter(None, (get_rollout(reader, number) for number in running_numbers(reader)))
+    return filter(None, (unfinished_rollout(reader, app) for app in _running_apps(reader)))
+
+
+def _running_apps(reader: Reader) -> tuple[str, ...]:
+    return (RUNNING.get(reader, _ALL) or Running()).apps
 
 
 def taken_of(reader: Reader, app: str) -> Taken:
     return TAKEN.get(reader, app) or Taken()
 
 
-def trials_of(reader: Reader, rollout: Rollout) -> list[Trial]:
-    """Those of a running rollout."""
-    keys = ((*at, it.app) for it in rollout.targets for at in taken_of(reader, it.app).places)
-    return list(filter(None, (TRIALS.get(reader, *key) for key in keys)))
+def trials_of(reader: Reader, app: str) -> list[Trial]:
+    """Those of the running rollout of an application."""
+    found = (TRIALS.get(reader, *place, app) for place in taken_of(reader, app).places)
+    return list(filter(None, found))
 
 
 def put_rollout(tx: Transaction, rollout: Rollout) -> None:
-    ROLLOUTS.put(tx, replace(rollout, modify_index=tx.index), part_of(rollout.number))
-    tx.touch(rollout_topic(rollout.number))
+    ROLLOUTS.put(tx, replace(rollout, modify_index=tx.index), rollout.app, part_of(rollout.number))
+    tx.touch(rollout_topic(rollout.app))
 
 
 def in_phase(tx: Transaction, rollout: Rollout, phase: str) -> Rollout:
@@ -155,77 +180,110 @@ def put_trial(tx: Transaction, old: Trial | None, new: Trial) -> None:
         new = replace(new, is_recovering=False)
     new = replace(new, was_ready=new.was_ready or new.is_ready)
     TRIALS.put(tx, new, *new.instance.place, new.instance.app)
-    tx.touch(rollout_topic(new.number))
+    tx.touch(rollout_topic(new.instance.app))
     if new.asked_index != (old.asked_index if old else 0):
         tx.touch(asked_topic(new.instance.node))
 
 
-def note_rollout(tx: Transaction, number: int, action: str, reason: str) -> None:
-    if (release := get_release(tx, number)) is not None:
-        note_release(tx, release, reason, action)
+def note_rollout(tx: Transaction, rollout: Rollout, action: str, reason: str) -> None:
+    """Tell the timeline of an action."""
+    name, prefix = f"release {rollout.number} of {rollout.app}", folder_of(rollout.app)
+    tx.events.append(Event("release", action, name, reason=reason, prefix=prefix))
 
 
-def begin_rollout(tx: Transaction, release: Release, rollout: Rollout) -> Refused | None:
-    """Start the rollout of a stored release. The leader then takes its first instances."""
-    accessor, numbers = tx.origin.accessor if tx.origin else "", running_numbers(tx)
-    own = sum(each.accessor == accessor for each in running_rollouts(tx))
-    if own >= RUNNING_MAX or len(numbers) >= ALL_RUNNING_MAX:
-        return Refused("too many rollouts are running: wait until one has finished", "conflict")
-    rollout = replace(
-        rollout, number=release.number, create_index=tx.index, accessor=accessor, began_ms=tx.now_ms
-    )
-    put_rollout(tx, in_phase(tx, rollout, APPROVAL if rollout.unapproved else STARTING))
-    _put_running(tx, (*numbers, release.number))
-    for owner in release.changed:
-        mark_rollout(tx, owner, release.number, release.revisions[owner])
-    return None
+def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
+    """Store a rollout in its first state, or in its first state after approval.
+
+    The application has a row, and the revision is retained. An earlier rollout is replaced.
+    """
+    earlier = unfinished_rollout(tx, rollout.app)
+    if earlier is not None and earlier.number != rollout.number:
+        end_rollout(tx, earlier, State.REPLACED, f"release {rollout.number} has replaced it")
+    current = replace(current_of(tx, rollout.app), rollout=rollout.number)
+    if rollout.state is State.RUNNING:  # the leader then takes its first instances
+        rollout = replace(rollout, began_index=tx.index, began_ms=tx.now_ms)
+        rollout = in_phase(tx, rollout, STARTING)
+        put_current(tx, replace(current, rollout_revision=rollout.revision))
+        _put_running(tx, (*_running_apps(tx), rollout.app))
+    elif rollout.state is State.WAITING:
+        put_current(tx, current)
+    else:
+        _publish(tx, rollout)
+    _put_state(tx, rollout)
 
 
 def end_rollout(
-    tx: Transaction, rollout: Rollout, state: str, reason: str, culprit: str = ""
+    tx: Transaction, rollout: Rollout, state: State, reason: str, *, withdraws: bool = False
 ) -> None:
-    """Serve the release to all, or after an abort to none.
+    """End an unfinished rollout. If it `withdraws` the changes, they need `-retry` from now on."""
+    if rollout.state is State.RUNNING:
+        _end_trials(tx, rollout)
+        _put_running(tx, tuple(each for each in _running_apps(tx) if each != rollout.app))
+    if state.is_published:
+        _publish(tx, rollout)
+    else:
+        current = current_of(tx, rollout.app)
+        put_current(tx, replace(current, rollout=0, rollout_revision="", is_open=False))
+    _put_state(tx, replace(rollout, state=state, reason=reason, is_withdrawn=withdraws))
+    note_rollout(tx, rollout, state.value, reason)
 
-    An abort withdraws the changes of the `culprit`, or of all applications if that is not known.
-    """
-    number, trials = rollout.number, trials_of(tx, rollout)
-    release = get_release(tx, number)
-    assert release is not None, "the release of a running rollout is never removed"
-    RESULTS.put(tx, evidence := Evidence.of(trials), part_of(number))
+
+def _put_state(tx: Transaction, rollout: Rollout) -> None:
+    put_rollout(tx, replace(rollout, state_ms=tx.now_ms))
+    touch_release(tx, rollout.number)
+
+
+def _publish(tx: Transaction, rollout: Rollout) -> None:
+    """Make it the current release of its application."""
+    if rollout.is_removal:
+        delete_current(tx, rollout.app)
+        return
+    if rollout.rollback_of:
+        _withdraw_since(tx, rollout.app, rollout.rollback_of)
+    old = current_of(tx, rollout.app)
+    if old.revision != rollout.revision:
+        retain(tx, rollout.revision, {})
+    new = replace(
+        old, number=rollout.number, revision=rollout.revision, files_number=rollout.files_number
+    )
+    put_current(tx, replace(new, rollout=0, rollout_revision="", is_open=False))
+
+
+def _withdraw_since(tx: Transaction, app: str, number: int) -> None:
+    """A rollback withdraws the releases after its target, unless they have returned to it."""
+    for each in rollouts_of(tx, app):
+        is_later = (each.rollback_of or each.number) > number
+        if is_later and each.state.is_published and not each.is_withdrawn:
+            put_rollout(tx, replace(each, is_withdrawn=True))
+            touch_release(tx, each.number)
+
+
+def _end_trials(tx: Transaction, rollout: Rollout) -> None:
+    """Delete the trials, and keep a summary, which counts towards the size of the release."""
+    app, trials = rollout.app, trials_of(tx, rollout.app)
+    RESULTS.put(tx, evidence := Evidence.of(trials), app, part_of(rollout.number))
     for each in trials:
-        TRIALS.delete(tx, *each.instance.place, each.instance.app)
+        TRIALS.delete(tx, *each.instance.place, app)
         if each.asked_index:
             tx.touch(asked_topic(each.instance.node))
-    for target in rollout.targets:
-        TAKEN.delete(tx, target.app)
-    for owner in release.changed:
-        mark_rollout(tx, owner)
-    _put_running(tx, tuple(each for each in running_numbers(tx) if each != number))
-    tx.touch(rollout_topic(number))
-    size_bytes = release.size_bytes + len(msgspec.msgpack.encode((rollout, evidence)))
-    release = replace(
-        release, state=state, reason=reason, modify_index=tx.index, size_bytes=size_bytes
-    )
-    if state == ABORTED:
-        release = replace(release, failed_ms=tx.now_ms if tx.origin is None else 0)
-        release = replace(release, withdrawn=(culprit,) if culprit else tuple(release.changes))
-    else:
-        publish(tx, release)
-    put_release(tx, release)
-    note_release(tx, release, reason)
+    TAKEN.delete(tx, app)
+    release = get_release(tx, rollout.number)
+    assert release is not None, "the release of an unfinished rollout is never removed"
+    size_bytes = release.size_bytes + len(msgspec.msgpack.encode(evidence))
+    put_release(tx, replace(release, size_bytes=size_bytes))
 
 
-def _put_running(tx: Transaction, numbers: tuple[int, ...]) -> None:
-    if numbers:
-        RUNNING.put(tx, Running(numbers), _ALL)
+def _put_running(tx: Transaction, apps: tuple[str, ...]) -> None:
+    if apps:
+        RUNNING.put(tx, Running(apps), _ALL)
     else:
         RUNNING.delete(tx, _ALL)
     tx.touch(TOPIC)
 
 
-def forget_rollout(tx: Transaction, number: int) -> None:
-    """Remove the rollout of a release that is no longer stored, if it had one."""
-    if get_rollout(tx, number) is not None:
-        ROLLOUTS.delete(tx, part_of(number))
-        RESULTS.delete(tx, part_of(number))
-        tx.touch(rollout_topic(number))
+def forget_rollout(tx: Transaction, rollout: Rollout) -> None:
+    """Remove a finished rollout, whose release is no longer stored."""
+    discard(tx, rollout.revision)
+    ROLLOUTS.delete(tx, rollout.app, part_of(rollout.number))
+    RESULTS.delete(tx, rollout.app, part_of(rollout.number))
+    tx.touch(rollout_topic(rollout.app))

@@ -85,7 +85,7 @@ _PROFILE: Final = Parameter(
 )
 _INSTANCE: Final = Parameter(
     "instance",
-    "The id of the service instance that reads. It gets its overrides and perhaps a canary. If the "
+    "The id of the service instance that reads. A rollout may then try a release on it. If the "
     "token may write its service, the read is also its report.",
 )
 _NODE: Final = Parameter("node", "The node of the instance, if several nodes have its id.")
@@ -159,8 +159,8 @@ _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values(
 async def configuration(request: ApiRequest) -> ApiResponse:
     """Return the configuration of an application, or one of its files.
 
-    It is merged from the released files and the overrides of `_shared` and of the application. The
-    status is 422 if the format cannot hold it.
+    It is merged from the released files and the application's overrides. The status is 422 if the
+    format cannot hold it, or if it selects a file of which only a broken version was released.
     """
     selection = Selection.parse(
         _APP.of(request), _PROFILE.of(request), _INSTANCE.of(request), _NODE.of(request)
@@ -328,9 +328,14 @@ class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
 
 
 class ReleaseStatusObject(ApiObject, frozen=True, omit_defaults=True):
-    """`Release` is what instances get, except for those of a running `Rollout`."""
+    """`Release` is what instances get, except for those of an unfinished `Rollout`.
+
+    `Behind`: its `Repository` has newer files for it.
+    """
 
     release: int
+    repository: str
+    behind: bool
     instances: list[ReleaseReportObject]
     rollout: RolloutObject | None = None
 
@@ -340,7 +345,7 @@ async def status(request: ApiRequest) -> ReadResponse[ReleaseStatusObject]:
     """Return the release of an application, and what each instance reports.
 
     Instances of the service with the application's name are listed also without a report. `Error`
-    needs read on all of `config/APP/`, and `Digest` also on all of `config/_shared/` if it is used.
+    and `Digest` need read on all of `config/APP/`.
     """
     query = ReleaseStatus(app=_APP.of(request))
     request.declare([*of_key(folder_of(query.app), is_prefix=True), *of_service(query.app)])
@@ -358,4 +363,4 @@ def _status_object(status: Status, throttle: Throttle) -> ReleaseStatusObject:
 
     rows = list(map(show, throttle.through(status.reports), status.health, status.is_canary))
     rollout = rollout_object(status.rollout) if status.rollout else None
-    return ReleaseStatusObject(status.release, rows, rollout)
+    return ReleaseStatusObject(status.release, status.repository, status.is_behind, rows, rollout)

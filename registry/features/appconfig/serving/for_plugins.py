@@ -13,7 +13,6 @@ from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import strings
 from registry.errors import InvalidInput, NotFound, PermissionDenied
 from registry.features.appconfig.documents.sources import MEDIA, Style
-from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
 from registry.features.appconfig.serving.reading import Form, Reading, read_configuration
 from registry.features.appconfig.serving.recording import DIGEST_CHARACTERS_MAX
@@ -126,15 +125,15 @@ class AgentConfigurations:
         found = Configuration(
             body=made.body,
             release=result.value.release,
+            repository=result.value.repository,
             digest=made.digest,
             has_secrets=made.has_secrets,
         )
         return Result(found, result.index or 1, result.known_leader, result.last_contact_ms)
 
     def _require(self, resource: str, app: str) -> None:
-        for folder in map(folder_of, (app, SHARED)):
-            if self._actor.declared().hides_some(resource, folder):
-                raise _undeclared(f"{resource}:read on all of {folder.decode()}")
+        if self._actor.declared().hides_some(resource, folder := folder_of(app)):
+            raise _undeclared(f"{resource}:read on all of {folder.decode()}")
 
 
 def _undeclared(right: str) -> PermissionDenied:

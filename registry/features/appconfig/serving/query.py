@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.sources import Source
-from registry.features.appconfig.files.content import DEFAULT, SHARED, digest_of
+from registry.features.appconfig.files.content import DEFAULT, digest_of
+from registry.features.appconfig.releases.history import revision_as_of
 from registry.features.appconfig.rollouts.storage import (
     TRIALS,
     Taken,
-    place_hash,
     taken_of,
     taken_topic,
 )
@@ -25,15 +25,15 @@ from registry.features.appconfig.serving.instances import (
     is_on_other_host,
     with_ids,
 )
-from registry.features.appconfig.store.objects import packed_object
-from registry.features.appconfig.store.releases import (
-    revision_as_of,
-    served_release,
-    served_revisions,
+from registry.features.appconfig.store.current import (
+    current_of,
+    revision_of,
+    served_index,
     served_topics,
 )
+from registry.features.appconfig.store.objects import get_revision, packed_object
 from registry.features.appconfig.store.reports import bucket_of
-from registry.features.appconfig.store.revisions import Revision, Scope, sources_of
+from registry.features.appconfig.store.revisions import Revision
 from registry.features.appconfig.store.rights import folder_of, may_read, prefix_of
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Kept, Query
@@ -82,11 +82,7 @@ class Selection(NamedTuple):
     @property
     def prefixes(self) -> list[bytes]:
         """The names of its layers in permissions."""
-        owners = dict.fromkeys((SHARED, self.app))
-        scopes = [Scope(owner, profile) for owner in owners for profile in ("", *self.profiles)]
-        if self.instance:
-            scopes.append(Scope(self.app, instance=self.instance))
-        return list(map(prefix_of, scopes))
+        return [prefix_of(self.app, profile) for profile in ("", *self.profiles)]
 
 
 class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -98,12 +94,11 @@ class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     file: bytes = b""
     #: Of the sources or the file.
     digest: str = ""
-    #: These instances may get another result. The `place_hash` of each that has an override, and
-    #: `Taken.hashes` of the running rollout.
-    overridden: tuple[int, ...] = ()
+    #: These instances may get another result: `Taken.hashes` of the running rollout.
     canaries: tuple[int, ...] = ()
     rollout: int = 0
     release: int = 0
+    repository: str = ""
     is_canary: bool = False
     #: No later index has changed the number of the release.
     release_index: int = 0
@@ -113,7 +108,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     """What a selection is served.
 
     Most instances get the same. They all share the query without `instance`, which tells the
-    others that they need another: their own, or the one that all canaries share.
+    canaries that they need another: the one that they share, or their own if their node is unknown.
     """
 
     app: str
@@ -130,37 +125,40 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     visible = unfiltered
 
     def listed_prefixes(self) -> list[bytes]:
-        return Selection(self.app, self.profiles, self.instance).prefixes
+        return Selection(self.app, self.profiles).prefixes
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Served]:
-        # The answer must not tell whether these layers exist. Others count only if they do.
         named = (each for each in self.profiles if each != DEFAULT)  # some clients must name one
-        own = (prefix_of(Scope(self.app, each)) for each in ("", *named))
-        if denial := _denial(permissions, own):
+        if denial := _denial(permissions, (prefix_of(self.app, each) for each in ("", *named))):
             return 0, denial
-        release, taken = served_release(reader, self.app), taken_of(reader, self.app)
+        current, taken = current_of(reader, self.app), taken_of(reader, self.app)
         floor = last_indexes(reader).restore_index  # a restore may change the number of the release
-        index = max(release.modify_index, taken.modify_index, floor)
-        is_shared = release.is_open or 0 < self.rollout == release.rollout
-        is_canary = is_shared or self._is_among(reader, taken)
+        index = max(served_index(reader, current), taken.modify_index, floor)
+        running = current.rollout if current.rollout_revision else 0
+        is_for_all = current.is_open or 0 < self.rollout == running
+        is_canary = is_for_all or self._is_among(reader, taken)
         # A restored rollout may have been rolled back since. The leader is about to abort it.
-        is_canary = is_canary and release.modify_index >= floor
-        revisions = served_revisions(reader, self.app, is_canary=is_canary)
-        find = self._file if self.file else self._sources
+        is_canary = is_canary and current.modify_index >= floor
+        revision = (
+            get_revision(reader, current.rollout_revision)
+            if is_canary
+            else revision_of(reader, current)
+        )
         served = replace(
-            self._unknown(revisions) or find(permissions, reader, revisions),
-            overridden=() if self.instance else _overridden(revisions[self.app]),
-            canaries=() if self.instance or is_shared else taken.hashes,
-            rollout=release.rollout,
-            release=release.rollout if is_canary else release.number,
+            self._find(permissions, reader, revision),
+            canaries=() if self.instance or is_for_all else taken.hashes,
+            rollout=running,
+            release=running if is_canary else current.number,
+            repository=current.repository,
             is_canary=is_canary,
             # The steps of a rollout are no news for the other instances.
-            release_index=index if is_canary or not release.rollout else 0,
+            release_index=index if is_canary or not current.rollout else 0,
         )
         return max([index, *bucket_indexes(reader, self._buckets)]), served
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (*served_topics(self.app), taken_topic(self.app), *map(bucket_topic, self._buckets))
+        served = served_topics(current_of(reader, self.app))
+        return (*served, taken_topic(self.app), *map(bucket_topic, self._buckets))
 
     @property
     def _buckets(self) -> list[int]:
@@ -185,59 +183,40 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         }
         return bool(meant) and meant <= nodes
 
-    def _unknown(self, revisions: dict[str, Revision]) -> Served | None:
-        if not revisions[self.app].content.files:  # it may have secrets already
+    def _find(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
+        if not revision.content.files:  # it may have secrets already
             return _missing(
                 f"there is no configuration for {self.app}: release its files with `registry "
                 "release apply DIRECTORY`"
             )
-        content = revisions[self.app].content
-        files = (each for each in content.files if each.role in ("values", "whole"))
-        is_spring = content.prefers_first_file  # whose server answers with no values
-        if content.layers and self.profiles and not is_spring and all(it.profile for it in files):
-            # Spring reads `default` before its own profiles, so that has to succeed.
-            known = {DEFAULT, *(name for each in revisions.values() for name in each.profiles)}
-            if known.isdisjoint(self.profiles):
-                text = "it has only files of profiles, so name one of those"
-                return _missing(f"{self.app} has no profile {self.profiles[0]}: {text}")
-        if content.needs_known_profiles:
-            known = {DEFAULT, *(name for each in revisions.values() for name in each.profiles)}
-            if unknown := [name for name in self.profiles if name not in known]:
-                text = "its manifest allows only profiles that have a file"
-                return _missing(f"{self.app} has no profile {unknown[0]}: {text}")
-        return None
-
-    def _sources(
-        self, permissions: Permissions, reader: Reader, revisions: dict[str, Revision]
-    ) -> Served:
+        if error := revision.unknown_profile_error(self.profiles):
+            return _missing(f"{self.app} has {error}")
+        if self.file:
+            return self._file(permissions, reader, revision)
+        if errors := revision.content.errors_for(self.profiles):
+            return Served(status=422, problem=errors[0])
         # At first each source has the id of its document, which is cheaper to hash.
-        found = list(sources_of(revisions, self.profiles, self.instance, str.encode))
-        if denial := _denial(permissions, map(prefix_of, dict(found))):
-            return denial
-        sources = tuple(
-            replace(each, document=packed_object(reader, each.document.decode()))
-            for _, each in found
+        found = revision.sources(self.profiles, str.encode)
+        sources = (
+            replace(it, document=packed_object(reader, it.document.decode())) for it in found
         )
-        return Served(sources=sources, digest=digest_of(msgspec.msgpack.encode(found)))
+        return Served(sources=tuple(sources), digest=digest_of(msgspec.msgpack.encode(found)))
 
-    def _file(
-        self, permissions: Permissions, reader: Reader, revisions: dict[str, Revision]
-    ) -> Served:
-        is_guarded = bool(revisions[self.app].content.approval)
-        for owner, revision in reversed(revisions.items()):
-            paths = self.file, f"{owner}/{self.file}"
-            by_path = (it for it in revision.content.files if not it.name and it.path in paths)
-            if is_guarded:  # the files of other profiles may change without approval
-                active = revision.content.positions(self.profiles)
-                by_path = (it for it in by_path if it.profile in active)
-            if file := revision.content.find_file(self.file, self.profiles) or next(by_path, None):
-                # A file with values may have those of any profile.
-                is_whole = file.role == "whole"
-                prefix = prefix_of(Scope(owner, file.profile)) if is_whole else folder_of(owner)
-                denial = _denial(permissions, [prefix])
-                return denial or Served(file=packed_object(reader, file.digest), digest=file.digest)
-        advice = "name its profile, or see" if is_guarded else "see"
-        return _missing(f"{self.app} has no file {self.file!r}: {advice} `registry release plan`")
+    def _file(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
+        content, paths = revision.content, (self.file, f"{self.app}/{self.file}")
+        by_path = (each for each in content.files if not each.name and each.path in paths)
+        if content.approval:  # the files of other profiles may change without approval
+            active = content.positions(self.profiles)
+            by_path = (each for each in by_path if each.profile in active)
+        file = content.find_file(self.file, self.profiles) or next(by_path, None)
+        if file is None:
+            advice = "name its profile, or see" if content.approval else "see"
+            return _missing(
+                f"{self.app} has no file {self.file!r}: {advice} `registry release plan`"
+            )
+        # A file with values may have those of any profile.
+        denial = None if file.role == "whole" else _denial(permissions, [folder_of(self.app)])
+        return denial or Served(file=packed_object(reader, file.digest), digest=file.digest)
 
 
 class ReadSourcesAsOf(ReadSources, tag="config-sources-as-of", frozen=True, kw_only=True):
@@ -250,23 +229,16 @@ class ReadSourcesAsOf(ReadSources, tag="config-sources-as-of", frozen=True, kw_o
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Served]:
         if denial := _denial(permissions, [folder_of(self.app)]):
             return 0, denial
-        revisions, failed = {}, f"release {self.number} cannot be read"
-        for owner in (SHARED, self.app):
-            if (revision := revision_as_of(reader, owner, self.number)) is None:
-                return 0, _missing(f"{failed}: its files are not stored; see the list of releases")
-            revisions[owner] = revision
-        if not revisions[self.app].content.files:
-            return 0, _missing(f"{failed}: {self.app} had no files then")
-        find = self._file if self.file else self._sources
-        served = self._unknown(revisions) or find(permissions, reader, revisions)
-        return 0, replace(served, release=self.number)
+        current = current_of(reader, self.app)
+        revision = revision_as_of(reader, current, self.number)
+        if not revision.content.files:
+            text = f"{self.app} had no files then, or they are not stored; see the list of releases"
+            return 0, _missing(f"release {self.number} cannot be read: {text}")
+        served = self._find(permissions, reader, revision)
+        return 0, replace(served, release=self.number, repository=current.repository)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return ()
-
-
-def _overridden(revision: Revision) -> tuple[int, ...]:
-    return tuple(sorted(place_hash("", name) for name in revision.instances))
 
 
 def _missing(problem: str) -> Served:

@@ -142,12 +142,10 @@ async def read_configuration(
 
 async def read_as_of(request: ApiRequest, selection: Selection, form: Form, number: int) -> Reading:
     """Return the configuration of a stored release."""
-    app, profiles, instance, _ = selection
+    app, profiles, *_ = selection
     prefixes = (*selection.prefixes, folder_of(app))
     request.declare(each for prefix in prefixes for each in of_key(prefix, is_prefix=True))
-    query = ReadSourcesAsOf(
-        app=app, profiles=profiles, instance=instance, file=form.file, number=number
-    )
+    query = ReadSourcesAsOf(app=app, profiles=profiles, file=form.file, number=number)
     result = await ask(request, query, replace(request.options, min_index=0, wait_ms=0))
     return await request.agent.part(Renderer).for_group(request, query, form, result)
 
@@ -163,10 +161,8 @@ def _narrower(
     request: ApiRequest, selection: Selection, query: ReadSources, served: Served
 ) -> ReadSources | None:
     """The query that the instance needs in place of this shared one, if any."""
-    if not (selection.instance and (served.overridden or served.canaries)):
+    if not (selection.instance and served.canaries):
         return None
-    if _has(served.overridden, place_hash("", selection.instance)):
-        return _own_query(request, selection, query)
     node = known_node(request.agent, selection)
     if not (request.agent.is_home and _has(served.canaries, place_hash(node, selection.instance))):
         return None
@@ -179,13 +175,14 @@ def _has(hashes: tuple[int, ...], wanted: int) -> bool:
 
 
 def _own_query(request: ApiRequest, selection: Selection, shared: ReadSources) -> ReadSources:
-    agent, query = request.agent, replace(shared, instance=selection.instance)
-    if not agent.is_home:  # the reader is no instance of another datacenter, whatever its id is
-        return query
-    if node := known_node(agent, selection):
-        return replace(query, node=node)
-    is_near = is_loopback(request.client[0])
-    return replace(query, node=agent.node_name, is_node_guessed=True, is_loopback=is_near)
+    """For an instance whose node is not known. The servers find out whether it is a canary."""
+    return replace(
+        shared,
+        instance=selection.instance,
+        node=request.agent.node_name,
+        is_node_guessed=True,
+        is_loopback=is_loopback(request.client[0]),
+    )
 
 
 class _Until(NamedTuple):

@@ -28,7 +28,6 @@ from registry.features.appconfig.store.reports import (
     bucket_of,
     reports_topic,
 )
-from registry.features.appconfig.store.revisions import Scope
 from registry.features.appconfig.store.rights import prefix_of
 from registry.state.acl.declarations import unfiltered, validate_stored
 from registry.state.base import Command, Query, Refused, Transaction
@@ -122,7 +121,7 @@ class StoreReports(Command, tag="config-report", frozen=True, kw_only=True):
         return [*self.notices, *copies]
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        permissions.validate("key", prefix_of(Scope(self.app)), "read")
+        permissions.validate("key", prefix_of(self.app), "read")
         found = (get_service(reader, each.node, each.instance) for each in self.all_notices)
         for name in dict.fromkeys(each.name for each in found if each):
             validate_stored(permissions, "service", name, "write")
@@ -181,7 +180,7 @@ class CheckReports(Query, tag="config-check-reports", frozen=True, kw_only=True)
     visible = unfiltered
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        permissions.validate("key", prefix_of(Scope(self.app)), "read")
+        permissions.validate("key", prefix_of(self.app), "read")
 
     def run_as(
         self, permissions: Permissions, reader: Reader

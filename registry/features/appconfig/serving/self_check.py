@@ -11,9 +11,8 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from registry.acl.permissions import Permissions
-from registry.features.appconfig.files.content import SHARED
 from registry.features.appconfig.rollouts.fleet import health_of
-from registry.features.appconfig.store.releases import CURRENT, Current, current_release
+from registry.features.appconfig.store.current import Current, known_applications
 from registry.features.appconfig.store.reports import REPORTS, Report
 from registry.runtime.wall_clock import now_ms
 from registry.state.acl.declarations import needs
@@ -46,10 +45,9 @@ class OutdatedServices(Query, tag="config-outdated", frozen=True, kw_only=True):
 
     def run(self, reader: Reader) -> tuple[int, list[str]]:
         found, examined = set[str](), Counter[str]()
-        shared = current_release(reader, SHARED)
-        for own in list(CURRENT.scan(reader)):  # also removed applications
-            lowest, highest = self._expected_releases(own, shared)
-            for each in REPORTS.scan(reader, own.owner):
+        for own in list(known_applications(reader)):
+            lowest, highest = self._expected_releases(own)
+            for each in REPORTS.scan(reader, own.app):
                 if not each.confirms or lowest <= each.release <= highest or each.service in found:
                     continue
                 examined[each.service] += 1
@@ -57,12 +55,11 @@ class OutdatedServices(Query, tag="config-outdated", frozen=True, kw_only=True):
                     found.add(each.service)
         return 0, sorted(found)
 
-    def _expected_releases(self, *served: Current) -> tuple[int, float]:
+    def _expected_releases(self, current: Current) -> tuple[int, float]:
         """The lowest and the highest number. A higher one was aborted, or lost in a restore."""
-        settled = [each for each in served if each.time_ms < self.until_ms]
-        lowest = max((each.number for each in settled), default=0)
-        highest = max(each.rollout or each.number for each in served)
-        return lowest, highest if len(settled) == len(served) else math.inf
+        if current.time_ms >= self.until_ms:
+            return 0, math.inf
+        return current.number, current.rollout or current.number
 
 
 def _is_passing(reader: Reader, report: Report) -> bool:

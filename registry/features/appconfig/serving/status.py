@@ -6,18 +6,14 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
-from registry.features.appconfig.files.content import SHARED
+from registry.features.appconfig.releases.applications import stays_behind
 from registry.features.appconfig.rollouts.fleet import health_by_place
 from registry.features.appconfig.rollouts.queries import Progress, progress_of
 from registry.features.appconfig.rollouts.records import GONE
-from registry.features.appconfig.rollouts.storage import TRIALS, get_rollout, rollout_topic
-from registry.features.appconfig.store.releases import (
-    current_release,
-    served_release,
-    served_topics,
-)
+from registry.features.appconfig.rollouts.storage import TRIALS, rollout_topic, unfinished_rollout
+from registry.features.appconfig.store.current import current_of, served_topics
 from registry.features.appconfig.store.reports import REPORTS, Report, reports_topic
-from registry.features.appconfig.store.revisions import Scope
+from registry.features.appconfig.store.repositories import head_topic
 from registry.features.appconfig.store.rights import folder_of, prefix_of
 from registry.state.acl.declarations import unfiltered
 from registry.state.base import Query
@@ -31,8 +27,10 @@ class Status(msgspec.Struct, frozen=True):
     release: int  # that the application is served; 0 before the first
     reports: list[Report]
     health: list[str]  # of the instance of each report
-    rollout: Progress | None  # the running one
+    rollout: Progress | None  # the unfinished one
     is_canary: list[bool]  # whether the instance of each report gets its release
+    repository: str
+    is_behind: bool
 
 
 class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
@@ -45,7 +43,7 @@ class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
     visible = unfiltered
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        permissions.validate("key", prefix_of(Scope(self.app)), "read")
+        permissions.validate("key", prefix_of(self.app), "read")
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Status]:
         silent = (Report(each.node, each.id, each.name) for each in instances_of(reader, self.app))
@@ -57,31 +55,31 @@ class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
             and permissions.allows("node", each.node, "read")
         }
         # An error may quote a value of any layer, and a digest confirms a guess of one.
-        hides_errors = permissions.hides_some("key", folder_of(self.app))
-        hides_digests = hides_errors or (
-            current_release(reader, SHARED).modify_index
-            and permissions.hides_some("key", folder_of(SHARED))
-        )
+        is_hidden = permissions.hides_some("key", folder_of(self.app))
         reports = [
             replace(
                 each,
-                error=HIDDEN if each.error and hides_errors else each.error,
-                digest="" if hides_digests else each.digest,
+                error=HIDDEN if each.error and is_hidden else each.error,
+                digest="" if is_hidden else each.digest,
             )
             for _, each in sorted(found.items())
         ]
         services = sorted({fold(each.service) for each in reports})
         known = {at: it for name in services for at, it in health_by_place(reader, name).items()}
         health = [known.get(place, GONE) for place in sorted(found)]
-        served = served_release(reader, self.app)
-        rollout = get_rollout(reader, served.rollout)
+        served = current_of(reader, self.app)
+        rollout = unfinished_rollout(reader, self.app)
         progress = None if rollout is None else progress_of(permissions, reader, rollout)
         trials = (rollout and TRIALS.get(reader, *place, self.app) for place in sorted(found))
         is_canary = [served.is_open or bool(each and each.instance.follows) for each in trials]
-        return 0, Status(served.number, reports, health, progress, is_canary)
+        is_behind = stays_behind(reader, served)
+        return 0, Status(
+            served.number, reports, health, progress, is_canary, served.repository, is_behind
+        )
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         services = {self.app, *(each.service for each in REPORTS.scan(reader, self.app))}
-        rollout = rollout_topic(served_release(reader, self.app).rollout)
+        current = current_of(reader, self.app)
+        served = *served_topics(current), head_topic(current.repository)
         health = map(service_topic, sorted(services))
-        return (reports_topic(self.app), rollout, *health, *served_topics(self.app))
+        return (reports_topic(self.app), rollout_topic(self.app), *health, *served)

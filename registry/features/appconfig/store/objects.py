@@ -3,19 +3,21 @@
     config-objects  id -> Stored    never changes, except that a secret may be encrypted again
     config-uses     id -> Uses
 
-A file or a parsed document is compressed, and its id is its digest. So is a revision, whose id has
-a prefix. A secret has a random id, since a digest would confirm a guess of its value.
+A file or a parsed document is compressed, and its id is its digest. So are revisions and trees,
+whose ids have a prefix. A secret has a random id, since a digest would confirm a guess of it.
 """
 
 from __future__ import annotations
 
 import zlib
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final
 
 import msgspec
 
 from registry.features.appconfig.files.content import digest_of
+from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.store.revisions import EMPTY, Revision
 from registry.state.base import Transaction
 from registry.state.secret_rows import SECRETS_INDEX, SecretRows
@@ -24,7 +26,10 @@ from registry.storage.keys import decode_part
 from registry.storage.store import Reader
 
 #: The prefixes of ids.
-REVISION, SECRET = "revision-", "secret-"
+REVISION, TREE, SECRET = "revision-", "tree-", "secret-"
+
+#: The decoded trees that a server keeps. Each read of a name that is not known needs one.
+_TREES_KEPT: Final = 16
 
 
 class Stored(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -69,10 +74,21 @@ def get_revision(reader: Reader, revision_id: str) -> Revision:
     return _decode_revision(zlib.decompress(packed)) if packed else EMPTY
 
 
-def encode_revision(revision: Revision) -> tuple[str, bytes]:
-    """Its id, and its bytes before compression."""
-    raw = msgspec.msgpack.encode(revision)
-    return ("", b"") if revision == EMPTY else (REVISION + digest_of(raw), raw)
+def get_tree(reader: Reader, tree_id: str) -> Tree:
+    """The stored tree; an empty one for the id ""."""
+    packed = packed_object(reader, tree_id) if tree_id else b""
+    return _decode_tree(packed) if packed else Tree()
+
+
+@lru_cache(_TREES_KEPT)
+def _decode_tree(packed: bytes) -> Tree:
+    return msgspec.msgpack.decode(zlib.decompress(packed), type=Tree)
+
+
+def encode_object(value: Revision | Tree) -> tuple[str, bytes]:
+    """Its id, and its bytes before compression. `EMPTY` has the id "", and is never stored."""
+    raw, prefix = msgspec.msgpack.encode(value), TREE if isinstance(value, Tree) else REVISION
+    return ("", b"") if value == EMPTY else (prefix + digest_of(raw), raw)
 
 
 def retain(tx: Transaction, object_id: str, new: Mapping[str, Stored]) -> bool:
@@ -103,4 +119,6 @@ def discard(tx: Transaction, object_id: str) -> None:
 
 
 def _parts(reader: Reader, object_id: str) -> list[str]:
+    if object_id.startswith(TREE):
+        return sorted(get_tree(reader, object_id).parts)
     return get_revision(reader, object_id).parts if object_id.startswith(REVISION) else []

@@ -7,6 +7,7 @@ config-reporters  node, instance              -> Reporter
 from __future__ import annotations
 
 import zlib
+from collections.abc import Iterator
 from typing import Final
 
 import msgspec
@@ -15,6 +16,8 @@ from registry.state.base import Listener, Transaction
 from registry.state.catalog.records import fold
 from registry.state.tables import Table
 from registry.state.topics import Topic
+from registry.storage.keys import SEPARATOR
+from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Service
 
 #: The states of a report. A read gives the first; only the client knows the others.
@@ -55,6 +58,15 @@ REPORTERS: Final = Table("config-reporters", Reporter)
 
 def reports_topic(app: str) -> Topic:
     return ("config-reports", app)
+
+
+def reported_applications(reader: Reader) -> Iterator[str]:
+    """Yield each name about which an instance reports. It reads one row for each name."""
+    start, stop = REPORTS.prefix, prefix_stop(REPORTS.prefix)
+    while row := next(reader.scan(start, stop, limit=1), None):
+        name = row[0][len(REPORTS.prefix) :].partition(SEPARATOR)[0]
+        yield name.decode(errors="replace")
+        start = REPORTS.prefix + name + SEPARATOR + b"\xff"
 
 
 @Listener

@@ -1,4 +1,4 @@
-"""A revision: the files, overrides and secrets of one application, or of `_shared`, at one time.
+"""A revision: the files, overrides and secrets of one application at one time.
 
 The sandbox imports this module, so it knows nothing of the state.
 """
@@ -6,76 +6,43 @@ The sandbox imports this module, so it knows nothing of the state.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from registry.features.appconfig.documents.sources import Source
-from registry.features.appconfig.files.content import SHARED, Content, Layer
+from registry.features.appconfig.files.content import DEFAULT, Content, Layer
 
-
-class Scope(NamedTuple):
-    """A group of readers. The scope of an override has a profile or an instance, never both."""
-
-    owner: str  # an application, or `SHARED`
-    profile: str = ""
-    instance: str = ""
-
-    @property
-    def label(self) -> str:
-        if not self.instance:
-            return self.profile or "default"
-        return f"instance {self.instance}" + (f" with {self.profile}" if self.profile else "")
+#: The profiles that a reader names. Later ones override earlier ones.
+Profiles = tuple[str, ...]
 
 
 class Override(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A value that is not in the files: it was set by hand, or is a secret."""
 
     name: str
-    profile: str = ""
-    instance: str = ""
+    profile: str = ""  # "" for all
     value: str = ""  # JSON
     secret: str = ""  # in place of a value: the id of the object with its ciphertext
     time_ms: int = 0
     author: tuple[str, ...] = ()  # the fields of `registry.state.authors.Author`
     message: str = ""
 
-    def scope(self, owner: str) -> Scope:
-        return Scope(owner, self.profile, self.instance)
-
     @property
-    def target(self) -> tuple[str, str, str]:
+    def target(self) -> tuple[str, str]:
         """A revision has at most one override for each target."""
-        return self.profile, self.instance, self.name
-
-
-class Edited(NamedTuple):
-    """A file that an edit has changed since a directory was last released."""
-
-    path: str
-    original: str  # its digest there, or "". It is no part of the revision, so a purge erases it
+        return self.profile, self.name
 
 
 class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
     content: Content = Content()
     overrides: tuple[Override, ...] = ()  # the oldest first
-    edits: tuple[Edited, ...] = ()
-
-    @property
-    def directory_digests(self) -> dict[str, str]:
-        """Of its files as they were before the edits, by path."""
-        return {path: it for path, it in (self.content.digests | dict(self.edits)).items() if it}
 
     @property
     def profiles(self) -> list[str]:
         return sorted({*self.content.profiles, *(each.profile for each in self.overrides)} - {""})
-
-    @property
-    def instances(self) -> list[str]:
-        """The ids of the instances that have an override."""
-        return sorted({each.instance for each in self.overrides} - {""})
 
     @property
     def parts(self) -> list[str]:
@@ -84,52 +51,53 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
         secrets = {each.secret for each in self.overrides if each.secret}
         return sorted({each.digest for each in files} | {each.digest for each in layers} | secrets)
 
-    def select(self, profiles: Sequence[str], instance: str) -> list[Layer | Override]:
-        """What applies to these profiles and this instance, the lowest first."""
-        ranks = {(name, ""): at for name, at in self.content.positions(profiles).items()}
-        ranks.setdefault(("", instance), len(ranks))
-        overrides = [each for each in self.overrides if each.target[:2] in ranks]
-        overrides.sort(key=lambda each: ranks[each.target[:2]])
+    def select(self, profiles: Sequence[str]) -> list[Layer | Override]:
+        """What applies to these profiles, the lowest first."""
+        positions = self.content.positions(profiles)
+        overrides = [each for each in self.overrides if each.profile in positions]
+        overrides.sort(key=lambda each: positions[each.profile])
         return [*self.content.select(profiles), *overrides]
+
+    def sources(self, profiles: Sequence[str], document: Callable[[str], bytes]) -> list[Source]:
+        """The inputs of a merge, the lowest first. `document` returns a document by its digest."""
+        return [
+            Source(origin=each.path, document=document(each.digest))
+            if isinstance(each, Layer)
+            else _source_of(each)
+            for each in self.select(profiles)
+        ]
+
+    def unknown_profile_error(self, profiles: Sequence[str]) -> str | None:
+        """Why a read with these profiles is refused: one of them is probably mistyped."""
+        content, known = self.content, {DEFAULT, *self.profiles}
+        unknown = [name for name in profiles if name not in known]
+        if unknown and content.needs_known_profiles:
+            return f"no profile {unknown[0]}: its manifest allows only profiles that have a file"
+        if not unknown or len(unknown) < len(profiles) or not content.layers:
+            return None
+        is_spring = content.prefers_first_file  # whose server answers with no values
+        files = (each for each in content.files if each.role in ("values", "whole"))
+        if not is_spring and all(each.profile for each in files):
+            return f"no profile {unknown[0]}: it has only files of profiles, so name one of those"
+        return None
 
 
 #: The revision of an application without a release.
 EMPTY: Final = Revision()
 
 
-def sources_of(
-    revisions: dict[str, Revision],
-    profiles: Sequence[str],
-    instance: str,
-    document: Callable[[str], bytes],
-) -> Iterator[tuple[Scope, Source]]:
-    """Yield the inputs of a merge, the lowest first, each with the scope that a reader needs.
-
-    `revisions` has that of `SHARED`, then the application's. `document` returns one by its digest.
-    """
-    for owner, revision in revisions.items():
-        references = revision.content.has_references
-        common = Source(origin="", is_shared=owner == SHARED, has_references=references)
-        for each in revision.select(profiles, instance):
-            if isinstance(each, Layer):
-                source = replace(common, origin=each.path, document=document(each.digest))
-                yield Scope(owner, each.profile), source
-            elif each.secret or each.profile in ("", *profiles):
-                yield each.scope(owner), _assignment(common, owner, each)
-            else:  # as for a file, the right to the group is enough. For a secret it never is
-                groups = (it for it in revision.content.activators(each.profile) if it in profiles)
-                yield Scope(owner, next(groups, "")), _assignment(common, owner, each)
+def label_of(*profiles: str) -> str:
+    """The name of a set of profiles in plans and messages."""
+    return ",".join(profiles) or DEFAULT
 
 
-def _assignment(common: Source, owner: str, override: Override) -> Source:
+def _source_of(override: Override) -> Source:
     kind = f"secret {override.secret[-8:]}" if override.secret else "override"
-    return replace(
-        common,
-        origin=f"{kind} of {owner} ({override.scope(owner).label})",
+    return Source(
+        origin=f"{kind} ({label_of(override.profile)})",
         name=override.name,
         value=override.value,
         secret=override.secret,
-        has_references=common.has_references and not override.secret,
     )
 
 

@@ -1,42 +1,46 @@
 """The permissions of the config server. They are rules for names of keys, which need not exist.
 
-config/APP/default/             read or change what applies to all profiles
-config/APP/profile/PROFILE/     … to one profile
-config/APP/instance/INSTANCE/   … to one instance
-config/APP/rollback             write: abort a rollout, or return to an earlier release
-config/APP/approve              write: approve the release of another token
-all of config/APP/              read: plans and stored files. Write: schema, manifest, purge
+config/APP/default/           read: what applies to all profiles
+config/APP/profile/PROFILE/   read: what applies to one profile
+all of config/APP/            read: plans and stored files. Write: releases and overrides
+config/APP/rollback           write: go back, pause and resume
+approvals/APP                 write: approve the release of another person
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import astuple, replace
 
 from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied
-from registry.features.appconfig.store.revisions import Override, Revision, Scope
+from registry.features.appconfig.store.revisions import Override, Revision
 from registry.state.acl.declarations import validate_stored
+from registry.state.acl.tables import find_token
 from registry.state.authors import Author, shown_author
-from registry.values.quote import first_few
+from registry.storage.store import Reader
 
 ROOT: Final = b"config/"
 
 
-def folder_of(owner: str) -> bytes:
-    return ROOT + f"{owner}/".encode("utf-8", "surrogateescape")
+def folder_of(app: str) -> bytes:
+    return ROOT + f"{app}/".encode("utf-8", "surrogateescape")
 
 
-def prefix_of(scope: Scope) -> bytes:
-    rest = f"profile/{scope.profile}" if scope.profile else "default"
-    return folder_of(f"{scope.owner}/{f'instance/{scope.instance}' if scope.instance else rest}")
+def prefix_of(app: str, profile: str = "") -> bytes:
+    return folder_of(f"{app}/profile/{profile}" if profile else f"{app}/default")
 
 
-def secret_key(scope: Scope, name: str) -> bytes:
+def claim_prefix(claim: str) -> bytes:
+    """The prefix that covers each application of a claim: `config/team-` for `team-*`."""
+    return folder_of(claim)[:-2] if claim.endswith("*") else folder_of(claim)
+
+
+def secret_key(app: str, profile: str, name: str) -> bytes:
     """The name on which the reader of a secret needs `read-secret`."""
-    return prefix_of(scope) + name.replace(".", "/").encode()
+    return prefix_of(app, profile) + name.replace(".", "/").encode()
 
 
 def may_read(permissions: Permissions, prefix: bytes) -> bool:
@@ -44,15 +48,20 @@ def may_read(permissions: Permissions, prefix: bytes) -> bool:
     return permissions.allows("key", prefix, "read") and not permissions.hides_some("key", prefix)
 
 
-def may_read_folder(permissions: Permissions, owner: str) -> bool:
-    return may_read(permissions, folder_of(owner))
+def may_read_folder(permissions: Permissions, app: str) -> bool:
+    return may_read(permissions, folder_of(app))
 
 
-def validate_folder(permissions: Permissions, owner: str) -> None:
-    """Raise `PermissionDenied` unless the token may read all of an application."""
-    permissions.validate("key", folder_of(owner), "read")
-    if not may_read_folder(permissions, owner):
-        raise PermissionDenied(f"Permission denied: the token may not read all of {owner}")
+def may_read_claims(permissions: Permissions, claims: Iterable[str]) -> bool:
+    return all(may_read(permissions, claim_prefix(each)) for each in claims)
+
+
+def validate_reader(permissions: Permissions, prefix: bytes) -> None:
+    """Raise `PermissionDenied` unless the token may read each name with this prefix."""
+    permissions.validate("key", prefix, "read")
+    if not may_read(permissions, prefix):
+        name = prefix.decode(errors="replace")
+        raise PermissionDenied(f"Permission denied: the token may not read all of {name}")
 
 
 def validate_any(permissions: Permissions) -> None:
@@ -61,44 +70,42 @@ def validate_any(permissions: Permissions) -> None:
         permissions.validate("key", ROOT, "read")
 
 
-def may_list(permissions: Permissions, owner: str) -> bool:
+def may_list(permissions: Permissions, app: str) -> bool:
     """Whether the token sees the releases of an application: it may read, approve or end them."""
     return (
-        may_read_folder(permissions, owner)
-        or may_roll_back(permissions, owner)
-        or may_approve(permissions, owner)
+        may_read_folder(permissions, app)
+        or permissions.enforced.would_allow("key", _rollback_key(app), "write")
+        or may_approve(permissions, app)
     )
 
 
-def may_approve(permissions: Permissions, owner: str) -> bool:
-    return permissions.enforced.would_allow("key", f"config/{owner}/approve", "write")
+def may_write(permissions: Permissions, app: str) -> bool:
+    return permissions.enforced.would_allow("key", folder_of(app), "write-tree")
 
 
-def may_roll_back(permissions: Permissions, owner: str) -> bool:
-    return permissions.enforced.would_allow("key", _rollback_key(owner), "write")
+def validate_writer(permissions: Permissions, claims: Iterable[str]) -> None:
+    """Raise `PermissionDenied` unless the token may change all of these applications or claims."""
+    for claim in claims:
+        prefix = claim_prefix(claim).decode(errors="surrogateescape")
+        validate_stored(permissions, "key", prefix, "write-tree")
 
 
-def validate_approver(permissions: Permissions, owners: Collection[str]) -> None:
-    """Raise `PermissionDenied` unless the token may approve all. Its text names those it may."""
-    try:
-        for owner in owners:
-            validate_stored(permissions, "key", f"config/{owner}/approve", "write")
-    except PermissionDenied as error:
-        if not (own := [each for each in owners if may_approve(permissions, each)]):
-            raise
-        text = f"Permission denied: limit the approval to {first_few(own, 5)} (-app)"
-        raise PermissionDenied(text, error.decision) from error
+def validate_rollback(permissions: Permissions, app: str) -> None:
+    permissions.validate("key", _rollback_key(app), "write")
 
 
-def validate_rollback(permissions: Permissions, owners: Iterable[str]) -> None:
-    for owner in owners:
-        validate_stored(permissions, "key", _rollback_key(owner), "write")
+def may_approve(permissions: Permissions, app: str) -> bool:
+    return permissions.enforced.would_allow("key", _approval_key(app), "write")
 
 
-def validate_owner(permissions: Permissions, owners: Iterable[str]) -> None:
-    """Raise `PermissionDenied` unless the token may change all of these applications."""
-    for owner in owners:
-        validate_stored(permissions, "key", f"config/{owner}/", "write-tree")
+def validate_approver(permissions: Permissions, app: str) -> None:
+    permissions.enforced.validate("key", _approval_key(app), "write")
+
+
+def person_of(reader: Reader, accessor: str) -> str:
+    """Who holds a token: the subject of its login. Any other token counts as a person itself."""
+    token = find_token(reader, accessor) if accessor else None
+    return token.subject if token and token.subject else accessor
 
 
 def shown_revision(permissions: Permissions, revision: Revision) -> Revision:
@@ -111,5 +118,9 @@ def shown_revision(permissions: Permissions, revision: Revision) -> Revision:
     return replace(revision, overrides=tuple(map(shown, revision.overrides)))
 
 
-def _rollback_key(owner: str) -> str:
-    return f"config/{owner}/rollback"
+def _rollback_key(app: str) -> str:
+    return f"config/{app}/rollback"
+
+
+def _approval_key(app: str) -> str:
+    return f"approvals/{app}"

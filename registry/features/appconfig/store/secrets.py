@@ -10,7 +10,7 @@ from registry.state.acl.declarations import any_token
 from registry.state.secret_rows import SecretsQuery, SecretValue
 from registry.storage.store import Reader
 
-#: The secrets of one revision. A configuration has those of two.
+#: The secrets of one revision.
 SECRETS_MAX: Final = 256
 
 _Secrets = dict[str, tuple[bytes, SecretValue]]
@@ -27,7 +27,7 @@ class ReadSecrets(SecretsQuery, tag="config-secrets", frozen=True, kw_only=True)
     authorize = any_token
 
     def run(self, reader: Reader) -> tuple[int, _Secrets]:
-        wanted = (each for each in self.ids[: 2 * SECRETS_MAX] if each.startswith(SECRET))
+        wanted = (each for each in self.ids[:SECRETS_MAX] if each.startswith(SECRET))
         found = ((each, OBJECTS.get(reader, each)) for each in wanted)
         return 0, {each: (it.key, SecretValue(sealed=it.packed)) for each, it in found if it}
 

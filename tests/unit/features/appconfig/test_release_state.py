@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
+from registry.features.appconfig.releases.purging import PurgeRelease
 
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, Outcome
-from registry.features.appconfig.releases.purging import PurgeRelease
 from registry.features.appconfig.releases.queries import GetRelease, ListReleases
 from registry.features.appconfig.rollouts.commands import AbortRollout, PromoteRollout
 from registry.features.appconfig.rollouts.storage import running_numbers

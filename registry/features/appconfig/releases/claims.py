@@ -1,0 +1,109 @@
+"""Which applications belong to a repository, before and after a release.
+
+An application with a row belongs to the repository in that row. Any other name belongs to the
+repository with the most specific claim. Only a claim that is new in a release can conflict with
+another repository. So a repository that has lost an application is never blocked by that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Final
+
+from registry.features.appconfig.files.content import MANIFEST, is_name
+from registry.features.appconfig.files.tree import Tree
+from registry.features.appconfig.store.current import CURRENT, Current
+from registry.features.appconfig.store.reports import reported_applications
+from registry.features.appconfig.store.repositories import CLAIMS, Repository, best_claim, head_of
+from registry.state.catalog.records import instances_of
+from registry.storage.store import Reader
+from registry.values.quote import first_few
+
+#: Services can make this many applications of a repository known that have no file of their own.
+#: Further ones read the head, so that registering services cannot make a release too large.
+WITHOUT_FILE_MAX: Final = 100
+_NAMED_MAX: Final = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Ownership:
+    """What a release makes of the claims of one repository."""
+
+    repository: str
+    before: dict[str, str]  # the holder of each claim, of all repositories
+    after: dict[str, str]
+    rows: dict[str, Current]  # by application, of all repositories
+    taken: frozenset[str]  # the claims and applications that it takes from other repositories
+
+    @classmethod
+    def of(
+        cls, old: Repository, claims: Collection[str], asserted: Collection[str], reader: Reader
+    ) -> Ownership:
+        """The repository now has these `claims`. Only the `asserted` ones displace another's."""
+        name, asserted = old.name, set(asserted)
+        before = {each.claim: each.repository for each in CLAIMS.scan(reader)}
+        others = {claim: holder for claim, holder in before.items() if holder != name}
+        after = dict.fromkeys(claims, name) | others | dict.fromkeys(asserted, name)
+        rows = {each.app: each for each in CURRENT.scan(reader)}
+        foreign = {app for app, row in rows.items() if row.repository not in ("", name)}
+        for other in sorted(set(others.values())) if asserted else ():
+            named = (app for app in named_in(head_of(reader, other)) if app not in rows)
+            foreign.update(app for app in named if _claimant(before, app) == other)
+        taken = {app for app in foreign if best_claim(after, app) in asserted}
+        return cls(name, before, after, rows, frozenset(taken | (asserted & others.keys())))
+
+    @property
+    def held(self) -> list[str]:
+        """Its claims after the release."""
+        return sorted(claim for claim, holder in self.after.items() if holder == self.repository)
+
+    @property
+    def changes(self) -> dict[str, tuple[str, str]]:
+        """The old and the new holder of each claim that moves."""
+        claims = sorted({claim for claim, _ in self.before.items() ^ self.after.items()})
+        return {each: (self.before.get(each, ""), self.after.get(each, "")) for each in claims}
+
+    def owns(self, app: str) -> bool:
+        """It keeps an application that it no longer claims, until that is pruned."""
+        if (row := self.rows.get(app)) and row.repository:
+            return row.repository == self.repository or app in self.taken
+        return self.repository == (_claimant(self.after, app) or _claimant(self.before, app))
+
+    def conflict_text(self) -> str:
+        first = min(self.taken)
+        row = self.rows.get(first)
+        other = row.repository if row else self.before.get(first) or _claimant(self.before, first)
+        return (
+            f"the repository {other} already has {first_few(sorted(self.taken), _NAMED_MAX)}. "
+            f"List your own applications under `applications:` in {MANIFEST}, or use "
+            f"-repository={other} if this is that repository, or move them here with -take-over"
+        )
+
+    def known_names(self, old: Tree, new: Tree, reader: Reader) -> list[str]:
+        """The applications of the repository that are known with this release."""
+        with_file = {*named_in(old), *named_in(new)}
+        known = {app for app, row in self.rows.items() if row.is_known}.union(new.applications)
+        known.update(app for app in with_file if _has_service(reader, app))
+        known = set(filter(self.owns, known))
+        reporting = (app for app in reported_applications(reader) if app not in known)
+        found = [
+            it for it in reporting if is_name(it) and self.owns(it) and _has_service(reader, it)
+        ]
+        room = max(0, WITHOUT_FILE_MAX - len(known - with_file))
+        return sorted(known.union(found[:room]))
+
+
+def named_in(tree: Tree) -> list[str]:
+    """The claimed names that the layout, the manifest or the name of a file gives."""
+    claims = set(tree.claims)
+    names = (each for each in tree.positions if is_name(each) and best_claim(claims, each))
+    return sorted({*tree.applications, *names})
+
+
+def _claimant(holders: dict[str, str], app: str) -> str:
+    return holders.get(best_claim(holders, app), "")
+
+
+def _has_service(reader: Reader, name: str) -> bool:
+    return next(instances_of(reader, name), None) is not None

@@ -1,0 +1,97 @@
+"""How single files have changed: their values, or their lines. Both run in the sandbox."""
+
+from __future__ import annotations
+
+import difflib
+import io
+import zlib
+from collections.abc import Iterator
+from typing import Final
+
+from registry.features.appconfig.documents.sources import Source
+from registry.features.appconfig.files.activation import Condition
+from registry.features.appconfig.files.tree import Part, Tree
+from registry.features.appconfig.releases.comparing import CHANGES_BYTES_MAX, size_bytes_of
+from registry.features.appconfig.releases.proposals import Change
+from registry.features.appconfig.store.revisions import label_of
+
+#: The lines of one file in a diff.
+FILE_LINES_BYTES_MAX: Final = 256 << 10
+
+#: The documents of each file before and after, by path.
+Files = dict[str, tuple[tuple[Part, ...], tuple[Part, ...]]]
+
+
+def changed_files(old: Tree, new: Tree) -> Files:
+    """The files of values that differ, without the broken ones."""
+    paths = sorted((old.parsed | new.parsed).keys() - {it.path for it in new.files if it.error})
+    pairs = {path: (old.parsed.get(path, ()), new.parsed.get(path, ())) for path in paths}
+    return {path: pair for path, pair in pairs.items() if pair[0] != pair[1]}
+
+
+def documents_of(files: Files) -> set[str]:
+    return {part.digest for pair in files.values() for parts in pair for part in parts}
+
+
+def changed_values(
+    files: Files, objects: dict[str, bytes], room_bytes: int
+) -> tuple[list[Change], int]:
+    """The changes of each file alone, and the room that is left; negative if some do not fit."""
+    changes = list[Change]()
+    for path, pair in files.items():
+        old, new = (_values(parts, objects) for parts in pair)
+        for key in (each for each in new | old if old.get(each) != new.get(each)):
+            change = Change("", path, *key, old.get(key), new.get(key))
+            if (room_bytes := room_bytes - size_bytes_of(change)) < 0:
+                return changes, room_bytes
+            changes.append(change)
+    return changes, room_bytes
+
+
+def _values(parts: tuple[Part, ...], objects: dict[str, bytes]) -> dict[tuple[str, str], bytes]:
+    """The JSON of each value, by the profiles of its document and its name."""
+    from registry.features.appconfig.documents.merging import merge
+
+    found: dict[tuple[str, str], bytes] = {}
+    for part in parts:
+        label = label_of(" | ".join(map(_expression, part.conditions)))
+        alone = merge([Source(origin="", document=zlib.decompress(objects[part.digest]))])
+        found |= {(label, name): each.json for name, each in alone.settings().items()}
+    return found
+
+
+def _expression(condition: Condition) -> str:
+    return " & ".join([*condition.needs, *(f"!{each}" for each in condition.unless)])
+
+
+def changed_lines(
+    pairs: list[tuple[dict[str, str], dict[str, str]]], objects: dict[str, bytes]
+) -> tuple[list[str], bool]:
+    """A unified diff, and whether it leaves files out. `pairs` has old and new digests by path."""
+    versions = {
+        (path, before.get(path, ""), after.get(path, ""))
+        for before, after in pairs
+        for path, _ in before.items() ^ after.items()
+    }
+    lines, room_bytes, has_more = list[str](), CHANGES_BYTES_MAX, False
+    for path, *digests in sorted(versions):
+        old, new = (zlib.decompress(objects[it]) if it else None for it in digests)
+        text = "".join(_diff(path, old, new))
+        if len(text) > min(room_bytes, FILE_LINES_BYTES_MAX):
+            lines.append(f"{path} has too many changes: see `registry release show`")
+            has_more = True
+        else:
+            lines += text.split("\n")[:-1]
+            room_bytes -= len(text)
+    return lines, has_more
+
+
+def _diff(path: str, old: bytes | None, new: bytes | None) -> Iterator[str]:
+    before, after = (
+        [line.decode(errors="backslashreplace") for line in io.BytesIO(each or b"")]
+        for each in (old, new)
+    )
+    source = "/dev/null" if old is None else f"a/{path}"
+    target = "/dev/null" if new is None else f"b/{path}"
+    for line in difflib.unified_diff(before, after, source, target):
+        yield line if line.endswith("\n") else f"{line}\n\\ No newline at end of file\n"

@@ -1,0 +1,335 @@
+"""Turns each kind of proposal into a draft, and checks the right to ask for it."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
+
+from registry.acl.permissions import Permissions
+from registry.errors import InvalidInput, NotFound, PermissionDenied
+from registry.features.appconfig.files.content import MANIFEST, Content, is_name, validate_name
+from registry.features.appconfig.files.tree import ANY, Tree
+from registry.features.appconfig.releases import comparing, uploads
+from registry.features.appconfig.releases.claims import Ownership, named_in
+from registry.features.appconfig.releases.drafts import AppDraft, Draft
+from registry.features.appconfig.releases.history import rollback_target, served_before
+from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
+from registry.features.appconfig.rollouts.choosing import grouped
+from registry.features.appconfig.store.current import current_of, known_applications
+from registry.features.appconfig.store.objects import (
+    SECRET,
+    Stored,
+    get_revision,
+    get_tree,
+    packed_object,
+)
+from registry.features.appconfig.store.repositories import get_repository, held_claims
+from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, label_of
+from registry.features.appconfig.store.rights import (
+    claim_prefix,
+    may_list,
+    may_read_claims,
+    may_read_folder,
+    secret_key,
+    validate_reader,
+    validate_rollback,
+    validate_writer,
+)
+from registry.runtime.background import in_background
+from registry.runtime.sandbox import in_sandbox
+from registry.storage.store import Reader, Snapshot
+from registry.storage.throttled import ThrottledReader
+
+T = TypeVar("T")
+
+#: The limit for the JSON of an override or a secret.
+VALUE_BYTES_MAX: Final = 32 << 10
+REPOSITORY_CHARACTERS_MAX: Final = 256
+
+
+class Conflict(Exception):
+    """The proposal wants what belongs to another repository."""
+
+
+@dataclass(slots=True)
+class Attempt:
+    """One attempt at one proposal, on one snapshot."""
+
+    proposal: Proposal
+    snapshot: Snapshot
+    team: str  # whose share of the sandbox it uses
+    permissions: Permissions
+    is_dry_run: bool  # then it needs only the right to read
+    draft: Draft = field(default_factory=Draft)
+    plan: Plan = field(default_factory=Plan)
+
+    async def read(self, read: Callable[..., T], *args: Any) -> T:
+        """Call `read(*args, reader)` in the background."""
+        return await in_background(lambda it: read(*args, ThrottledReader(self.snapshot, it)))
+
+    def validate_right(self, claims: Collection[str]) -> None:
+        """Raise `PermissionDenied` unless the token may release these applications or claims."""
+        if not self.is_dry_run:
+            validate_writer(self.permissions, claims)
+        for each in claims:
+            validate_reader(self.permissions, claim_prefix(each))
+
+    def load(self, app: str, reader: Reader) -> AppDraft:
+        is_immediate = self.proposal.is_immediate or bool(self.proposal.rollback)
+        self.draft.apps[app] = AppDraft.of(reader, app, is_immediate=is_immediate)
+        return self.draft.apps[app]
+
+
+# Files
+
+
+async def draft_files(attempt: Attempt) -> dict[str, str]:
+    """Returns how each file was understood. It stops early if files are `missing` in the plan."""
+    upload, plan = attempt.proposal.upload, attempt.plan
+    unsent = await in_sandbox(attempt.team, uploads.unsent, upload)
+    stored = await attempt.read(_stored_files, attempt, set(unsent.values()))
+    plan.missing = [path for path, digest in unsent.items() if digest not in stored]
+    if plan.missing:
+        return {}
+    parsed = await in_sandbox(attempt.team, uploads.parse, upload, stored)
+    attempt.draft.objects = {digest: Stored(packed) for digest, packed in parsed.objects.items()}
+    plan.warnings += parsed.warnings
+    await attempt.read(_take_some if attempt.proposal.only else _take_all, attempt, parsed.tree)
+    return parsed.meanings
+
+
+def _stored_files(attempt: Attempt, digests: set[str], reader: Reader) -> dict[str, bytes]:
+    """Those of these files that the repository has and the token may read, compressed.
+
+    Others do not count: a digest must not fetch a file, nor confirm a guess of one.
+    """
+    repository = get_repository(reader, attempt.proposal.repository)
+    head = get_tree(reader, repository.tree)
+    files = list(head.files) if may_read_claims(attempt.permissions, head.claims) else []
+    for each in known_applications(reader) if digests else ():
+        if each.repository == repository.name and may_read_folder(attempt.permissions, each.app):
+            files += get_revision(reader, each.revision).content.files
+    sizes = {each.digest: each.size_bytes for each in files if each.digest in digests}
+    if sum(sizes.values()) > uploads.BYTES_MAX:
+        raise uploads.too_large(f"{uploads.BYTES_MAX >> 20} MiB")
+    return {each: packed_object(reader, each) for each in sizes}
+
+
+def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
+    """The directory becomes the head, and each known application gets its files."""
+    draft, plan = attempt.draft, attempt.plan
+    old = get_repository(reader, attempt.proposal.repository)
+    asserted = set(tree.claims).difference(() if attempt.proposal.takes_over else old.claims)
+    ownership = _claim(attempt, tree.claims, asserted, reader)
+    if ANY in tree.stopped_names:
+        errors = tree.selectable("").errors or [each.error for each in tree.files if each.error]
+        raise InvalidInput(f"nothing is released, because each application reads {errors[0]}")
+    draft.tree = None if tree == draft.old_tree else tree
+    plan.foreign = [app for app in named_in(tree) if not ownership.owns(app)]
+    known = ownership.known_names(draft.old_tree, tree, reader)
+    for app in known:
+        _take_content(attempt, attempt.load(app, reader), tree)
+    broken = (app for app in tree.stopped_names if is_name(app) and tree.is_claimed(app))
+    held = (app for app, row in ownership.rows.items() if row.is_held)
+    for app in sorted(filter(ownership.owns, {*broken, *held}.difference(known))):
+        _hold_or_free(attempt, attempt.load(app, reader), tree.content_of(app))
+
+
+def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
+    """Some applications get their files, and the head stays."""
+    only, name = sorted(set(attempt.proposal.only)), attempt.proposal.repository
+    for app in only:
+        validate_name(app)
+    attempt.validate_right(only)
+    added = [app for app in only if current_of(reader, app).repository != name]
+    for app in only:
+        is_pruned = attempt.proposal.prunes and app not in added
+        if not (tree.content_of(app).files or is_pruned):
+            raise InvalidInput(f"the directory has no application {app}")
+    if added:
+        _claim(attempt, sorted({*get_repository(reader, name).claims, *added}), added, reader)
+    attempt.plan.claims = sorted({*attempt.plan.claims, *only})
+    for app in only:
+        _take_content(attempt, attempt.load(app, reader), tree)
+
+
+def _claim(
+    attempt: Attempt, claims: Iterable[str], asserted: Collection[str], reader: Reader
+) -> Ownership:
+    """Give the repository these claims. Raises `PermissionDenied` and `Conflict`."""
+    draft, claims = attempt.draft, tuple(claims)
+    old = get_repository(reader, attempt.proposal.repository)
+    ownership = Ownership.of(old, claims, asserted, reader)
+    advised = (
+        (ownership.held, f"list the directory's applications under `applications:` in {MANIFEST}"),
+        (held_claims(reader, old), "if this is another directory, name it with -repository"),
+    )
+    for needed, advice in advised:
+        try:
+            attempt.validate_right(needed)
+        except PermissionDenied as error:
+            text = f"{error}. A release needs the right to all that its repository claims: {advice}"
+            raise PermissionDenied(text, error.decision) from error
+    if ownership.taken and not attempt.proposal.takes_over:
+        raise Conflict(ownership.conflict_text())
+    draft.repository, draft.new_repository = old, replace(old, claims=claims)
+    draft.old_tree = get_tree(reader, old.tree)
+    draft.held_claims, draft.claims = ownership.held, ownership.changes
+    attempt.plan.claims = sorted({*ownership.held, *ownership.changes})
+    attempt.plan.taken_over = sorted(ownership.taken)
+    return ownership
+
+
+def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree) -> None:
+    assert draft.row is not None
+    draft.row = replace(draft.row, repository=attempt.proposal.repository)
+    content = tree.content_of(draft.app)
+    if attempt.proposal.prunes and not content.files and draft.old.content.files:
+        attempt.validate_right([draft.app])
+        draft.new, draft.is_removal = EMPTY, True
+    elif not tree.is_claimed(draft.app):
+        if may_list(attempt.permissions, draft.app):
+            attempt.plan.unclaimed.append(draft.app)
+    elif content != draft.old.content or (
+        draft.pending and content != draft.pending_revision.content
+    ):
+        draft.new, draft.files_number = Revision(content, draft.base.overrides), 0
+        if content.errors and not draft.current.has_row and draft.old == EMPTY:
+            draft.row = None  # its reads get the error from the head
+
+
+def _hold_or_free(attempt: Attempt, draft: AppDraft, content: Content) -> None:
+    """Keep a name that is not known on its last good files, for as long as the head is broken."""
+    draft.row = None
+    if content.errors:
+        draft.new = Revision(content)
+        if draft.old.content.files:
+            draft.row = replace(draft.current, repository=attempt.proposal.repository, is_held=True)
+
+
+def draft_removal(attempt: Attempt, reader: Reader) -> None:
+    """A repository goes, with its applications."""
+    name = attempt.proposal.repository
+    ownership = _claim(attempt, (), (), reader)
+    own = [app for app, row in ownership.rows.items() if row.repository == name]
+    if not (own or get_repository(reader, name).claims):
+        raise NotFound(f"there is no repository {name}: see the list of repositories")
+    validate_writer(attempt.permissions, () if attempt.is_dry_run else own)
+    for app in own:
+        draft = attempt.load(app, reader)
+        if draft.current.is_held:
+            draft.row = None
+        else:
+            draft.new, draft.is_removal = EMPTY, True
+
+
+def validate_repository(name: str) -> None:
+    if not (0 < len(name) <= REPOSITORY_CHARACTERS_MAX and name.isprintable()):
+        limit = REPOSITORY_CHARACTERS_MAX
+        raise InvalidInput(f"the name of a repository has 1 to {limit} printable characters")
+
+
+# Rollbacks
+
+
+def draft_rollback(attempt: Attempt, reader: Reader) -> None:
+    """Secrets stay, because an old one may be revoked. So does the approval policy."""
+    app, number = attempt.proposal.rollback, attempt.proposal.rollback_to
+    validate_name(app)
+    if not (attempt.is_dry_run and may_read_folder(attempt.permissions, app)):
+        validate_rollback(attempt.permissions, app)
+    attempt.plan.claims = [app]
+    draft = attempt.load(app, reader)
+    current, old = draft.current, draft.old
+    draft.ends_pending = draft.pending is not None
+    if number == current.number > 0 or (draft.pending and not number):
+        return
+    target = rollback_target(reader, current, number)
+    plain = {each.target: each for each in target.revision.overrides if not each.secret}
+    secrets = {each.target: each for each in old.overrides if each.secret}
+    content = replace(target.revision.content, approval=old.content.approval)
+    draft.new = Revision(content, tuple((plain | secrets).values()))
+    if (content, {*draft.new.overrides}) == (old.content, {*old.overrides}):
+        raise InvalidInput(
+            f"{app} has the files and overrides of release {target.number}. A rollback leaves "
+            "secrets and the approval policy alone: set them again, or go further back with -to"
+        )
+    before = served_before(reader, current) if number else target
+    draft.needs_approval = before is None or before.number != target.number
+    draft.rollback_of = target.rollback_of or target.number
+    draft.files_number = target.files_number
+
+
+# Overrides
+
+Encrypt = Callable[[bytes, bytes], Awaitable[bytes]]
+
+
+async def draft_assignments(attempt: Attempt, stamp: Override, encrypt: Encrypt) -> None:
+    """Each new override gets the time, the author and the message of the `stamp`."""
+    assignments = attempt.proposal.assignments
+    for each in assignments:
+        _validate_assignment(each)
+    by_application = grouped(assignments, lambda each: each.application)
+    attempt.plan.claims = sorted(by_application)
+    attempt.validate_right(by_application)
+    for app, own in sorted(by_application.items()):
+        draft = await attempt.read(attempt.load, app)
+        base = draft.base
+        # A secret may come before the first files, because their schema may require it.
+        if not base.content.files and any(it.value is not None and not it.is_secret for it in own):
+            raise NotFound(f"there is no configuration for {app}: release its files first")
+        case = await attempt.read(attempt.draft.case, app, base, base)
+        values = await in_sandbox(attempt.team, comparing.typed, case, own)
+        overrides = {each.target: each for each in base.overrides}
+        make = partial(_override, attempt.draft, stamp, encrypt)
+        for each, value in zip(own, values, strict=True):
+            if _is_news(overrides.get(target := (each.profile, each.name)), each, value):
+                overrides.pop(target, None)
+                if each.value is not None:
+                    overrides[target] = await make(each, value)
+        draft.new = replace(base, overrides=tuple(overrides.values()))
+        for name in sorted({each.profile for each in own} - {"", *base.profiles}):
+            attempt.plan.warnings.append(f"{app} has no file for the profile {name}")
+
+
+def _validate_assignment(each: Assignment) -> None:
+    validate_name(each.application)
+    if each.profile:
+        validate_name(each.profile)
+    if not (each.name and each.name.isprintable()):
+        raise InvalidInput("an override needs a name, without control characters")
+    if each.is_secret and not each.value:
+        raise InvalidInput(f"the secret {each.name} is empty")
+
+
+def _is_news(old: Override | None, wanted: Assignment, value: str) -> bool:
+    """Whether the assignment changes the override. Raises `NotFound` and `InvalidInput`."""
+    where = f"{wanted.name} in {wanted.application} ({label_of(wanted.profile)})"
+    if wanted.value is None:
+        if old is None:
+            raise NotFound(f"there is no override of {where}: see `registry release status`")
+        return True
+    if len(value.encode()) > VALUE_BYTES_MAX:
+        raise InvalidInput(f"the value of {where} has over {VALUE_BYTES_MAX >> 10} KiB")
+    if old and old.secret and not wanted.is_secret:
+        raise InvalidInput(f"{where} is a secret: use -secret")
+    return wanted.is_secret or old is None or old.value != value
+
+
+async def _override(
+    draft: Draft, stamp: Override, encrypt: Encrypt, wanted: Assignment, value: str
+) -> Override:
+    override = replace(stamp, name=wanted.name, profile=wanted.profile)
+    if not wanted.is_secret:
+        return replace(override, value=value)
+    secret_id = SECRET + uuid.uuid4().hex
+    key = secret_key(wanted.application, wanted.profile, wanted.name)
+    draft.objects[secret_id] = Stored(await encrypt(key, value.encode()), key)
+    draft.secrets[secret_id] = value
+    return replace(override, secret=secret_id)

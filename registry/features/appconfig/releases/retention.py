@@ -1,0 +1,155 @@
+"""Removes old releases to make room, and erases the files of a release on request.
+
+The constants here are a part of `apply`. A change of one needs a feature level.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from registry.acl.permissions import Permissions
+from registry.errors import NotFound
+from registry.features.appconfig.rollouts.records import Rollout
+from registry.features.appconfig.rollouts.storage import forget_rollout, get_rollout, put_rollout
+from registry.features.appconfig.store.current import CURRENT
+from registry.features.appconfig.store.objects import discard
+from registry.features.appconfig.store.releases import (
+    RELEASES,
+    Release,
+    get_release,
+    may_see,
+    note_release,
+    part_of,
+    put_release,
+    touch_release,
+    unknown_release,
+)
+from registry.features.appconfig.store.repositories import get_repository
+from registry.features.appconfig.store.rights import validate_writer
+from registry.state.base import Command, Refused, Transaction
+from registry.storage.store import Reader
+from registry.values.bounds import Unsigned
+
+#: The room for all releases. Each counts as its packed size plus `_OVERHEAD_BYTES`, so there are
+#: about 1,024. One with many applications counts more, since each of them has a rollout.
+STORED_BYTES_MAX: Final = 64 << 20
+_OVERHEAD_BYTES: Final = 64 << 10
+_APPLICATION_BYTES: Final = 1 << 10
+
+#: The letters of a name that tell teams apart.
+_PREFIX_MAX: Final = 12
+
+
+def rollouts_in(reader: Reader, release: Release) -> list[Rollout]:
+    found = (get_rollout(reader, app, release.number) for app in release.applications)
+    return list(filter(None, found))
+
+
+def make_room(tx: Transaction) -> None:
+    """Remove releases until all fit. The newest stays, and so do those with unfinished rollouts.
+
+    Rules give a team a prefix of names, while its tokens may change with each login. So letter by
+    letter, the prefix that takes the most room loses its oldest release. If that is the new one,
+    the room is exceeded until the next. A team never pushes out what another may return to.
+    """
+    *older, new = RELEASES.scan(tx)
+    if sum(map(_weight, (*older, new))) <= STORED_BYTES_MAX:
+        return
+    rows = list(CURRENT.scan(tx))
+    unfinished, served = {each.rollout for each in rows}, {each.number for each in rows}
+    ended = [each for each in older if each.number not in unfinished]
+    excess_bytes = sum(map(_weight, (*ended, new))) - STORED_BYTES_MAX
+    # A burst of failed rollouts must not push out the release that they have left in place.
+    ended.sort(key=lambda each: each.number in served)
+    order = _largest_share_first([*ended, new], _first_name)
+    for length in range(_PREFIX_MAX, 0, -1):
+        order = _largest_share_first(order, partial(_prefix_of, length))
+    for each in order:
+        if excess_bytes <= 0:
+            return
+        excess_bytes -= _weight(each)
+        if each is not new:
+            _remove(tx, each)
+
+
+def _weight(release: Release) -> int:
+    named = max(len(release.applications), len(release.claims))
+    return release.size_bytes + max(_OVERHEAD_BYTES, named * _APPLICATION_BYTES)
+
+
+def _first_name(release: Release) -> str:
+    return min((*release.applications, *release.claims), default="")
+
+
+def _prefix_of(length: int, release: Release) -> str:
+    return f"{_first_name(release)}/"[:length]
+
+
+def _largest_share_first(
+    releases: list[Release], share_of: Callable[[Release], object]
+) -> list[Release]:
+    """The order in which they go, if the share that is the largest by then loses its first."""
+    shares, remaining = Counter[object](), {}
+    for each in reversed(releases):
+        shares[share := share_of(each)] += _weight(each)
+        remaining[each.number] = shares[share]
+    return sorted(releases, key=lambda each: -remaining[each.number])
+
+
+def _remove(tx: Transaction, release: Release) -> None:
+    for rollout in rollouts_in(tx, release):
+        forget_rollout(tx, rollout)
+    if not release.is_purged:
+        discard(tx, release.tree)
+    RELEASES.delete(tx, part_of(release.number))
+    touch_release(tx, release.number)
+
+
+class PurgeRelease(Command, tag="config-release-purge", frozen=True, kw_only=True):
+    """Erase the files of a release, for example with a leaked password. It stays in the list.
+
+    A file remains for as long as it is served, or another stored release has it.
+    """
+
+    number: Unsigned
+
+    is_slow = True
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        release = get_release(reader, self.number)
+        # Another team may have made a release with an unknown number by the time of `apply`.
+        if release is None or not may_see(permissions, release):
+            raise NotFound(unknown_release(self.number).reason)
+        validate_writer(permissions, (*release.applications, *release.claims))
+
+    def apply(self, tx: Transaction) -> Refused | None:
+        if (release := get_release(tx, self.number)) is None:
+            return unknown_release(self.number)
+        rollouts = rollouts_in(tx, release)
+        if any(each.state.is_unfinished for each in rollouts):
+            return Refused(f"release {self.number} has not ended: roll it back first", "conflict")
+        if release.is_purged:
+            return None
+        if _is_served(tx, release, rollouts):
+            text = f"the files of release {self.number} are still served: release others first"
+            return Refused(text, "conflict")
+        discard(tx, release.tree)
+        for each in rollouts:
+            discard(tx, each.revision)
+            put_rollout(tx, replace(each, revision="", changes=()))
+        put_release(tx, replace(release, is_purged=True, size_bytes=0))
+        note_release(tx, release, "purged", self.origin.reason if self.origin else "")
+        return None
+
+
+def _is_served(reader: Reader, release: Release, rollouts: list[Rollout]) -> bool:
+    """Whether a purge would erase nothing."""
+    if release.tree:
+        return get_repository(reader, release.repository).tree == release.tree
+    rows = ((CURRENT.get(reader, each.app), each.revision) for each in rollouts)
+    return all(row is not None and row.revision == revision for row, revision in rows)

@@ -1,0 +1,124 @@
+"""What each application is served.
+
+    config-current  application -> Current
+
+A known application has a row. Any other name reads the head of the repository that claims it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.features.appconfig.store.objects import discard, get_revision
+from registry.features.appconfig.store.repositories import (
+    CLAIMS_TOPIC,
+    REPOSITORIES,
+    claimant_of,
+    get_repository,
+    head_of,
+    head_topic,
+)
+from registry.features.appconfig.store.revisions import Revision
+from registry.state.base import Transaction
+from registry.state.subjects import topic_index
+from registry.state.tables import Table
+from registry.state.topics import Topic
+from registry.storage.store import Reader
+
+
+class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The last release that has changed an application. It outlasts the stored release."""
+
+    app: str
+    repository: str = ""  # "" if it has only secrets so far
+    number: int = 0
+    revision: str = ""  # its id
+    files_number: int = 0  # the release from which the files of the revision come
+    last_head: int = 0  # the last head that it read before it had a row
+    #: It is not known. The row only keeps it on good files, while the head has a broken one.
+    is_held: bool = False
+    rollout: int = 0  # the release that waits for approval, or is being rolled out
+    rollout_revision: str = ""  # set while that release is being rolled out
+    is_open: bool = False  # whether all readers get that revision
+    modify_index: int = 0  # 0 without a row. It also rises when a rollout begins or ends
+    time_ms: int = 0  # of `modify_index`
+
+    @property
+    def has_row(self) -> bool:
+        return self.modify_index > 0
+
+    @property
+    def is_known(self) -> bool:
+        return self.has_row and not self.is_held
+
+
+CURRENT: Final = Table("config-current", Current)
+
+
+def current_of(reader: Reader, app: str) -> Current:
+    """The row of an application, or else what the head of its repository gives it."""
+    if not app.isprintable():  # a name in a request need not be UTF-8
+        return Current(app=app)
+    if (row := CURRENT.get(reader, app)) is not None:
+        return row
+    repository = get_repository(reader, claimant_of(reader, app))
+    head = repository.head
+    return Current(
+        app=app, repository=repository.name, number=head, files_number=head, last_head=head
+    )
+
+
+def revision_of(reader: Reader, current: Current) -> Revision:
+    """What the readers of an application get, unless they try the release of a rollout."""
+    if current.has_row:
+        return get_revision(reader, current.revision)
+    return Revision(head_of(reader, current.repository).content_of(current.app))
+
+
+def known_applications(reader: Reader) -> Iterator[Current]:
+    return (each for each in CURRENT.scan(reader) if each.is_known)
+
+
+def is_behind(reader: Reader, current: Current, revision: Revision) -> bool:
+    """Whether its files are older than those of its repository's head, and differ from them."""
+    if current.files_number >= get_repository(reader, current.repository).head:
+        return False
+    content = head_of(reader, current.repository).content_of(current.app)
+    return bool(content.files) and content != revision.content
+
+
+def served_topics(current: Current) -> tuple[Topic, ...]:
+    """The topics that are touched when `current_of` gets another answer."""
+    own = _topic(current.app)
+    return (own,) if current.has_row else (own, CLAIMS_TOPIC, head_topic(current.repository))
+
+
+def served_index(reader: Reader, current: Current) -> int:
+    """No later index has changed the answer of `current_of`."""
+    return current.modify_index or max(topic_index(reader, it) for it in served_topics(current))
+
+
+def put_current(tx: Transaction, new: Current) -> None:
+    """Store a row. If it has another revision, the caller has retained that revision."""
+    old = CURRENT.get(tx, new.app)
+    if old and old.revision != new.revision:
+        discard(tx, old.revision)
+    if not old and (repository := REPOSITORIES.get(tx, new.repository)):
+        # A release of the repository that is on its way has not judged this application.
+        REPOSITORIES.put(tx, replace(repository, modify_index=tx.index), repository.name)
+    CURRENT.put(tx, replace(new, modify_index=tx.index, time_ms=tx.now_ms), new.app)
+    tx.touch(_topic(new.app))
+
+
+def delete_current(tx: Transaction, app: str) -> None:
+    discard(tx, current_of(tx, app).revision)
+    CURRENT.delete(tx, app)
+    tx.touch(_topic(app))
+
+
+def _topic(app: str) -> Topic:
+    return ("config-current", app)

@@ -1,0 +1,107 @@
+"""The repositories, and the names of applications that each of them claims.
+
+    config-repositories  name  -> Repository
+    config-claims        claim -> Holder
+
+A claim is the name of an application, or a prefix of names that ends in `*`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.features.appconfig.files.tree import Tree
+from registry.features.appconfig.store.objects import discard, get_tree
+from registry.state.base import Transaction
+from registry.state.tables import Table
+from registry.state.topics import Topic, table_topic
+from registry.storage.store import Reader
+
+#: No claim has a longer prefix, because no application has a longer name.
+_PREFIX_MAX: Final = 128
+
+#: Touched when a claim gets another holder.
+CLAIMS_TOPIC: Final = table_topic("config-claims")
+
+
+class Repository(msgspec.Struct, frozen=True):
+    name: str
+    #: What its directory claims. Another repository may have taken some of these claims over.
+    claims: tuple[str, ...] = ()
+    head: int = 0  # the number of its last release of the whole directory
+    tree: str = ""  # the id of the head's files
+    modify_index: int = 0  # also rises when one of its applications becomes known
+
+
+class Holder(msgspec.Struct, frozen=True):
+    claim: str
+    repository: str
+
+
+REPOSITORIES: Final = Table("config-repositories", Repository)
+CLAIMS: Final = Table("config-claims", Holder)
+
+
+def head_topic(repository: str) -> Topic:
+    return ("config-head", repository)
+
+
+def claims_for(app: str) -> Iterator[str]:
+    """Yield each claim that would cover this name, the most specific first."""
+    yield app
+    for length in range(min(len(app), _PREFIX_MAX), -1, -1):
+        yield f"{app[:length]}*"
+
+
+def best_claim(claims: Container[str], app: str) -> str:
+    """The most specific of these claims that covers the name; "" if none does."""
+    return next((each for each in claims_for(app) if each in claims), "")
+
+
+def holder_of(reader: Reader, claim: str) -> str:
+    """The repository that holds exactly this claim, or ""."""
+    found = CLAIMS.get(reader, claim)
+    return found.repository if found else ""
+
+
+def claimant_of(reader: Reader, app: str) -> str:
+    """The repository with the most specific claim on a name, or ""."""
+    return next(filter(None, (holder_of(reader, each) for each in claims_for(app))), "")
+
+
+def get_repository(reader: Reader, name: str) -> Repository:
+    """The stored repository, or an empty one."""
+    return REPOSITORIES.get(reader, name) or Repository(name)
+
+
+def held_claims(reader: Reader, repository: Repository) -> list[str]:
+    return [each for each in repository.claims if holder_of(reader, each) == repository.name]
+
+
+def head_of(reader: Reader, repository: str) -> Tree:
+    return get_tree(reader, get_repository(reader, repository).tree)
+
+
+def put_repository(tx: Transaction, new: Repository) -> None:
+    """Store a repository, or delete it if it claims nothing. The caller has retained its tree."""
+    old = get_repository(tx, new.name)
+    discard(tx, old.tree)
+    if new.claims:
+        REPOSITORIES.put(tx, replace(new, modify_index=tx.index), new.name)
+    else:
+        REPOSITORIES.delete(tx, new.name)
+    if new.head != old.head:
+        tx.touch(head_topic(new.name))
+
+
+def put_claim(tx: Transaction, claim: str, repository: str) -> None:
+    """Give a claim to a repository; with "", to none."""
+    if repository:
+        CLAIMS.put(tx, Holder(claim, repository), claim)
+    else:
+        CLAIMS.delete(tx, claim)
+    tx.touch(CLAIMS_TOPIC)

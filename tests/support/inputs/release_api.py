@@ -1,0 +1,41 @@
+"""Short forms of the requests that tests of releases send to a `Guarded` agent."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from support.access.guarded import ROOT, Guarded
+
+APPLY, PLAN = "PUT release/apply", "PUT release/plan"
+
+
+async def apply(agent: Guarded, files: Mapping[str, str], token: str = ROOT, **fields: Any) -> Any:
+    return await agent.ok(APPLY, token, {"Files": files, **fields})
+
+
+def setting(name: str, value: str, app: str = "web", **fields: Any) -> dict[str, Any]:
+    return {"Set": [{"Application": app, "Name": name, "Value": value, **fields}]}
+
+
+def rollback(app: str = "web", to: int = 0) -> dict[str, Any]:
+    return {"Rollback": {"Application": app, "To": to}}
+
+
+async def read(agent: Guarded, app: str, profile: str = "", token: str = ROOT) -> Any:
+    return await agent.ok(f"GET appconfig/{app}?profile={profile}", token)
+
+
+def states(answer: Mapping[str, Any]) -> dict[str, str]:
+    """Of each application in a plan, in the answer to `apply`, or in a release."""
+    return {each["Application"]: each["State"] for each in answer["Applications"]}
+
+
+def stops(answer: Mapping[str, Any]) -> dict[str, str]:
+    return {each["Application"]: each["Kind"] for each in answer["Stopped"]}
+
+
+async def follow(agent: Guarded, app: str, node: str = "n1") -> None:
+    """Register an instance that follows changes and never takes one, so a rollout keeps running."""
+    await agent.register(node, app)
+    await agent.ok(f"PUT appconfig/{app}/running", body={"Instance": app, "Node": node})
