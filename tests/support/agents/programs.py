@@ -111,15 +111,17 @@ class Fleet:
         made = await self.agent.ok(
             "PUT release/apply", token, {"Files": files, "Rollout": terms, **more}
         )
-        return made and made["Number"]
+        return made["Number"] or None
 
-    async def result(self, number: int) -> Any:
+    async def result(self, number: int, app: str = "web") -> Any:
         """Return the rollout after its end."""
-        return await self.agent.until(f"release/rollout/{number}", lambda it: not it["Phase"])
-
-    async def baking(self, number: int) -> Any:
         return await self.agent.until(
-            f"release/rollout/{number}", lambda it: it["Phase"] == "baking"
+            f"release/rollout/{app}?release={number}", lambda it: not it["Phase"]
+        )
+
+    async def baking(self, number: int, app: str = "web") -> Any:
+        return await self.agent.until(
+            f"release/rollout/{app}?release={number}", lambda it: it["Phase"] == "baking"
         )
 
 

@@ -19,6 +19,7 @@ from registry.features.appconfig.rollouts.records import Rollout, State
 from registry.features.appconfig.serving.query import Served
 from registry.features.appconfig.serving.recording import Notice, StoreReports
 from registry.features.appconfig.store.objects import Stored, encode_object
+from registry.features.appconfig.store.repositories import Repository
 from registry.features.appconfig.store.revisions import Override, Revision, unpacked
 
 
@@ -29,11 +30,12 @@ def release_of(
     expected: Mapping[str, int] | None = None,
     terms: Terms | None = None,
     state: State | None = None,
+    repository: str = "",
     **fields: Any,
 ) -> ApplyRelease:
     """Each application gets its values as `default.json`, and the overrides. None removes it.
 
-    With `terms`, the release is rolled out.
+    With `terms`, the release is rolled out. A new `repository` claims the applications.
     """
     objects = {each.secret: Stored(b"sealed", b"config/") for each in overrides if each.secret}
     rollouts, first = [], State.RUNNING if terms else State.APPLIED
@@ -55,6 +57,11 @@ def release_of(
         objects=objects,
         size_bytes=sum(len(each.packed) for each in objects.values()),
     )
+    if repository:
+        claims = dict.fromkeys(sorted(defaults), ("", repository))
+        prepared = replace(
+            prepared, repository=Repository(repository, tuple(claims)), claims=claims
+        )
     return ApplyRelease(prepared=prepared, **fields)
 
 

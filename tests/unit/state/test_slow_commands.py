@@ -28,10 +28,10 @@ def test_a_batch_may_have_more_slow_entries_than_the_stack_has_frames() -> None:
     entries = [Entry(replica.index + 1 + n, 1, EntryKind.COMMAND, data) for n in range(count)]
     sys.setrecursionlimit(len(inspect.stack(0)) + count - 10)
     try:
-        first, *others = replica.machine.apply(entries)
+        results = replica.machine.apply(entries)
     finally:
         sys.setrecursionlimit(limit)
-    assert (first.release.number, others) == (1, [Outcome()] * (count - 1))
+    assert results == [Outcome(number + 1) for number in range(count)]
 
 
 def test_a_snapshot_may_overtake_a_slow_entry() -> None:

@@ -21,8 +21,12 @@ import msgspec
 import pytest
 
 from registry.features.acl.state import explaining, legacy, login, policies, tokens
-from registry.features.appconfig.releases.applications import ListApplications, ListOverrides
-from registry.features.appconfig.releases.queries import GetRelease, GetServed, ListReleases
+from registry.features.appconfig.releases.applications import (
+    GetOverrides,
+    ListApplications,
+    ListRepositories,
+)
+from registry.features.appconfig.releases.queries import GetRelease, GetSummary, ListReleases
 from registry.features.appconfig.rollouts.confirmations import AskedChecks
 from registry.features.appconfig.rollouts.queries import GetRollout
 from registry.features.appconfig.serving.instances import WatchInstances
@@ -142,11 +146,13 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     # Without keys: the readers of a busy one wake only once a second.
     ReadTimeline: asked(ReadTimeline, kinds=(("check", "lock"), ("service", "leader"))),
     AskedChecks: asked(AskedChecks, node=NODES),
-    GetRollout: asked(GetRollout, number=(1, 2, 3)),
+    GetRollout: asked(GetRollout, app=("web",), number=(0, 1, 2)),
+    GetSummary: asked(GetSummary, number=(1, 2, 3)),
+    ListRepositories: asked(ListRepositories),
     ListApplications: asked(ListApplications, app=("", "web")),
     ListReleases: asked(ListReleases, app=("", "web")),
     ReleaseStatus: asked(ReleaseStatus, app=("web", "db")),
-    ListOverrides: asked(ListOverrides, app=("web",)),
+    GetOverrides: asked(GetOverrides, app=("web",)),
     ReadSources: asked(
         ReadSources, app=("web",), instance=("", "s1"), node=("n1",), is_node_guessed=(False, True)
     ),
@@ -249,7 +255,7 @@ NEVER_BLOCKING = {
     NodeZones,
     ServiceStates,
     LockWaits,
-    *(ReadSourcesAsOf, CheckReports, GetRelease, GetServed, ReadSecrets, OutdatedServices),
+    *(ReadSourcesAsOf, CheckReports, GetRelease, ReadSecrets, OutdatedServices),
     *(versions.ListVersions, versions.FindVersion),
     versions.CompareVersions,
 }
@@ -374,13 +380,13 @@ def test_readers_of_configurations_are_woken() -> None:
     rng = random.Random(SEED)
     commands = [
         release_of({app: values}, overrides=OVERRIDES[:count])
-        for app in ("_shared", "web", "db")
+        for app in ("web", "db")
         for values in ({"a": 1}, {"a": 2}, None)
         for count in range(len(OVERRIDES) + 1)
     ]
     queries = [
         *asked(ReadSources, app=("web",), profiles=((), ("p",)), instance=("", "s1")),
-        *TESTED_QUERIES[ListOverrides],
+        *TESTED_QUERIES[GetOverrides],
         *TESTED_QUERIES[ListApplications],
     ]
     errors = errors_after([RaiseLevel(to=FEATURE_LEVEL), *rng.choices(commands, k=150)], queries)

@@ -190,7 +190,6 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree) -> None:
     draft.row = replace(draft.row, repository=attempt.proposal.repository)
     content = tree.content_of(draft.app)
     if attempt.proposal.prunes and not content.files and draft.old.content.files:
-        attempt.validate_right([draft.app])
         draft.new, draft.is_removal = EMPTY, True
     elif not tree.is_claimed(draft.app):
         if may_list(attempt.permissions, draft.app):
@@ -201,6 +200,8 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree) -> None:
         draft.new, draft.files_number = Revision(content, draft.base.overrides), 0
         if content.errors and not draft.current.has_row and draft.old == EMPTY:
             draft.row = None  # its reads get the error from the head
+    if draft.new is not None:  # its row may be all that ties it to the repository
+        attempt.validate_right([draft.app])
 
 
 def _hold_or_free(attempt: Attempt, draft: AppDraft, content: Content) -> None:

@@ -37,7 +37,7 @@ def plan_rollout(
         if any(health_by_place(reader, each) for each in services_of(rollout)):
             return _at_once(rollout, State.APPLIED, "no instance has a profile that changes")
         return _at_once(rollout, State.APPLIED, "no instance is known; nothing will roll this back")
-    rollout = replace(rollout, gaps=tuple(_gaps(fleet, changed_profiles)))
+    rollout = replace(rollout, gaps=tuple(_gaps(rollout, fleet, changed_profiles)))
     steps = list(_steps(rollout, fleet))
     if not any(each.follows for _, taken in steps for each in taken):
         return _at_once(rollout, State.UNTRIED, "no serving instance follows changes")
@@ -50,8 +50,13 @@ def _at_once(rollout: Rollout, state: State, reason: str) -> Planned:
     return Planned(replace(rollout, state=state, reason=reason), [])
 
 
-def _gaps(fleet: list[Candidate], changed_profiles: Collection[str]) -> Iterator[Gap]:
+def _gaps(
+    rollout: Rollout, fleet: list[Candidate], changed_profiles: Collection[str]
+) -> Iterator[Gap]:
     yield from gaps_of(fleet)
+    labels = {name for each in fleet for name in each.labels}
+    for step in (each for each in rollout.terms.steps if ":" in each and each not in labels):
+        yield Gap(0, f"the step {step} names no instance whose result changes")
     used = {name for each in fleet for name in each.instance.profiles or ()}
     if unused := [name for name in changed_profiles if name not in used]:
         yield Gap(0, f"no instance reports the profile {first_few(unused, _NAMED_MAX)}")

@@ -187,7 +187,7 @@ def put_trial(tx: Transaction, old: Trial | None, new: Trial) -> None:
 
 def note_rollout(tx: Transaction, rollout: Rollout, action: str, reason: str) -> None:
     """Tell the timeline of an action."""
-    name, prefix = f"release {rollout.number} of {rollout.app}", folder_of(rollout.app)
+    name, prefix = f"release {rollout.number}", folder_of(rollout.app)
     tx.events.append(Event("release", action, name, reason=reason, prefix=prefix))
 
 

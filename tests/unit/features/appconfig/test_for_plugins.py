@@ -48,7 +48,7 @@ async def test_a_plugin_follows_a_configuration_and_reports(tmp_path: Path) -> N
         aclosing(api.get("web", ["prod"]).watch()) as versions,
     ):
         first = await anext(versions)
-        assert first.body == b'{"a":1,"pw":"s3"}'
+        assert (first.body, first.repository) == (b'{"a":1,"pw":"s3"}', "default")
         change = agent.ok("PUT release/apply", body={"Files": {"web/default.yaml": "a: 2"}})
         second, _ = await asyncio.gather(anext(versions), change)
         assert second.body == b'{"a":2,"pw":"s3"}'

@@ -75,9 +75,9 @@ async def test_a_read_waits_for_the_first_release_and_for_the_removal(agent: Gua
     last = await agent.send(line)
     assert last.status_code == 404
     steps: list[tuple[object, str]] = [
-        ({"Files": {"new/default.yaml": "a: 1"}}, "1"),
-        ({"Files": {"new/default.yaml": "a: 2"}}, "2"),
-        ({"Remove": ["new"], "AllowDeletes": True}, ""),
+        ({"Files": {"new/default.yaml": "a: 1"}, "Repository": "new"}, "1"),
+        ({"Files": {"new/default.yaml": "a: 2"}, "Repository": "new"}, "2"),
+        ({"Remove": "new"}, ""),
     ]
     for change, text in steps:
         index = int(last.headers["X-Consul-Index"])

@@ -11,7 +11,7 @@ import pytest
 from registry.calls.base import with_token
 from registry.calls.state import CommandCall
 from registry.errors import RegistryError
-from registry.features.appconfig.releases import comparing, preparing
+from registry.features.appconfig.releases import comparing, judging
 from registry.features.appconfig.releases.applying import ApplyRelease
 from registry.features.appconfig.releases.proposals import Assignment, Proposal
 from registry.features.appconfig.releases.uploads import BYTES_MAX, PATHS_MAX, Upload, pack
@@ -33,26 +33,14 @@ async def agent() -> AsyncIterator[Guarded]:
         yield started
 
 
-async def test_deleting_most_of_a_layer_needs_consent(agent: Guarded) -> None:
-    assert (await agent.ok("PUT release/plan", body=body(default=3, prod=1)))["Errors"] == []
-    for new, error in (
-        (body(default=2, prod=1), "4 of 6 values"),
-        (body(default=6, prod=0), "1 of 1 values"),
-        (body(default=6), "1 of 1 values"),
-    ):
-        assert error in (await agent.send("PUT release/apply", body=new)).text
-        assert await agent.ok("PUT release/apply", body=new | {"AllowDeletes": True, "Retry": True})
-        await agent.ok("PUT release/apply", body={"Rollback": 1})
-
-
 async def test_proposals_of_a_hostile_agent_are_refused(agent: Guarded) -> None:
     def upload(files: dict[str, bytes]) -> Proposal:
-        return Proposal(upload=pack(Upload(files, {})))
+        return Proposal(repository="r", upload=pack(Upload(files, {})))
 
     nested = Assignment(application="web/instance", name="a", value="1")
     async with agent.rpc() as server:
         for proposal, error in (
-            (Proposal(upload=b"junk"), "damaged"),
+            (Proposal(repository="r", upload=b"junk"), "damaged"),
             (Proposal(assignments=(nested,)), "name"),
             (upload({"web/../default.yaml": b"a: 1"}), "path"),
             (upload({"web/default.yaml": bytes(BYTES_MAX + 1)}), "at most 8 MiB"),
@@ -67,7 +55,8 @@ async def test_proposals_of_a_hostile_agent_are_refused(agent: Guarded) -> None:
 async def test_an_agent_cannot_prepare_a_release_itself(agent: Guarded) -> None:
     token = await agent.token(key="config/db/:write")
     async with agent.rpc() as server:
-        await CommandCall(command=release_of({"web": {"a": 1}})).send(with_token(server, token))
+        with pytest.raises(RegistryError, match="send either"):
+            await CommandCall(command=release_of({"web": {"a": 1}})).send(with_token(server, token))
     assert len(await agent.ok("GET release/list")) == 1
 
 
@@ -85,6 +74,6 @@ async def test_a_token_that_loses_its_right_while_it_waits_releases_nothing(
             await agent.change(token, key="config/:read")
         return await in_sandbox(team, function, *arguments)
 
-    monkeypatch.setattr(preparing, "in_sandbox", late)
+    monkeypatch.setattr(judging, "in_sandbox", late)
     answer = await agent.send("PUT release/apply", token, body(default=7, prod=1))
     assert (answer.status_code, len(await agent.ok("GET release/list"))) == (status, 1)

@@ -8,30 +8,35 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from registry.features.appconfig.releases.purging import PurgeRelease
 
 from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.releases import retention
 from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, Outcome
 from registry.features.appconfig.releases.queries import GetRelease, ListReleases
-from registry.features.appconfig.rollouts.commands import AbortRollout, PromoteRollout
-from registry.features.appconfig.rollouts.storage import running_numbers
+from registry.features.appconfig.releases.retention import PurgeRelease
+from registry.features.appconfig.rollouts.commands import EndRollout
+from registry.features.appconfig.rollouts.records import State
+from registry.features.appconfig.rollouts.storage import ROLLOUTS
 from registry.features.appconfig.serving.query import ReadSources
 from registry.features.appconfig.serving.recording import APPLICATIONS_MAX
 from registry.features.appconfig.serving.status import ReleaseStatus
 from registry.features.appconfig.store import releases
-from registry.features.appconfig.store.objects import OBJECTS, USES, get_revision
+from registry.features.appconfig.store.current import CURRENT
+from registry.features.appconfig.store.objects import OBJECTS, TREE, USES, get_revision, get_tree
 from registry.features.appconfig.store.reports import REPORTERS, REPORTS
+from registry.features.appconfig.store.repositories import REPOSITORIES
 from registry.raft.messages import Entry, EntryKind
 from registry.runtime.background import ComputationCancelled, Throttle, Unthrottled
-from registry.state.base import Command, Refused, WriteOrigin
+from registry.state.base import Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.kv import KvSet, list_entries
-from registry.state.machine import encode_command
+from registry.state.machine import StateMachine, encode_command
 from registry.storage.store import Reader
 from registry.values.catalog import Service
+from support.access.guarded import Guarded
 from support.agents.servers import cluster_of
 from support.agents.state import Replica, newest_replica
-from support.inputs.random_commands import OVERRIDES
+from support.inputs.release_api import APPLY, follow, rollback, setting
 from support.inputs.releases import release_of, report_of, values_of
 from support.timing.waiting import until
 
@@ -40,7 +45,7 @@ RELEASE_BYTES = 66 << 10
 
 
 def release(replica: Replica, **apps: dict[str, Any] | None) -> Any:
-    return replica.apply(release_of(apps)).release
+    return releases.get_release(replica.machine.reader, replica.apply(release_of(apps)).number)
 
 
 def values(reader: Reader, app: str = "web") -> dict[str, Any]:
@@ -55,15 +60,17 @@ def object_count(replica: Replica) -> int:
     return len(list(OBJECTS.scan(replica.machine.reader)))
 
 
-def assert_exactly_the_used_objects(replica: Replica) -> None:
-    reader = replica.machine.reader
-    kept = (each for each in releases.RELEASES.scan(reader) if not each.is_purged)
-    uses = Counter(it for each in kept for it in each.revisions.values() if it)
-    uses.update(each.revision for each in releases.released(reader))
-    uses.update([part for each in uses for part in get_revision(reader, each).parts])
+def assert_exactly_the_used_objects(reader: Reader) -> None:
+    uses = Counter(each.tree for each in releases.RELEASES.scan(reader) if not each.is_purged)
+    uses.update(each.tree for each in REPOSITORIES.scan(reader))
+    uses.update(each.revision for each in ROLLOUTS.scan(reader))
+    uses.update(each.revision for each in CURRENT.scan(reader))
+    del uses[""]
+    stored = [(get_tree if it.startswith(TREE) else get_revision)(reader, it) for it in uses]
+    uses.update(part for each in stored for part in each.parts)
     assert {each: it.count for each in uses if (it := USES.get(reader, each))} == uses
     assert all(OBJECTS.get(reader, each) for each in uses)
-    assert object_count(replica) == len(list(USES.scan(reader))) == len(uses)
+    assert len(list(OBJECTS.scan(reader))) == len(list(USES.scan(reader))) == len(uses)
 
 
 def test_an_object_is_stored_once() -> None:
@@ -82,37 +89,62 @@ def test_a_purge_erases_the_files_and_keeps_the_number() -> None:
     release(replica, web={"password": "hunter2"}, db={"a": 1})
     assert "still served" in replica.apply(PurgeRelease(number=1)).reason
     release(replica, web=None)
-    assert replica.apply(PurgeRelease(number=1)).is_purged
+    assert replica.apply(PurgeRelease(number=1)) is None
     assert (object_count(replica), values(replica.machine.reader, "db")) == (3, {"a": 1})
     assert "purged" in replica.ask(GetRelease(number=1)).reason
     assert release(replica, web={"password": ""}).number == 3
 
 
-def random_command(rng: random.Random, reader: Reader) -> Command:
-    last, aborts = releases.last_number(reader), running_numbers(reader)
-    apps = rng.sample(("web", "db", "_shared"), rng.randint(1, 2))
-    defaults = {app: rng.choice((None, {"a": 1}, {"a": 2}, {"a": last})) for app in apps}
-    commands = (
-        release_of(defaults, overrides=rng.sample(OVERRIDES, rng.randint(0, 1)), aborts=aborts),
-        release_of({"web": {"a": last % 4}}, aborts=aborts, terms=Terms()),
-        PurgeRelease(number=rng.randint(max(0, last - 4), last)),
-        PromoteRollout(number=last),
-        AbortRollout(number=last),
+def random_request(rng: random.Random, last: int) -> tuple[str, Any]:
+    app, repository = rng.choice(("web", "db")), rng.choice("rs")
+    paths = rng.choice(
+        (["web.yml", "db.yml", "application.yml"], ["web/default.yaml", "db/x.yaml"])
     )
-    return rng.choices(commands, (3, 2, 2, 2, 1))[0]
+    files = {
+        path: rng.choice(("a: 1", "a: 2", f"a: {last}", "["))
+        for path in paths
+        if rng.random() < 0.8
+    }
+    flags = {name: rng.random() < 0.5 for name in ("Prune", "TakeOver", "Now", "Retry")}
+    body = {"Files": files, "Repository": repository, "Only": rng.choice(([], [], [app])), **flags}
+    requests = (
+        (APPLY, body),
+        (APPLY, setting("b", str(last), app, Secret=rng.random() < 0.5)),
+        (APPLY, rollback(app)),
+        (APPLY, {"Remove": repository}),
+        (f"PUT release/purge/{rng.randint(max(0, last - 4), last)}", None),
+        (f"PUT release/promote/{app}", None),
+    )
+    return rng.choices(requests, (10, 2, 3, 1, 2, 2))[0]
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_no_object_is_left_or_lost(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(releases, "STORED_BYTES_MAX", 5 * RELEASE_BYTES)
-    replica, rng, seen = newest_replica(), random.Random(seed), set[str]()
-    replica.apply(Register(node="n", address="10.0.0.1", service=Service(id="w1", name="web")))
-    for _ in range(120):
-        replica.apply(random_command(rng, replica.machine.reader))
-        assert_exactly_the_used_objects(replica)
-        seen.update("purged" if it.is_purged else it.state for it in replica.ask(ListReleases()))
-    assert seen == {"applied", "running", "promoted", "aborted", "purged"}
-    assert len(replica.ask(ListReleases())) < releases.last_number(replica.machine.reader)
+def _noting(snapshot: Any, readers: list[Reader]) -> Any:
+    """The agent does not show its state machine, but each release takes a snapshot of it."""
+
+    def noted(machine: StateMachine) -> Any:
+        readers.append(machine.reader)
+        return snapshot(machine)
+
+    return noted
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_no_object_is_left_or_lost(
+    agent: Guarded, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retention, "STORED_BYTES_MAX", 6 * RELEASE_BYTES)
+    rng, seen, readers = random.Random(seed), set[State](), list[Reader]()
+    monkeypatch.setattr(StateMachine, "snapshot", _noting(StateMachine.snapshot, readers))
+    await agent.ok(APPLY, body={"Files": {"web/default.yaml": "a: 0"}, "Repository": "r"})
+    reader = readers[0]
+    await follow(agent, "web")
+    for _ in range(150):
+        line, body = random_request(rng, releases.last_number(reader))
+        assert await agent.status(line, body=body) < 500
+        assert_exactly_the_used_objects(reader)
+        seen.update(each.state for each in ROLLOUTS.scan(reader))
+    assert seen >= {State.APPLIED, State.RUNNING, State.REPLACED}
+    assert len(list(releases.RELEASES.scan(reader))) < releases.last_number(reader)
 
 
 def test_a_release_whose_object_was_erased_meanwhile_stores_nothing() -> None:
@@ -123,7 +155,7 @@ def test_a_release_whose_object_was_erased_meanwhile_stores_nothing() -> None:
         prepared = replace(command.prepared, objects=rest)
         assert replica.apply(replace(command, prepared=prepared)) == MOVED
         assert replica.ask(ListReleases()) == []
-        assert_exactly_the_used_objects(replica)
+        assert_exactly_the_used_objects(replica.machine.reader)
 
 
 def test_a_release_has_one_index_and_leaves_keys_alone() -> None:
@@ -132,23 +164,11 @@ def test_a_release_has_one_index_and_leaves_keys_alone() -> None:
     keys = list(list_entries(replica.machine.reader, b""))
     default = {"a": {"b": [1, {"c": None}], "d": {}, "e": "1"}, "f": {"/x": 1.5, "": True}}
     made = release(replica, web=default, db={"a": 1})
-    assert {replica.index_of(ReadSources(app=app)) for app in made.changed} == {made.modify_index}
+    assert {replica.index_of(ReadSources(app=app)) for app in made.applications} == {
+        made.create_index
+    }
     assert values(replica.machine.reader) == default
     assert list(list_entries(replica.machine.reader, b"")) == keys
-
-
-def test_only_a_difference_makes_a_release() -> None:
-    replica = newest_replica()
-    assert release(replica, web={"a": "x"}, db={"a": 1}).changed == ("db", "web")
-    assert release(replica, web={"a": "x"}, db={"a": 1}) is None
-    assert release(replica, web={"a": "y"}, db={"a": 1}).changed == ("web",)
-
-    def served() -> list[int]:
-        return [replica.ask(ReleaseStatus(app=app)).release for app in ("db", "web")]
-
-    assert served() == [1, 2]
-    release(replica, _shared={"a": 1})
-    assert served() == [3, 3]
 
 
 @pytest.mark.parametrize(
@@ -156,13 +176,12 @@ def test_only_a_difference_makes_a_release() -> None:
     [
         ({"web": {"a": 3}}, True),
         ({"web": None}, True),
-        ({"_shared": {"a": 1}}, True),
-        ({"web": {"a": 1}, "db": {"a": 1}}, False),
+        ({"db": {"a": 1}}, False),
     ],
 )
 def test_a_moved_base_is_refused(meanwhile: dict[str, Any], has_moved: bool) -> None:
     replica = newest_replica()
-    expected = {"web": release(replica, web={"a": 1}).modify_index, "_shared": 0}
+    expected = {"web": release(replica, web={"a": 1}).create_index}
     release(replica, **meanwhile)
     assert (replica.apply(release_of({"web": {"a": 2}}, expected=expected)) == MOVED) is has_moved
 
@@ -175,48 +194,40 @@ def test_a_moved_base_is_refused(meanwhile: dict[str, Any], has_moved: bool) -> 
 def test_a_busy_team_pushes_out_only_its_own_releases(
     monkeypatch: pytest.MonkeyPatch, token: str, name: str
 ) -> None:
-    monkeypatch.setattr(releases, "STORED_BYTES_MAX", 6 * RELEASE_BYTES)
+    monkeypatch.setattr(retention, "STORED_BYTES_MAX", 6 * RELEASE_BYTES)
     replica = newest_replica()
     for accessor, app, count in (("quiet", "quiet", 2), (token, name, 10)):
         for value in range(count):
             origin = WriteOrigin(accessor=accessor.format(value))
             replica.apply(release_of({app.format(value): {"a": value}}, origin=origin))
-    numbers = [each.number for each in replica.ask(ListReleases())]
+    numbers = [each.release.number for each in replica.ask(ListReleases())]
     assert (numbers[0], numbers[4:]) == (12, [2, 1])
     assert replica.ask(GetRelease(number=min({*range(1, 12)} - {*numbers}))).kind == "not-found"
-    assert_exactly_the_used_objects(replica)
+    assert_exactly_the_used_objects(replica.machine.reader)
 
 
 def test_aborted_rollouts_do_not_push_out_the_last_good_release(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(releases, "STORED_BYTES_MAX", 3 * RELEASE_BYTES)
+    monkeypatch.setattr(retention, "STORED_BYTES_MAX", 3 * RELEASE_BYTES)
     replica = newest_replica()
     replica.apply(Register(node="n", address="10.0.0.1", service=Service(id="w1", name="web")))
     release(replica, web={"a": 1})
     for number in range(2, 7):
         replica.apply(release_of({"web": {"a": number}}, terms=Terms()))
-        replica.apply(AbortRollout(number=number))
-    assert [each.number for each in replica.ask(ListReleases())] == [6, 5, 1]
+        replica.apply(EndRollout(app="web", number=number, state=State.FAILED))
+    assert [each.release.number for each in replica.ask(ListReleases())] == [6, 5, 1]
 
 
 def test_the_oldest_release_goes_and_is_still_served(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(releases, "STORED_BYTES_MAX", 3 * RELEASE_BYTES)
+    monkeypatch.setattr(retention, "STORED_BYTES_MAX", 3 * RELEASE_BYTES)
     replica = newest_replica()
-    for value in range(5):
-        release(replica, web={"a": 1}, db={"a": value})
-    assert [each.number for each in replica.ask(ListReleases())] == [5, 4, 3]
+    release(replica, web={"a": 1}, db={})
+    for value in range(4):
+        release(replica, db={}, **{f"job{value}": {"a": value}})
+    assert 1 not in [each.release.number for each in replica.ask(ListReleases())]
     served = replica.ask(ReadSources(app="web"))
     assert (served.release, values_of(served)) == (1, {"a": 1})
-
-
-def test_a_diff_finds_the_last_release_of_each_application() -> None:
-    replica = newest_replica()
-    release(replica, web={"a": 1, "b": 1})
-    release(replica, db={"a": 1})
-    release(replica, web={"a": "1", "c": 1})
-    forth, back = (replica.ask(GetRelease(number=n, first=at)) for n, at in ((3, 0), (1, 3)))
-    assert forth.earlier == back.revisions != back.earlier == forth.revisions
 
 
 def test_a_prepared_release_is_invisible_and_has_the_same_bytes() -> None:
@@ -231,7 +242,7 @@ def test_a_prepared_release_is_invisible_and_has_the_same_bytes() -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.delattr(ApplyRelease, "apply")  # it has run already
-        assert prepared.machine.apply([entry]) == [Outcome(made)]
+        assert prepared.machine.apply([entry]) == [Outcome(made.number)]
     assert prepared.checksum() == direct.checksum()
 
 
@@ -244,7 +255,7 @@ def test_a_cancelled_preparation_does_not_refuse_the_release() -> None:
     throttle.begin()
     with pytest.raises(ComputationCancelled):
         prepare(throttle)
-    assert replica.machine.apply([entry])[0].release.number == 1
+    assert replica.machine.apply([entry])[0].number == 1
 
 
 def test_a_restored_rollout_is_served_to_nobody() -> None:
@@ -262,12 +273,12 @@ def test_a_restore_brings_back_objects_and_releases_together() -> None:
     release(replica, web=numbered(5, 1))
     dump, stored = replica.dump(), replica.ask(GetRelease(number=1))
     release(replica, web=numbered(5, 2))
-    assert replica.apply(PurgeRelease(number=1)).is_purged
+    assert replica.apply(PurgeRelease(number=1)) is None
     assert replica.restore(dump) is None
     assert set(values(replica.machine.reader).values()) == {1}
     assert replica.ask(ReleaseStatus(app="web")).release == 1
     assert replica.ask(GetRelease(number=1)) == stored
-    assert_exactly_the_used_objects(replica)
+    assert_exactly_the_used_objects(replica.machine.reader)
 
 
 @pytest.mark.slow
@@ -278,7 +289,7 @@ async def test_no_server_shows_half_a_release_when_its_leader_dies() -> None:
         machines = [each.server.machine for each in cluster.members]
         for machine in machines:
             machine.topics.listen(lambda _, at=machine.reader: seen.add(len(values(at))))  # type: ignore[misc]
-        command = encode_command(release_of({"web": numbered(count - 1), "_shared": {"a": 1}}))
+        command = encode_command(release_of({"web": numbered(count), "db": {"a": 1}}))
         leader = await cluster.leader()
         others = [each for each in cluster.members if each is not leader]
         leader.driver.submit(command).cancel()

@@ -23,7 +23,7 @@ from registry.testing.command_line import Stub
 from support.access.issuer import Issuer
 
 ISSUER, STRANGER = Issuer(), Issuer()
-WEB = LoginClaims(values={"name": "web"})
+WEB = LoginClaims(values={"name": "web"}, subject="web")
 NOW = 10_000
 
 

@@ -242,7 +242,7 @@ def test_a_drained_instance_is_no_evidence(replica: Replica) -> None:
 
     replica.apply(release_of({"web": {"a": 1}}, terms=Terms(steps=("1", "all"))))
     taken = Instance(app="web", node="a1", id="web-a1", service="web")
-    replica.apply(AdvanceRollout(number=1, step=0, phase=STARTING, taken=(taken,)))
+    replica.apply(AdvanceRollout(app="web", number=1, step=0, phase=STARTING, taken=(taken,)))
     assert evidence() == [(True, 0)]
     drain(replica, FIRST)
     assert evidence() == [(False, 0)]

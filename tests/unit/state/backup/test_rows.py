@@ -129,10 +129,11 @@ def full() -> Replica:
         SetFreeze(stage="none"),
         Register(node="n", skip_node_update=True, checks=(flaps[0],)),
         report_of("web", "n", "web-1"),
-        release_of({"web": {"a": 1}}),
+        release_of({"web": {"a": 1}}, repository="config"),
         release_of({"web": {"a": 2}}, terms=Terms()),
-        release_of({"web": {"a": 3}}, terms=Terms(), aborts=(2,)),
+        release_of({"web": {"a": 3}}, terms=Terms()),
         AdvanceRollout(
+            app="web",
             number=3,
             step=0,
             phase=STARTING,

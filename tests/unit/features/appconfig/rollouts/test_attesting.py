@@ -46,7 +46,7 @@ async def test_a_check_with_a_long_interval_runs_early(
     monkeypatch.setattr(scheduler, "EARLY_RUN_S", 0.05)
 
     async def is_promoted() -> bool:
-        return bool((await agent.ok("GET release/rollout/2"))["State"] == "promoted")
+        return bool((await agent.ok("GET release/rollout/web"))["State"] == "promoted")
 
     async with await asyncio.start_server(lambda _, out: out.close(), "127.0.0.1", 0) as program:
         port = program.sockets[0].getsockname()[1]

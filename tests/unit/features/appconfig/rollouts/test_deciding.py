@@ -24,19 +24,18 @@ from registry.features.appconfig.rollouts.records import (
     STARTING,
     Instance,
     Rollout,
-    Target,
+    State,
     Trial,
-    Variant,
 )
 from registry.values.catalog import CRITICAL
 
-ROLLOUT = Rollout(owners=("web",), prefixes=(), targets=(Target(app="web", terms=DEFAULT_TERMS),))
+ROLLOUT = Rollout(app="web", terms=DEFAULT_TERMS)
 STEADY = Instance(
-    app="web", node="n", id="", service="web", variant=Variant(), follows=True, is_attested=True
+    app="web", node="n", id="", service="web", profiles=(), follows=True, is_attested=True
 )
 FLAPPING = replace(STEADY, is_flapping=True)
-SILENT = replace(STEADY, variant=None, follows=False)
-EU = replace(STEADY, variant=Variant(("eu",)))
+SILENT = replace(STEADY, profiles=None, follows=False)
+EU = replace(STEADY, profiles=("eu",))
 
 
 def trial(instance: Instance = STEADY, **fields: Any) -> Trial:
@@ -82,7 +81,7 @@ def next_decision(
 def test_a_release_is_rolled_back(trials: list[Trial], after_s: int, reason: str) -> None:
     at_s, due = next_decision(trials, step=2, phase=CONFIRMING, is_open=True)
     assert isinstance(due, Verdict)
-    assert (at_s, due.promotes) == (after_s, False)
+    assert (at_s, due.state.is_published) == (after_s, False)
     assert reason in due.reason
 
 
@@ -160,7 +159,7 @@ def test_the_first_step_waits_a_grace_time_for_instances_that_still_restart() ->
 
 def test_the_last_instance_does_not_replace_one_that_has_vanished() -> None:
     verdict = Verdict(
-        False, "1 instance deregistered or went into maintenance after getting it, in step 1", "web"
+        State.FAILED, "1 instance deregistered or went into maintenance after getting it, in step 1"
     )
     gone = trial(health=GONE)
     assert next_decision([replace(gone, was_ready=False)], [STEADY]) == (30, verdict)

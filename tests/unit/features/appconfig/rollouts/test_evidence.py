@@ -33,7 +33,7 @@ def registration(status: str) -> Register:
 def trial_after(events: str) -> Trial:
     replica = newest_replica()
     replica.apply_all([registration(PASSING), release_of({"web": {}}, terms=Terms())])
-    replica.apply(AdvanceRollout(number=1, step=0, phase=STARTING, taken=(INSTANCE,)))
+    replica.apply(AdvanceRollout(app="web", number=1, step=0, phase=STARTING, taken=(INSTANCE,)))
     for event in events.split():
         (trial,) = TRIALS.scan(replica.machine.reader)
         commands = {
@@ -44,7 +44,7 @@ def trial_after(events: str) -> Trial:
             "fails": registration(CRITICAL),
             "passes": registration(PASSING),
             "leaves": Deregister(node="n", service_id="web"),
-            "baked": AdvanceRollout(number=1, step=0, phase=CONFIRMING),
+            "baked": AdvanceRollout(app="web", number=1, step=0, phase=CONFIRMING),
         }
         if event == "later":
             replica.now_ms += 60_000
@@ -79,9 +79,9 @@ def test_one_early_restart_is_no_failure_and_needs_new_evidence(
 def test_an_instance_that_joins_keeps_its_report_and_has_time_to_start() -> None:
     replica = newest_replica()
     replica.apply(release_of({"web": {}}, terms=Terms()))
-    replica.apply(AdvanceRollout(number=1, step=2, phase=BAKING))
+    replica.apply(AdvanceRollout(app="web", number=1, step=2, phase=BAKING))
     replica.apply_all([registration(CRITICAL), report_of("web", "n", "web", release=1)])
-    replica.apply(AdvanceRollout(number=1, step=2, phase=BAKING, taken=(INSTANCE,)))
+    replica.apply(AdvanceRollout(app="web", number=1, step=2, phase=BAKING, taken=(INSTANCE,)))
     (trial,) = TRIALS.scan(replica.machine.reader)
     assert (trial.has_joined, trial.is_recovering) == (True, True)
     replica.apply(registration(PASSING))

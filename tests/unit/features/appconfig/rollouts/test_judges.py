@@ -9,12 +9,11 @@ from typing import Any
 
 import pytest
 
-from registry.cli.on_call.timeline import describe
 from registry.errors import Unavailable
 from registry.features.appconfig.files.policy import DEFAULT_TERMS
 from registry.features.appconfig.rollouts.deciding import Advance, Judgement, Stopwatch, decide
 from registry.features.appconfig.rollouts.judging import Answers, Question
-from registry.features.appconfig.rollouts.records import BAKING, Rollout, Target
+from registry.features.appconfig.rollouts.records import BAKING, Rollout
 from registry.hooks import StepVerdict
 from registry.plugins import judges
 from support.access.guarded import guarded_agent
@@ -36,7 +35,7 @@ async def judged_by(plugin: JudgingPlugin, count: int = 1) -> AsyncIterator[Flee
 
 
 async def held(fleet: Fleet) -> Any:
-    return (await fleet.agent.until("release/rollout/2", lambda it: it["Held"]))["Held"]
+    return (await fleet.agent.until("release/rollout/web?release=2", lambda it: it["Held"]))["Held"]
 
 
 @pytest.mark.parametrize("answer", [PASS, None], ids=["pass", "no opinion"])
@@ -58,18 +57,16 @@ async def test_a_fail_ends_the_bake_and_only_that_counts_as_rolled_back() -> Non
     async with judged_by(plugin := JudgingPlugin(PASS)) as fleet:
         await fleet.apply({"web/default.yaml": "b: 1"}, LASTING)
         await gauge(fleet.agent, "running", bool)
-        await fleet.agent.ok("PUT release/abort/2")
+        await fleet.agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
         await gauge(fleet.agent, "running", lambda it: it == 0)
         await gauge(fleet.agent, "last_taken_back", lambda it: it == 0)
         plugin.answer = StepVerdict("fail", "slow\x1b\ud800" + "!" * 5000)
         result = await fleet.result(await fleet.apply(NEW, LASTING))
-        assert result["State"] == "aborted"
+        assert result["State"] == "failed"
         assert result["Reason"] == "in step 1, the judge mine failed it: slow  " + "!" * 154
         await gauge(fleet.agent, "last_taken_back", bool)
         entry = (await fleet.agent.ok("GET timeline?kind=release"))["Entries"][-1]
-        assert describe(entry) == f"release 3 of web was rolled back: {result['Reason']}".replace(
-            "  ", " "
-        )
+        assert (entry["Name"], entry["Action"]) == ("release 3", "failed")
 
 
 @pytest.mark.parametrize(
@@ -97,10 +94,12 @@ async def test_a_held_rollout_stays_held_while_its_judge_waits() -> None:
         await fleet.apply(NEW, LASTING)
         await held(fleet)
         plugin.answer = StepVerdict("wait", "no data")
-        await fleet.agent.until("release/rollout/2", lambda it: it["Held"].endswith("no data"))
+        await fleet.agent.until(
+            "release/rollout/web?release=2", lambda it: it["Held"].endswith("no data")
+        )
         await gauge(fleet.agent, "held", bool)
         entries = (await fleet.agent.ok("GET timeline?kind=release"))["Entries"]
-        assert [each["Action"] for each in entries] == ["applied", "running", "step", "held"]
+        assert [each["Action"] for each in entries] == ["made", "made", "step", "held"]
 
 
 async def test_a_hanging_judge_delays_no_abort(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -114,7 +113,7 @@ async def test_a_hanging_judge_delays_no_abort(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_a_pass_needs_each_judge_this_step_and_the_end_of_its_bake() -> None:
-    rollout = Rollout(owners=(), prefixes=(), targets=(), judges=("a", "b"), phase_index=7)
+    rollout = Rollout(app="web", judges=("a", "b"), phase_index=7)
 
     def verdict(index: int, is_baked: bool, **said: str) -> str:
         by_judge = {name: Judgement(each) for name, each in said.items()}
@@ -130,8 +129,8 @@ def test_a_pass_needs_each_judge_this_step_and_the_end_of_its_bake() -> None:
 
 
 def test_a_judge_that_waits_beyond_the_timeout_holds_the_rollout() -> None:
-    target, watch = Target(app="web", terms=DEFAULT_TERMS), Stopwatch()
-    rollout = Rollout(owners=(), prefixes=(), targets=(target,), phase=BAKING)
-    limit_ms, waits = target.terms.bake_ms + target.terms.timeout_ms, Judgement("wait", "no data")
+    terms, watch = DEFAULT_TERMS, Stopwatch()
+    rollout = Rollout(app="web", terms=terms, phase=BAKING)
+    limit_ms, waits = terms.bake_ms + terms.timeout_ms, Judgement("wait", "no data")
     due = [decide(rollout, [], [], waits, watch, at_ms) for at_ms in (0, limit_ms - 1, limit_ms)]
     assert due == [None, None, Advance(0, BAKING, held="no data")]

@@ -28,9 +28,8 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 PAGE = "<html><script>alert(1)</script></html>\n"
 WEB = {
-    "registry.yaml": "references: true",
     "_shared/default.yaml": "log: {level: info}",
-    "web/default.yaml": "db: {name: shop, host: localhost, url: 'pg://${db.host}/${db.name}'}",
+    "web/default.yaml": "db: {name: shop, host: localhost}",
     "web/prod.yaml": "db: {host: db.prod}  # a comment",
     "web/page.html": PAGE,
 }
@@ -48,9 +47,8 @@ async def agent(server: Guarded, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
     """It sends no reports, whose wait for instances would count as a blocking read."""
     monkeypatch.setattr(reading, "_report", lambda *_: None)
     await release(server, WEB)
-    await override(server, "db.host", "db.one", Instance="one")
     yield server
-    await server.ok("PUT release/apply", body={"Remove": ["web", "_shared"], "AllowDeletes": True})
+    await server.ok("PUT release/apply", body={"Remove": "default"})
 
 
 @pytest.fixture
@@ -80,13 +78,12 @@ def renderings(monkeypatch: pytest.MonkeyPatch) -> list[object]:
 async def test_the_configuration_of_an_application(agent: Guarded) -> None:
     assert await agent.ok("GET appconfig/web?instance=other&profile=without-a-file&typed") == {
         "log": {"level": "info"},
-        "db": {"name": "shop", "host": "localhost", "url": "pg://localhost/shop"},
+        "db": {"name": "shop", "host": "localhost"},
     }
     assert await agent.ok("GET appconfig/web?profile=prod&instance=one&format=variables") == {
         "LOG_LEVEL": "info",
         "DB_NAME": "shop",
-        "DB_HOST": "db.one",
-        "DB_URL": "pg://db.one/shop",
+        "DB_HOST": "db.prod",
     }
     origins = await agent.ok("GET appconfig/web?profile=prod&origins")
     assert origins["db.host"] == {"Value": "db.prod", "Key": "web/prod.yaml"}
@@ -125,7 +122,7 @@ async def test_a_group_outlasts_the_request_that_began_it(
         first.cancel()
         await until(lambda: len(waiting) == server.reads.blocking == 1)
         await override(agent, "db.name", "store")
-    assert second.result().json()["db"]["url"] == "pg://localhost/store"
+    assert second.result().json()["db"]["name"] == "store"
     await until(lambda: server.reads.blocking == 0)
 
 
@@ -171,30 +168,24 @@ async def test_a_default_read_has_the_last_write_although_its_view_is_not_cached
 
     monkeypatch.setattr(CacheValidator, "permissions_of", lambda *_: None)
     monkeypatch.setattr(Views, "read", lagging)
-    assert "/shop" in (await get(agent, "web")).text
+    assert "shop" in (await get(agent, "web")).text
     await override(agent, "db.name", "store")
-    assert "/shop" in (await get(agent, "web?stale")).text
-    assert "/store" in (await get(agent, "web")).text
+    assert "shop" in (await get(agent, "web?stale")).text
+    assert "store" in (await get(agent, "web")).text
 
 
-@pytest.mark.parametrize("denied", ["web/profile/prod/", "web/profile/prod/db/host", "_shared/"])
+@pytest.mark.parametrize("denied", ["web/profile/prod/", "web/profile/prod/db/host"])
 async def test_a_layer_that_the_token_may_not_read_is_refused(agent: Guarded, denied: str) -> None:
     token = await agent.token(key=f":read config/{denied}:deny")
     answer = await get(agent, "web?profile=prod", token)
     assert (answer.status_code, "localhost" in answer.text) == (403, False)
-    assert (await get(agent, "web", token)).status_code == (403 if "shared" in denied else 200)
+    assert (await get(agent, "web", token)).status_code == 200
 
 
 async def test_a_denial_does_not_tell_what_exists(agent: Guarded) -> None:
-    token = await agent.token(key="config/_shared/:read config/web/default/:read")
+    token = await agent.token(key="config/web/default/:read")
     for target in ("web?profile=prod", "web?profile=none", "none"):
         assert (await get(agent, target, token)).status_code == 403
-
-
-async def test_only_an_instance_with_an_override_needs_its_permission(agent: Guarded) -> None:
-    token = await agent.token(key="config/_shared/default/:read config/web/default/:read")
-    assert (await get(agent, "web?instance=one", token)).status_code == 403
-    assert (await get(agent, "web?instance=two", token)).status_code == 200
 
 
 @pytest.mark.parametrize(
@@ -225,7 +216,7 @@ async def test_a_manifest_can_demand_known_profiles(agent: Guarded) -> None:
 
 
 async def test_without_a_base_file_an_unknown_profile_is_missing(agent: Guarded) -> None:
-    await release(agent, {"solo/prod.yaml": "a: 1"})
+    await release(agent, {"solo/prod.yaml": "a: 1", "registry.yaml": "layout: folders"})
     assert (await get(agent, "solo?profile=prod,eu")).status_code == 200
     assert (await get(agent, "solo?profile=production")).status_code == 404
 
@@ -264,14 +255,14 @@ async def test_a_secret_needs_its_permission_and_is_never_kept(
     await override(agent, "db.name", "hunter2", Secret=True)
     for jobs in (2, 3):
         answer = await get(agent, "web")
-        assert (answer.json()["db"]["url"], len(renderings)) == ("pg://localhost/hunter2", jobs)
+        assert (answer.json()["db"]["name"], len(renderings)) == ("hunter2", jobs)
     assert answer.headers["X-Registry-Secrets"] == "true"
     assert answer.headers["Cache-Control"] == "no-store"
     token = await agent.token(key=":read")
     denied = await get(agent, "web", token, answer.headers["ETag"])
     assert (denied.status_code, "it lacks read-secret" in denied.text) == (403, True)
     masked = await get(agent, "web?masked", token, answer.headers["ETag"])
-    assert masked.json()["db"] == {"name": "<hidden>", "host": "localhost", "url": "<hidden>"}
+    assert masked.json()["db"] == {"name": "<hidden>", "host": "localhost"}
     assert "X-Registry-Secrets" not in masked.headers
 
 
@@ -298,7 +289,7 @@ async def test_a_read_starts_again_if_its_secret_is_purged(
         return await revealed(*arguments)
 
     monkeypatch.setattr(reading.Renderer, "_revealed", after_a_change)
-    assert (await agent.ok("GET appconfig/web"))["db"]["url"] == "pg://new/second"
+    assert (await agent.ok("GET appconfig/web"))["db"] == {"name": "second", "host": "new"}
 
 
 # Waiting
@@ -332,9 +323,7 @@ async def test_etag(agent: Guarded) -> None:
     ("instance", "scope"),
     [
         ("", {}),
-        ("", {"Application": "_shared", "Profile": "prod"}),
-        ("one", {"Instance": "one"}),
-        ("two", {"Instance": "two"}),
+        ("one", {"Profile": "prod"}),
     ],
 )
 async def test_only_its_own_release_ends_a_wait(
@@ -346,7 +335,7 @@ async def test_only_its_own_release_ends_a_wait(
         asked = get(agent, f"{target}&{after(first)}", etag=first.headers["etag"])
         waiting = group.create_task(asked)
         await until(lambda: waits)
-        await release(agent, {"other/default.yaml": f"a: {after(first)}"})
+        await release(agent, {"other/default.yaml": f"a: {after(first)}"}, Only=["other"])
         await agent.ok("PUT kv/config/web/default/db/host", body="an ordinary key")
         await override(agent, "new", "changed", **scope)
     assert waiting.result().json()["new"] == "changed"
@@ -357,7 +346,7 @@ async def test_a_shared_response_reaches_only_the_requests_that_it_fits(
 ) -> None:
     finished, format_body = [], pipeline.format_body
     first = await get(agent, "web")
-    variants = ("instance=a", "instance=b", "instance=late", "pretty=false", "format=env")
+    variants = ("instance=a", "instance=b", "pretty=false", "format=env")
     async with asyncio.TaskGroup() as group:
         targets = (f"web?{each}&{after(first)}" for each in variants)
         tasks = [group.create_task(get(agent, each)) for each in targets]
@@ -365,18 +354,13 @@ async def test_a_shared_response_reaches_only_the_requests_that_it_fits(
         monkeypatch.setattr(
             pipeline, "format_body", lambda *given: finished.append(given[0]) or format_body(*given)
         )
-        settings = [
-            {"Application": "web", "Name": "db.name", "Value": "store"},
-            {"Application": "web", "Name": "db.host", "Value": "own", "Instance": "late"},
-        ]
-        await agent.ok("PUT release/apply", body={"Set": settings})
-    a, b, late, compact, env = (each.result().text for each in tasks)
+        await override(agent, "db.name", "store")
+    a, b, compact, env = (each.result().text for each in tasks)
     assert a == b != compact
     assert json.loads(a) == json.loads(compact)
-    assert "pg://localhost/store" in a
-    assert "pg://own/store" in late
-    assert "DB_URL=pg://localhost/store" in env
-    assert sum("ETag" in dict(each.headers) for each in finished) == 4  # one for a and b
+    assert "store" in a
+    assert "DB_NAME=store" in env
+    assert sum("ETag" in dict(each.headers) for each in finished) == 3  # one for a and b
 
 
 @pytest.mark.parametrize(("app", "status"), [("web", 422), ("late", 404)])
@@ -406,7 +390,7 @@ async def test_a_client_agent_shares_its_work_and_outlasts_the_servers(
             followers = [group.create_task(get(client, each, token)) for each in targets]
             await until(lambda: len(waits) == len(followers))
             await override(server, "db.name", "store")
-        assert {each.result().json()["db"]["url"] for each in followers} == {"pg://localhost/store"}
+        assert {each.result().json()["db"]["name"] for each in followers} == {"store"}
         assert (set(waits), len(renderings)) == ({ReadSources(app="web")}, 2)
 
         server.agent.node.stop("the servers are away")
@@ -416,7 +400,7 @@ async def test_a_client_agent_shares_its_work_and_outlasts_the_servers(
 
         await until(is_away)
         cached = await get(client, "web?instance=new&format=env", token)
-        assert "DB_URL=pg://localhost/store" in cached.text
+        assert "DB_NAME=store" in cached.text
         assert (await get(client, f"web?{after(cached, '1ms')}", token)).status_code == 200
         assert (await get(client, "web?consistent", token)).status_code == 500
         assert (await get(client, "web", "another-token")).status_code != 200

@@ -79,9 +79,14 @@ async def follow(agent: Guarded, parameters: str) -> httpx.Response:
 
 
 async def canary(agent: Guarded, instance: str, pool: int = 2) -> None:
-    terms = {"Steps": [f"id:{instance}", "all"], "Bake": "1h", "Timeout": "1h"}
+    terms = {
+        "Steps": [f"id:{instance}", "all"],
+        "Bake": "1h",
+        "Timeout": "1h",
+        "Services": ["front"],
+    }
     made = await release(agent, {"web/default.yaml": f"pool: {pool}"}, Rollout=terms)
-    await agent.until(f"release/rollout/{made['Number']}", lambda it: it["Taken"])
+    await agent.until(f"release/rollout/web?release={made['Number']}", lambda it: it["Taken"])
 
 
 async def follows(agent: Guarded) -> bool:
@@ -247,11 +252,15 @@ async def test_a_rejection_counts_for_its_own_release(agent: Guarded, names_it: 
         if number == 3:
             for late in ({}, {"Error": "late", "Rejected": 2}, {"Rejected": 2}):
                 await put(agent, "w1", **{"Error": "no", **late})
-            assert not (await agent.ok("GET release/rollout/3"))["Instances"][0]["Error"]
+            assert not (await agent.ok("GET release/rollout/web?release=3"))["Instances"][0][
+                "Error"
+            ]
         if not names_it:
             assert await pool(agent, "instance=w1") == number
         await put(agent, "w1", Error="no", Rejected=number * names_it)
-        await agent.until(f"release/rollout/{number}", lambda it: it["State"] == "aborted")
+        await agent.until(
+            f"release/rollout/web?release={number}", lambda it: it["State"] == "failed"
+        )
 
 
 # Waiting for the instance
@@ -353,9 +362,9 @@ async def test_a_fetch_runs_a_canary_only_for_a_client_that_never_says_more(
     )
     assert (tried.json(), tried.headers["X-Registry-Canary"]) == ({"pool": 2}, "true")
     await shows(agent, {"far/w1": "fetched 2"})
-    assert (await agent.ok("GET release/rollout/2"))["Ready"] == (not confirms)
+    assert (await agent.ok("GET release/rollout/web?release=2"))["Ready"] == (not confirms)
     await put(agent, "w1", Release=2)
-    assert (await agent.ok("GET release/rollout/2"))["Ready"] == 1
+    assert (await agent.ok("GET release/rollout/web?release=2"))["Ready"] == 1
 
 
 @pytest.mark.slow
@@ -368,6 +377,6 @@ async def test_a_client_may_change_its_agent(agent: Guarded, tmp_path: Path) -> 
         tried = await get(agent, "web?instance=w1")
         assert await pool(client, "instance=w1&report=false") == 2
         await shows(agent, {"test-node/w1": "fetched 2"})
-        await agent.ok("PUT release/abort/2")
+        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
         assert await pool(client, f"instance=w1&{after(tried)}") == 1
         await shows(agent, {"test-node/w1": "fetched 1"})

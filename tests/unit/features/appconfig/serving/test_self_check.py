@@ -64,7 +64,7 @@ async def let_the_grace_pass(monkeypatch: pytest.MonkeyPatch) -> None:
     await until(lambda: now_ms() >= next_ms)
 
 
-@pytest.mark.parametrize(("action", "stuck_on"), [("promote", 2), ("abort", 3)])
+@pytest.mark.parametrize(("action", "stuck_on"), [("promote", 2), ("rollback", 3)])
 async def test_the_grace_begins_with_the_end_of_a_rollout(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch, action: str, stuck_on: int
 ) -> None:
@@ -73,27 +73,12 @@ async def test_the_grace_begins_with_the_end_of_a_rollout(
     await report(agent, Release=stuck_on)
     await let_the_grace_pass(monkeypatch)
     assert not await warned_of(agent)
-    await agent.ok(f"PUT release/{action}/3")
+    if action == "promote":
+        await agent.ok("PUT release/promote/pay")
+    else:
+        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "pay"}})
     assert not await warned_of(agent)
     await let_the_grace_pass(monkeypatch)
-    assert await warned_of(agent) == ["pay"]
-
-
-async def test_a_removed_application_counts(
-    agent: Guarded, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await report(agent, Release=2)
-    await agent.ok("PUT release/apply", body={"Remove": ["pay"]})
-    await let_the_grace_pass(monkeypatch)
-    assert await warned_of(agent) == ["pay"]
-
-
-async def test_a_shared_release_does_not_clear_the_finding(
-    agent: Guarded, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await let_the_grace_pass(monkeypatch)
-    body = {"Files": {"_shared/default.yaml": "b: 1"}, "Now": True}
-    await agent.ok("PUT release/apply", body=body)
     assert await warned_of(agent) == ["pay"]
 
 
