@@ -446,6 +446,11 @@ class Listing(Query, frozen=True, kw_only=True):
         return rows.index, value
 
 
+#: A view or a follower has this time to reach the index of a blocking read. Then it passes the read
+#: on, because only the leader can tell a lost index from a lag.
+LAG_S = 0.2
+
+
 class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Options of a read. Times are in milliseconds."""
 

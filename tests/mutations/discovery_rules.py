@@ -176,7 +176,7 @@ DISCOVERY_RULES = {
     ),
     "lost-index": Rule(
         "a watch sleeps on the index of a state that is lost",
-        [(Reads.read, "min(deadline, began + RESET_WAIT_S)", "deadline")],
+        [(Reads._block, "min(deadline, began + RESET_WAIT_S)", "deadline")],
         f"{_FORMER}::test_only_a_read_with_an_unknown_index_ends_early",
     ),
     "former-index": Rule(
@@ -191,7 +191,7 @@ DISCOVERY_RULES = {
     ),
     "lost-cached-index": Rule(
         "a cached watch sleeps on the index of a lost state at an agent that has restarted",
-        [(wait_at_any_age, "wait.waited_s() >= _LAG_S", "False")],
+        [(wait_at_any_age, "wait.waited_s() >= LAG_S", "False")],
         f"{_REMOTE}::test_a_server_judges_a_cached_watch_that_is_ahead_of_its_view",
     ),
     "lost-index-in-outage": Rule(

@@ -87,7 +87,7 @@ STATE_RULES = {
     ),
     "wait-first-long": Rule(
         "a blocking read misses the changes that come while its long query runs",
-        [(Reads.read, "has_slept = True", "has_slept = True; waiter.event.clear()")],
+        [(Reads._block, "has_slept = True", "has_slept = True; waiter.event.clear()")],
         "server/test_long_reads.py::test_a_change_during_a_long_read_wakes_it",
     ),
     "tombstone": Rule(
@@ -188,7 +188,7 @@ STATE_RULES = {
         "a blocking read yields after it has read, and registers only then",
         [
             (
-                Reads.read,
+                Reads._block,
                 "has_slept = True",
                 "has_slept = True; await asyncio.sleep(0.002); waiter.event.clear()",
             )
@@ -197,7 +197,7 @@ STATE_RULES = {
     ),
     "deposed-reader": Rule(
         "a blocking read sleeps on at a leader that was cut off",
-        [(Reads.read, "(LEADERSHIP,)", "()")],
+        [(Reads._block, "(LEADERSHIP,)", "()")],
         Seed(1, "--seconds 1 --servers 3 --faults transfer cut_off_server"),
     ),
     "leader-time": Rule(

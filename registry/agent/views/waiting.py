@@ -16,15 +16,11 @@ from msgspec.structs import replace
 from registry.agent.facade import AgentFacade
 from registry.agent.views.freshness import CURRENT, Demand
 from registry.agent.views.view import View, Views
-from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.base import LAG_S, Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
 
 #: The pause after a view has woken a read without an answer for it.
 _ROUND_PAUSE_S: Final = 0.02
-
-#: A current view has this time to reach the index of a cached read. Then a server takes over, since
-#: only that knows whether the index is of a lost state.
-_LAG_S: Final = 0.2
 
 
 async def wait_while_current(
@@ -63,11 +59,11 @@ async def wait_at_any_age(views: Views, view: View, options: ReadOptions) -> Vie
     first_index = view.result.index  # a lower one is that of another state
     while first_index <= view.result.index <= options.min_index and not wait.is_over:
         is_behind = view.result.index < options.min_index and not view.age_s
-        if not view.use(view.result) or (is_behind and wait.waited_s() >= _LAG_S):
+        if not view.use(view.result) or (is_behind and wait.waited_s() >= LAG_S):
             return wait.rest()
         index_resets = view.index_resets
         with suppress(TimeoutError):
-            async with asyncio.timeout(_LAG_S if is_behind else None):
+            async with asyncio.timeout(LAG_S if is_behind else None):
                 await wait.for_change(view)
         wait.is_over |= view.index_resets != index_resets
         view = await views.open(view.query, view.token)

@@ -7,6 +7,7 @@ of the query's topics changes. There is no polling: a sleeping read is one waite
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Iterable
 from typing import Any
@@ -32,7 +33,7 @@ from registry.server.reading.folder_listings import FolderListings
 from registry.server.reading.list_cache import ListCache
 from registry.server.reading.query_cache import QueryCache
 from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
-from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.base import LAG_S, Query, ReadOptions, ReadResult
 from registry.state.catalog.health import ChecksInState, NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.state.catalog.records import WARM_TOPIC, get_node, shows_checks, shows_many_nodes
@@ -55,10 +56,6 @@ OWN_CHECKS_WAIT_S = 2.0
 #: How long a read waits whose index the cluster has not reached: that index is of a lost state.
 #: The read is not answered at once, because a client that keeps its index would spin.
 RESET_WAIT_S = 0.6
-
-#: A follower has this time to reach the index of a stale read. Then the leader takes over, because
-#: only the leader can tell a lost index from a lag.
-LAG_S = 0.2
 
 #: The longest delay by `Query.rest_factor`.
 REST_MAX_S = 3.0
@@ -153,10 +150,13 @@ class Reads:
         if not options.min_index:
             return await self._answer(query, options, token)
         await self._validate_waiting(query, options, token)
-        loop = asyncio.get_running_loop()
-        deadline, lag_ends = loop.time() + options.wait_ms / 1000, loop.time() + LAG_S
-        generation = self._machine.generation
-        access, has_slept = self._access, False
+        return await self._block(query, options, token)
+
+    async def _block(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
+        """Run the query after each change of its topics, until there is a result to return."""
+        now_s = asyncio.get_running_loop().time
+        deadline, lag_ends = now_s() + options.wait_ms / 1000, now_s() + LAG_S
+        generation, has_slept = self._machine.generation, False
         # A deposed leader that is cut off applies no further change that could wake the read.
         role = (LEADERSHIP,) if _needs_leader(options) or self._is_ahead(options) else ()
         further: tuple[Topic, ...] = ()
@@ -164,40 +164,44 @@ class Reads:
             topics = (*query.topics(self._machine.reader), *further, *role)
             with self._machine.topics.waiting(topics) as waiter:
                 answer = self._share_answer if has_slept and options.takes_pages else self._answer
-                began = loop.time()
+                began = now_s()
                 result = await answer(query, options, token)
-                if self._is_ahead(options) and self._expects_lost_indexes():
+                if self._has_lost_index(options):
                     deadline = min(deadline, began + RESET_WAIT_S)
-                left = deadline - loop.time()
-                restored = self._machine.generation != generation
                 is_newer = result.index > options.min_index
-                if is_newer and access is not None and not (has_slept or result.value):
+                if is_newer and self._access is not None and not (has_slept or result.value):
                     # Such a listing has the index of all keys, which is nearly always newer.
-                    is_newer = not access.hides_all(query, token)
-                if is_newer or left <= 0 or restored:
+                    is_newer = not self._access.hides_all(query, token)
+                if is_newer or now_s() >= deadline or self._machine.generation != generation:
                     return result
                 awaited, further = further, query.further_topics(result.value)
                 del result  # it may be large, and thousands of reads may sleep
                 if further != awaited:
                     continue
-                wakes_at = deadline
-                if self._is_ahead(options) and self._has_other_leader():
-                    if loop.time() >= lag_ends:
-                        raise NotLeader(self._consensus.leader_id)
-                    wakes_at = min(deadline, lag_ends)
-                rest_s = (loop.time() - began) * query.rest_factor if has_slept else 0
+                wakes_at = min(deadline, self._lag_limit(options, lag_ends))
+                rest_s = (now_s() - began) * query.rest_factor if has_slept else 0
                 has_slept = True
-                self.blocking += 1
-                try:
-                    if rest_s:
-                        await asyncio.sleep(min(rest_s, REST_MAX_S, left))
-                    # After a timeout, one last round returns the unchanged answer.
-                    if access is None:
-                        await is_set_within(waiter.event, wakes_at - loop.time())
-                    else:
-                        await self._sleep(access, query, token, waiter, wakes_at)
-                finally:
-                    self.blocking -= 1
+                # After a timeout, one last round returns the unchanged answer.
+                await self._sleep(query, token, waiter, min(rest_s, deadline - now_s()), wakes_at)
+
+    def _is_ahead(self, options: ReadOptions) -> bool:
+        """Whether this server has not reached the index that the caller has."""
+        return options.min_index > max(self._machine.index, self._machine.index_floor)
+
+    def _has_lost_index(self, options: ReadOptions) -> bool:
+        """Whether the caller's index may be of a lost state. Only the leader can tell."""
+        if not (self._is_ahead(options) and self._consensus.is_leader):
+            return False
+        return self._cold is None or self._cold.may_follow_loss()
+
+    def _lag_limit(self, options: ReadOptions, lag_ends: float) -> float:
+        """Return until when this server may keep the read. Raises `NotLeader` after that time."""
+        leader_id = self._consensus.leader_id
+        if self._consensus.is_leader or not (leader_id and self._is_ahead(options)):
+            return math.inf
+        if asyncio.get_running_loop().time() >= lag_ends:
+            raise NotLeader(leader_id)
+        return lag_ends
 
     async def _validate_waiting(self, query: Query, options: ReadOptions, token: str) -> None:
         """Raise `TooLarge` for a large query, or one that waits for what no write can create."""
@@ -209,6 +213,21 @@ class Reads:
                 raise  # otherwise that name came with a snapshot of Consul
 
     async def _sleep(
+        self, query: Query, token: str, data: Waiter, rest_s: float, deadline: float
+    ) -> None:
+        """Rest, and then wait for the query's topics until the deadline."""
+        self.blocking += 1
+        try:
+            if rest_s > 0:
+                await asyncio.sleep(min(rest_s, REST_MAX_S))
+            if self._access is None:
+                await is_set_within(data.event, deadline - asyncio.get_running_loop().time())
+            else:
+                await self._sleep_while_allowed(self._access, query, token, data, deadline)
+        finally:
+            self.blocking -= 1
+
+    async def _sleep_while_allowed(
         self, access: Authorizer, query: Query, token: str, data: Waiter, deadline: float
     ) -> None:
         """Wait for the query's topics, and check the token when permissions change or it expires.
@@ -384,16 +403,6 @@ class Reads:
         if isinstance(query, _OF_ONE_NODE):  # a sync reads its own node, and must not wait
             return options.mode == "stale" and get_node(self._machine.reader, query.node) is None
         return True
-
-    def _is_ahead(self, options: ReadOptions) -> bool:
-        """Whether this server has not reached the index that the caller has."""
-        return options.min_index > max(self._machine.index, self._machine.index_floor)
-
-    def _expects_lost_indexes(self) -> bool:
-        return self._consensus.is_leader and (self._cold is None or self._cold.may_follow_loss())
-
-    def _has_other_leader(self) -> bool:
-        return bool(self._consensus.leader_id) and not self._consensus.is_leader
 
     def _reads_catalog(self, query: Query) -> bool:
         topics = query.topics(self._machine.reader)

@@ -377,7 +377,7 @@ async def test_a_new_cluster_need_not_reach_the_index_of_the_former(
 async def test_a_server_judges_a_cached_watch_that_is_ahead_of_its_view(
     member: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(waiting, "_LAG_S", 0.01)
+    monkeypatch.setattr(waiting, "LAG_S", 0.01)
     async with views_at([member.address]) as views:
         view, options = await followed(views, KEY), ReadOptions(min_index=1 << 50, wait_ms=600_000)
         async with asyncio.timeout(30):
