@@ -27,7 +27,7 @@ from registry.errors import RegistryError, Unavailable
 from registry.hooks import DiscoveryProvider
 from registry.runtime.backoff import Backoff
 from registry.values.discovery import is_discovery
-from registry.values.durations import SECOND, format_duration
+from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
@@ -121,12 +121,8 @@ async def keep_joining(membership: Membership, plan: JoinPlan) -> None:
         if is_last:
             raise JoinFailed(f"max join retry exhausted, exiting: {reason}")
         if reason != logged:
-            logger.warning(
-                "Join cluster failed, will retry: cluster=%s retry_interval=%s error=%s",
-                plan.pool,
-                format_duration(plan.interval_ns),
-                reason,
-            )
+            text = "Join cluster failed, will retry: cluster=%s error=%s"
+            logger.warning(text, plan.pool, reason)
         retries, logged = retries + is_counted, reason
         await _pause(pause_s)
 

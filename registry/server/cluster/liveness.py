@@ -68,6 +68,11 @@ class _Absence:
         is_restarting = self.reason == "restarting" and now < self.until_s
         return self.member.status in _LOST and not is_restarting
 
+    def grace_ended(self) -> None:
+        text = "member has not returned from its restart within restart_grace: member=%s"
+        logger.warning(text, self.member.name)
+        self.reason = "unknown"  # a later review must not log it again
+
     def answered(self, now: float) -> None:
         if self.reason != "no-gossip" and self.member.status is MemberStatus.FAILED:
             logger.warning("member answers, but not over gossip: member=%s", self.member.name)
@@ -140,7 +145,7 @@ class Liveness:
     def end_grace(self, name: str) -> None:
         """An operator has said that an agent does not return from its restart."""
         if (known := self._absent.get(name)) and known.reason == "restarting":
-            known.until_s, known.verdict = -math.inf, MemberStatus.LEFT
+            known.until_s, known.reason, known.verdict = -math.inf, "unknown", MemberStatus.LEFT
             self.verdicts.publish(known.member)
 
     def agent_connected(self, agent: tuple[str, str]) -> None:
@@ -217,6 +222,8 @@ class Liveness:
                 each.answered(self.monotonic())
                 self._decide(each, MemberStatus.ALIVE)
             elif began_s >= each.until_s:
+                if each.reason == "restarting":
+                    each.grace_ended()
                 self._decide(each, each.member.status)
 
     def _decide(self, absence: _Absence, verdict: MemberStatus) -> None:

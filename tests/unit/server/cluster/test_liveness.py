@@ -152,6 +152,20 @@ async def test_a_grace_begins_with_its_announcement(
     assert await fleet.seconds_until(fleet.report("a", status, restart=tag), status) == seconds
 
 
+async def test_only_a_restart_that_outlasts_its_grace_is_logged(
+    fleet: Fleet, caplog: pytest.LogCaptureFixture
+) -> None:
+    fleet.report("killed", FAILED)
+    fleet.report("back", LEFT, restart="30")
+    await fleet.liveness.review()
+    fleet.report("back", ALIVE)
+    for status in (FAILED, LEFT):
+        await fleet.seconds_until(fleet.report("late", status, restart="30"), status)
+    assert caplog.messages == [
+        "member has not returned from its restart within restart_grace: member=late"
+    ]
+
+
 async def test_the_failures_of_a_rack_share_their_reviews(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
