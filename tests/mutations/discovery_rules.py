@@ -237,7 +237,13 @@ DISCOVERY_RULES = {
     ),
     "leftovers": Rule(
         "a restore brings back a service for good if the agent token cannot read it",
-        [(AntiEntropy._mark_leftovers, "self._local.removed_services.add(service_id)", "pass")],
+        [
+            (
+                AntiEntropy._mark_leftovers,
+                'self._local.removed_services.setdefault(service_id, "")',
+                "pass",
+            )
+        ],
         _WITHOUT_TOKEN,
     ),
     "own-removal": Rule(

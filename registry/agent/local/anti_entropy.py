@@ -424,7 +424,7 @@ class AntiEntropy:
             if service_id == SERVERS_SERVICE_ID:
                 continue
             if service_id and service_id not in self._local.services:
-                self._local.removed_services.add(service_id)
+                self._local.removed_services.setdefault(service_id, "")
             if check_id not in self._local.checks:
                 self._local.removed_checks[check_id] = service_id
 
@@ -453,7 +453,7 @@ class AntiEntropy:
                 self._local.unsynced_services[service_id] = service
         for service_id in sorted(remote.keys() - self._local.services.keys()):
             if service_id != SERVERS_SERVICE_ID:
-                self._local.removed_services.add(service_id)
+                self._local.removed_services.setdefault(service_id, "")
 
     def _compare_checks(self, remote: Mapping[str, Check]) -> None:
         for check_id, check in self._local.checks.items():
@@ -508,7 +508,7 @@ class AntiEntropy:
             self._local.unsynced_services[service_id] = service
             for check in self._local.checks_of(service_id):
                 self._local.mark_unsynced(check)
-        self._local.removed_services.discard(service_id)
+        self._local.removed_services.pop(service_id, None)
         for check_id, owner in list(self._local.removed_checks.items()):
             if owner == service_id:
                 del self._local.removed_checks[check_id]
@@ -654,7 +654,7 @@ class AntiEntropy:
         if isinstance(result, Refused):
             raise Rejected(result.reason)
         if self._flushing:
-            self.flushed.publish(_service_name(command))
+            self.flushed.publish(_service_name(command, self._local))
 
     async def _write_all(self, writes: Sequence[CatalogWrite]) -> None:
         """Run all writes, some of them concurrently. Raises the first error after all have run."""
@@ -678,13 +678,18 @@ class AntiEntropy:
             raise errors[0]
 
 
-def _service_name(command: Command) -> str:
-    """The service that a write is about. A removal only names an id, so that gives ""."""
+def _service_name(command: Command, local: LocalState) -> str:
+    """The service that a write is about, or "" if it may concern any."""
     match command:
         case Register(service=Service() as service):
             return service.name
         case Register(checks=[check, *_]):
             return check.service_name
+        case Deregister() if command.service_id:
+            return local.removed_services.get(command.service_id, "")
+        case Deregister():
+            owner = local.services.get(local.removed_checks.get(command.check_id, ""))
+            return owner.definition.name if owner else ""
     return ""
 
 

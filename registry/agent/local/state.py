@@ -141,7 +141,7 @@ class LocalState:
         #: Anti-entropy removes an entry after it has written it.
         self.unsynced_services: dict[str, LocalService] = {}
         self.unsynced_checks: dict[str, LocalCheck] = {}
-        self.removed_services: set[str] = set()
+        self.removed_services: dict[str, str] = {}  # with their name, or "" if unknown
         self.removed_checks: dict[str, str] = {}  # with the id of their service
         #: The tokens for these removals, by ("service", id) or ("check", id).
         self.removal_tokens: dict[tuple[str, str], str] = {}
@@ -596,7 +596,7 @@ class LocalState:
             service.is_repeated = before.is_repeated or definition.id not in self.unsynced_services
         self.services[definition.id] = self.unsynced_services[definition.id] = service
         self.service_ids.add(definition.id)
-        self.removed_services.discard(definition.id)
+        self.removed_services.pop(definition.id, None)
         for check in self.checks_of(definition.id):
             if check.source == FROM_PLUGIN and service.listing is None:
                 self._drop_check(check.check_id)  # the service has a new owner
@@ -706,7 +706,7 @@ class LocalState:
         self.removal_origins["service", service_id] = origin
         self._checks_by_service.pop(service_id, None)
         self.unsynced_services.pop(service_id, None)
-        self.removed_services.add(service_id)
+        self.removed_services[service_id] = service.definition.name
         self._changed("service", service_id)
 
     def _drop_check(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -25,6 +25,14 @@ WAIT_MS: Final = 300_000
 AGE_S_MIN: Final = 1.0
 
 
+class _Comparison(NamedTuple):
+    """A view's result was compared with that of the leader, after a change at this agent."""
+
+    began_s: float
+    view_index: int
+    is_equal: bool
+
+
 class View:
     """The result of one query for one token.
 
@@ -35,10 +43,7 @@ class View:
 
     #: Rises when a server finds that a waiting caller has the index of a lost state.
     index_resets = 0
-    #: When the leader last had the same rows, and the index of `result` then.
-    _compared_at_s, _compared_index = 0.0, 0
-    #: The index of `result` when a caller last got other rows from the leader.
-    _overtaken_index = -1
+    _comparison = _Comparison(began_s=0.0, view_index=-1, is_equal=False)
 
     def __init__(self, views: Views, query: Query, token: str, result: ReadResult) -> None:
         self.query, self.token, self.result = query, token, result
@@ -74,17 +79,20 @@ class View:
     @property
     def is_overtaken(self) -> bool:
         """Whether callers have seen newer rows, so that `result` is not their last answer."""
-        return self._overtaken_index == self.result.index
+        return self._comparison.view_index == self.result.index and not self._comparison.is_equal
 
     def may_lack_own_change(self) -> bool:
         """Whether this agent has just confirmed a change that may not have arrived here yet."""
         own = self._views.own_changes
         if not own.recent:
             return False
+        changed_at_s, last = own.changed_at_s(self.query), self._comparison
+        if not changed_at_s:
+            return False
         # An update after the comparison may bring a state that a later change has already undone.
-        compared_at_s = self._compared_at_s if self._compared_index == self.result.index else 0
-        is_last_answer = bool(self.age_s) and not self.is_overtaken
-        return own.changed_at_s(self.query) > compared_at_s and not is_last_answer
+        if last.view_index == self.result.index and last.is_equal and last.began_s >= changed_at_s:
+            return False
+        return self.is_overtaken or not self.age_s  # in an outage, the last answer stays
 
     async def with_own_changes(self) -> View:
         """Return this view if the leader has the same rows or is away, else the leader's result."""
@@ -95,11 +103,12 @@ class View:
         views, began_s = self._views, time.monotonic()
         backend = views.backend.acting_as(self.token)
         latest = await views.own_changes.ask_leader(backend, self.query, ReadOptions())
-        if latest is not None and latest.value != self.result.value:
-            self._overtaken_index = self.result.index
-            return View(views, self.query, self.token, latest)
-        self._compared_at_s, self._compared_index = began_s, self.result.index
-        return self
+        if latest is None:
+            return self
+        is_equal = latest.value == self.result.value
+        if began_s >= self._comparison.began_s:  # answers can arrive out of order
+            self._comparison = _Comparison(began_s, self.result.index, is_equal)
+        return self if is_equal else View(views, self.query, self.token, latest)
 
     async def changed(self, min_index: int) -> None:
         """Wait until the index of `result` is above `min_index`. Raises what a read raises.

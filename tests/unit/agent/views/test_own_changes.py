@@ -76,6 +76,25 @@ async def test_a_confirmed_change_is_in_the_next_answer(
             assert await instances(agent) == [count] * 6, path
 
 
+async def test_a_removal_concerns_only_its_own_service(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    noted: list[str] = []
+    monkeypatch.setattr(OwnChanges, "note", lambda _, service: noted.append(service))
+    async with beside_a_leader((), tmp_path) as agent:
+        service = {"Name": "web", "ID": "web-1", "Check": {"TTL": "1h"}}
+        await agent.ok("PUT agent/service/register", body=service)
+        await agent.ok("PUT agent/check/register", body={"Name": "disk", "TTL": "1h"})
+        for path, concerned in [
+            ("check/deregister/service:web-1", "web"),
+            ("service/deregister/web-1", "web"),
+            ("check/deregister/disk", ANY_SERVICE),
+        ]:
+            noted.clear()
+            await agent.ok(f"PUT agent/{path}")
+            assert noted == [concerned], path
+
+
 @pytest.mark.parametrize(
     ("service", "query", "is_concerned"),
     [
@@ -125,6 +144,15 @@ async def test_a_kept_view_asks_the_leader_again_only_if_that_had_newer_rows() -
     assert not view.may_lack_own_change()
     await view.with_own_changes()
     assert view.may_lack_own_change()
+
+
+async def test_a_view_is_the_last_answer_again_when_the_change_is_undone() -> None:
+    answers = [ReadResult(index=2, value=["new"]), ReadResult(index=3, value=[])]
+    view = view_after_a_change(AsyncMock(side_effect=answers))
+    await view.with_own_changes()
+    assert view.is_overtaken
+    await view.with_own_changes()
+    assert not view.is_overtaken
 
 
 async def test_a_view_answers_if_the_leader_fails_after_a_change() -> None:
