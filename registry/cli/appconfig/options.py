@@ -91,7 +91,13 @@ RENDER = (
 )
 
 EXEC = (
-    _list("env", "names", "Variables that a release may set, such as PORT,DB_*", patterns),
+    _list(
+        "env",
+        "names",
+        "Variables that a release may set, such as PORT,DB_*. Only a full name replaces an "
+        "inherited variable",
+        patterns,
+    ),
     Flag("env-prefix", "Set all other variables with this prefix, such as APP_.", namespace, ""),
     duration_flag("drain", "With -register: time from deregistering to SIGTERM; default 2s.", 2),
     duration_flag("grace", "Time for the program to exit before it is killed; default 10s.", 10),

@@ -211,7 +211,7 @@ class Supervisor:
         self._newest = change
         return Program(
             self._words,
-            environment={**change.variables, **self._base},
+            environment={**self._base, **change.variables},
             stdin=0,
             shares_terminal=self._on_terminal,
             grace_s=self._grace_s,

@@ -127,7 +127,7 @@ class Target:
         stop_at = now() + self.command_timeout_s
         with Program(
             ["/bin/sh", "-c", command],
-            environment={**variables, **without_credentials(os.environ)},
+            environment={**without_credentials(os.environ), **variables},
             output=2,
             keeps_background=kind == "reload",
             deadline=(stop_at, stop_at + GRACE_S),

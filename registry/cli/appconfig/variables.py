@@ -60,7 +60,10 @@ def without_credentials(environment: Mapping[str, str]) -> dict[str, str]:
 
 @dataclass(frozen=True)
 class VariableRules:
-    """Names that match `allowed` stay as they are. With a `prefix`, all others get that."""
+    """Names that match `allowed` stay as they are. With a `prefix`, all others get that.
+
+    Only a name that `allowed` has in full replaces an `inherited` variable.
+    """
 
     allowed: Sequence[str]
     prefix: str
@@ -92,9 +95,11 @@ class VariableRules:
             return "not allowed by -env or -env-prefix"
         if not _NAME.fullmatch(name):
             return "no valid name"
+        if name in self.allowed:
+            return None
         if name in self.inherited:
-            return "set by the host"
-        if name not in self.allowed and _RUNS_CODE.fullmatch(name):
+            return "set by the host, so -env needs the full name"
+        if _RUNS_CODE.fullmatch(name):
             return "may run code, so -env needs the full name"
         return None
 

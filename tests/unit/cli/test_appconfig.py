@@ -380,7 +380,7 @@ def test_the_last_good_result_is_private(server: Any, cache: Path) -> None:
     [
         ([], ""),
         (["-env=DB_*,http_proxy"], "DB_HOST http_proxy"),
-        (["-env=DB_USER", "-env=DB_OPTS"], "DB_OPTS"),
+        (["-env=DB_USER", "-env=DB_OPTS"], "DB_OPTS DB_USER"),
         (["-env=DB_*", "-env-prefix=X_"], "DB_HOST X_BASH_ENV X_NEW_HOOK X_http_proxy"),
     ],
     ids=["none", "patterns", "names", "prefix"],
@@ -400,8 +400,9 @@ def test_the_host_says_which_variables_a_release_sets(
         monkeypatch.setenv(name, "user:hunter2")
     assert run(server, "exec", "-once", "-check=env", *words, "--", "env") == 0
     out, err = capfd.readouterr()
-    assert re.findall("(?m)^(.*)=released$", out) == expected.split()
-    assert "DB_USER=host" in out
+    for printed in (out, err):  # by the program, and by the check
+        assert sorted(re.findall("(?m)^(.*)=released$", printed)) == expected.split()
+        assert ("DB_USER=host" in printed) == ("DB_USER" not in expected)
     assert "hunter2" not in out + err
     left_out = ", ".join(re.findall(r"left out \(.*\): (.*)", err)).split(", ")
     assert {*left_out} == {*names} - {*expected.replace("X_", "").split()}
