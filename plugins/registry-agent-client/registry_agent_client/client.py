@@ -175,7 +175,7 @@ class Registry:
         return self._followers[key].config
 
     async def _follow(self, wanted: Wanted, into: type[T], on_disk: bool) -> Follower[T]:
-        file = last_good_of(self._cache_dir, self._connection, wanted, into) if on_disk else None
+        file = last_good_of(self._cache_dir, wanted, into) if on_disk else None
         source = Source(self._connection, wanted, into, file, follows=self._follows)
         reports = wanted.instance not in self._expected
         follower = await start_following(source, self._tasks, self._check_services, reports=reports)

@@ -140,11 +140,12 @@ class Source(Generic[T]):
             await self.connection.send("PUT", f"{self.path}/running", body=body)
 
 
-def last_good_of(
-    directory: Path | None, connection: Connection, wanted: Wanted, into: type[T]
-) -> LastGood:
-    """Return the file of a configuration. Each instance has its own, as it may have a layer."""
-    return LastGood(directory, wanted.app, [connection.address, wanted, name_of(into)])
+def last_good_of(directory: Path | None, wanted: Wanted, into: type[T]) -> LastGood:
+    """Return the file of a configuration.
+
+    Its name has neither the instance's id nor the agent's address: a new container changes both.
+    """
+    return LastGood(directory, wanted.app, [",".join(wanted.profiles), name_of(into)])
 
 
 def _release_of(response: httpx.Response) -> int | None:

@@ -103,9 +103,11 @@ async def test_it_starts_from_a_private_file(
 
     cable.cut()
     assert (await start()).value == Settings(1)
-    for other in ({"profile": "prod"}, {"instance": "canary"}):
-        with pytest.raises(Unavailable):
-            await start(**other)
+    async with Registry("127.0.0.1:1") as new_container:
+        moved = await new_container.config(name, into=Settings, instance="on-another-host")
+        assert moved.value == Settings(1)
+    with pytest.raises(Unavailable):
+        await start(profile="prod")
     for spoil in (lambda: file.chmod(0o666), lambda: (file.chmod(0o600), file.write_text("{"))):
         spoil()
         with pytest.raises(Unavailable):

@@ -139,7 +139,8 @@ def _sidecar(
     parts = [{**instance.selection, **as_of, **each} for each in target.parts]
     last_good = None
     if call["cache"] != "off" and not (target.prints or as_of):
-        identity = [call.client.url, call["datacenter"], instance.app, parts]
+        # A new container has another instance id, and may reach its agent at another address.
+        identity = [call["datacenter"], instance.app, instance.profiles, target.parts]
         last_good = LastGood(call["cache-dir"], identity, call["cache"] == "secrets", _say)
     source = Source(call.client, instance.app, parts)
     return Sidecar(source, target, last_good, Reporter(instance.report, _say), _say)

@@ -358,6 +358,15 @@ def test_what_starts_after_an_answer_and_then_without_the_agent(
     assert [start(), start()] == statuses
 
 
+def test_a_new_container_starts_from_the_result_on_its_volume(server: Any) -> None:
+    program = ["-once", "-wait=0", "-env=A", "--", "sh", "-c", "exit $A"]
+    server.answers = [(200, 5, "a", '{"A":"5"}')]
+    assert run(server, "exec", *program) == 5
+    moved = ["-http-addr=127.0.0.1:1", "-instance=web-2", "-node=other", "-token=new"]
+    assert main(["appconfig", "exec", "web", *moved, *program]) == 5
+    assert main(["appconfig", "exec", "mail", *moved, *program]) == 1
+
+
 def test_the_last_good_result_is_private(server: Any, cache: Path) -> None:
     start = partial(run, server, "exec", "-once", "-wait=0")
     server.answers = [(200, 5, "a", "{}")]
