@@ -116,6 +116,7 @@ COMMANDS = {
     "release approve": ("release.rollouts", "Approve somebody else's release"),
     "release diff": ("release.reading", "Compare two releases"),
     "release export": ("release.reading", "Write a release into a directory"),
+    "release import": ("release.importing", "Write a tree of keys as a directory of configuration"),
     "release init": ("release.making", "Propose a manifest for a directory of configuration"),
     "release list": ("release.reading", "List releases"),
     "release pause": ("release.rollouts", "Pause a rollout"),

@@ -219,6 +219,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "release approve": ("app format m", SERVER_FLAGS),
     "release diff": ("app format", SERVER_FLAGS),
     "release export": ("app", SERVER_FLAGS),
+    "release import": ("files", SERVER_FLAGS),
     "release init": ("", SERVER_FLAGS),
     "release list": ("app format", SERVER_FLAGS),
     "release pause": ("format m", SERVER_FLAGS),
