@@ -5,7 +5,10 @@ limit uses the wall clock, so a busy machine gives the same answers. The functio
 sandbox limits resources, not system calls.
 
 A team runs one job at a time, and teams take turns. Teams with a recent costly job cannot occupy
-all children together, and do not use the idle children of other teams.
+all children together, and prefer a new child to the idle children of other teams.
+
+`memory.py` says how many children there are. Each has its own part of their budget, so a job never
+fails because another job has taken the memory.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from weakref import WeakSet, WeakValueDictionary
 from msgspec import Raw, msgpack
 
 from registry.errors import InvalidInput, LocalProtocolError, OverLimit, Unavailable
-from registry.runtime import sandbox_child
+from registry.runtime import memory, sandbox_child
 from registry.runtime.sandbox_child import Job, Reply, decoders, over_limit, receive, send
 from registry.runtime.shares import CALL_BYTES, Budget
 from registry.runtime.tasks import shielded
@@ -38,10 +41,8 @@ Arguments = TypeVarTuple("Arguments")
 
 CPU_S_MAX: Final = 5.0
 
-#: Jobs of one event loop that run at the same time.
-RUNNING_MAX: Final = 4
-
-#: The size of all waiting jobs. Beyond it, the team that has the most loses one.
+#: The size of all waiting jobs, or an eighth of the memory if that is less. Beyond it, the team
+#: that has the most loses one.
 QUEUED_BYTES_MAX: Final = 128 << 20
 
 #: A job is costly if it takes this much CPU time or uses up its child. That marks its team.
@@ -93,10 +94,11 @@ class _Jobs:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._waiting = Budget(QUEUED_BYTES_MAX, "inputs that wait to be processed")
+        queued_bytes_max = min(QUEUED_BYTES_MAX, memory.limit_bytes() // 8)
+        self._waiting = Budget(queued_bytes_max, "inputs that wait to be processed")
         self._team_slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
-        self._marked_slots = asyncio.Semaphore(RUNNING_MAX - 1)
-        self._slots = asyncio.Semaphore(RUNNING_MAX)
+        self._marked_slots = asyncio.Semaphore(max(1, memory.children_max() - 1))
+        self._slots = asyncio.Semaphore(memory.children_max())
         self._marked: dict[str, asyncio.TimerHandle] = {}
 
     async def run(self, team: str, job: bytes) -> Reply:
@@ -138,16 +140,26 @@ _Inbox = SimpleQueue[tuple[bytes, bool, Future[Reply]]]
 #: The inboxes of idle threads, by whether they serve marked teams. Removing one reserves it.
 _idle: dict[bool, list[_Inbox]] = {False: [], True: []}
 
+#: The inboxes of all threads, since an idle child keeps memory too. Each ends with its thread.
+_inboxes: WeakSet[_Inbox] = WeakSet()
+
 
 def _submit(job: bytes, is_marked: bool) -> Future[Reply]:
-    try:
-        inbox = _idle[is_marked].pop()
-    except IndexError:
-        inbox = _Inbox()
-        threading.Thread(target=_serve, args=(inbox,), name="sandbox", daemon=True).start()
     future: Future[Reply] = Future()
-    inbox.put((job, is_marked, future))
+    _reserve_thread(is_marked).put((job, is_marked, future))
     return future
+
+
+def _reserve_thread(is_marked: bool) -> _Inbox:
+    with suppress(IndexError):
+        return _idle[is_marked].pop()
+    if len(_inboxes) >= memory.children_max():
+        with suppress(IndexError):
+            return _idle[not is_marked].pop(0)
+    inbox = _Inbox()
+    _inboxes.add(inbox)
+    threading.Thread(target=_serve, args=(inbox,), name="sandbox", daemon=True).start()
+    return inbox
 
 
 def _serve(inbox: _Inbox) -> None:
@@ -187,13 +199,17 @@ class _Child:
             _processes.add(self._process)
         assert self._process.stdin
         assert self._process.stdout
+        memory_bytes = memory.job_bytes_max()
         try:
+            send(self._process.stdin, memory_bytes.to_bytes(8))
             send(self._process.stdin, job)
             return msgpack.decode(receive(self._process.stdout), type=Reply)
         except (EOFError, BrokenPipeError):
             if (status := self._process.wait()) > 0:
                 raise ChildProcessError(f"{sys.executable} ended with status {status}") from None
-        return over_limit("CPU time" if status == -signal.SIGPROF else "memory or nesting")
+        if status == -signal.SIGPROF:
+            return over_limit("CPU time")
+        return over_limit(f"memory or nesting (this agent gives it {memory_bytes >> 20} MiB)")
 
     def stop(self) -> None:
         if self._process is not None:

@@ -1,7 +1,7 @@
 """The child process of `registry.runtime.sandbox`, and the messages that it exchanges.
 
-It reads jobs from its standard input and runs one at a time. Its imports are few, so that it starts
-fast.
+It reads jobs from its standard input, each after a message with its limit of memory, and runs one
+at a time. Its imports are few, so that it starts fast.
 """
 
 from __future__ import annotations
@@ -21,11 +21,7 @@ from msgspec import msgpack
 
 from registry.errors import InvalidInput, OverLimit
 
-MEMORY_BYTES_MAX: Final = 512 << 20
 RESULT_BYTES_MAX: Final = 64 << 20
-
-#: A child that has grown beyond this is replaced, so that each job finds enough free memory.
-_KEPT_BYTES_MAX: Final = 192 << 20
 
 _ERROR_CHARACTERS_MAX: Final = 16_384
 _PR_SET_PDEATHSIG: Final = 1
@@ -99,24 +95,29 @@ def _without_text(error: Exception) -> str:
     return f"{type(error).__name__} at {' > '.join(places)}"
 
 
-def _execute_with_limit(job: Job) -> Reply:
+def _execute_with_limit(job: Job, memory_bytes: int) -> Reply:
     began_s = time.process_time()
     # SIGPROF has no handler, so the kernel ends the process, also within a call of C code.
     signal.setitimer(signal.ITIMER_PROF, job.cpu_s_max)
     reply = execute(job)
     signal.setitimer(signal.ITIMER_PROF, 0)
     reply.cpu_s = time.process_time() - began_s
+    # A child that has grown is replaced, so that the next job finds enough free memory.
     with suppress(OSError), open("/proc/self/statm", "rb") as sizes:
-        reply.is_last |= int(sizes.read().split()[0]) * resource.getpagesize() > _KEPT_BYTES_MAX
+        reply.is_last |= int(sizes.read().split()[0]) * resource.getpagesize() > memory_bytes // 2
     return reply
+
+
+def _limit_memory(memory_bytes: int) -> None:
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_AS)
+    with suppress(ValueError):  # the hard limit is lower
+        resource.setrlimit(resource.RLIMIT_AS, (memory_bytes, hard_limit))
 
 
 def _restrict_process() -> None:
     signal.signal(signal.SIGPROF, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    with suppress(ValueError):  # the limit is lower already
-        resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     with suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
         score.write("1000")  # a host without memory kills this process, not the agent
     with suppress(ImportError, AttributeError):  # otherwise an orphan ends after its job
@@ -131,8 +132,10 @@ def main() -> None:
         os.dup2(2, 1)  # a library may print
         try:
             while True:
+                memory_bytes = int.from_bytes(receive(jobs))
+                _limit_memory(memory_bytes)
                 job = msgpack.decode(receive(jobs), type=Job)
-                send(replies, msgpack.encode(_execute_with_limit(job)))
+                send(replies, msgpack.encode(_execute_with_limit(job, memory_bytes)))
         finally:
             # The parent has ended, or memory or stack ran out. No reply can be built then.
             signal.raise_signal(signal.SIGKILL)

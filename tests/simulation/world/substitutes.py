@@ -137,6 +137,7 @@ def substituted(scheduler: Scheduler) -> Iterator[None]:
     with ExitStack() as stack:
         stack.enter_context(patch("registry.raft.shell.group_commit.SyncThread", _SyncThread))
         stack.enter_context(patch("registry.runtime.sandbox._submit", _sandbox_job))
+        stack.enter_context(patch("registry.runtime.memory.limit_bytes", lambda: 4 << 30))
         stack.enter_context(
             patch("registry.runtime.listener._has_input_ended", Stream.has_input_ended)
         )

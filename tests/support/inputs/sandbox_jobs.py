@@ -27,6 +27,11 @@ def pid(padding: bytes = b"") -> int:
     return os.getpid()
 
 
+def allocate(size_bytes: int) -> int:
+    bytes(size_bytes)
+    return os.getpid()
+
+
 def surroundings() -> tuple[list[str], list[str], int]:
     files = [str(each.resolve()) for each in Path("/proc/self/fd").iterdir()]
     return list(os.environ), files, resource.getrlimit(resource.RLIMIT_CORE)[1]

@@ -16,7 +16,7 @@ import pytest
 from registry.errors import InvalidInput, LocalProtocolError, OverLimit, Overloaded, Unavailable
 from registry.http.errors import to_response
 from registry.rpc.faults import error_of, fault_of
-from registry.runtime import sandbox
+from registry.runtime import memory, sandbox
 from registry.runtime.sandbox import in_sandbox
 from registry.testing.process import wait_until
 from support.inputs import sandbox_jobs as jobs
@@ -149,7 +149,7 @@ async def test_a_team_waits_only_for_its_own_jobs(cancels: bool, tmp_path: Path)
 async def test_costly_teams_together_leave_a_child_to_the_others(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(sandbox, "RUNNING_MAX", 2)
+    monkeypatch.setattr(memory, "children_max", lambda: 2)
     for team in "ab":
         with pytest.raises(OverLimit):
             await in_sandbox(team, jobs.fail, "memory")
@@ -161,10 +161,57 @@ async def test_costly_teams_together_leave_a_child_to_the_others(
         assert not second.done()
 
 
+async def test_a_small_agent_has_one_child_that_all_teams_can_use(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(sandbox, "_idle", {False: [], True: []})
+    monkeypatch.setattr(memory, "limit_bytes", lambda: 256 << 20)
+    monkeypatch.setattr(memory, "_own_bytes", lambda: 60 << 20)
+    sizes_mib = {"greedy": 200, "quiet": 60, "other": 60}
+    calls = (in_sandbox(team, jobs.allocate, size << 20) for team, size in sizes_mib.items())
+    refusal, child, same_child = await asyncio.gather(*calls, return_exceptions=True)
+    assert isinstance(refusal, OverLimit)
+    assert "128 MiB" in str(refusal)
+    assert child == same_child == await in_sandbox("greedy", jobs.pid)
+
+
+@pytest.mark.parametrize(
+    ("limit_mib", "own_mib", "children", "job_mib"),
+    [(256, 60, 1, 128), (256, 140, 1, 84), (1024, 200, 2, 256), (65536, 200, 4, 512)],
+)
+def test_the_budget_follows_the_limit(
+    monkeypatch: pytest.MonkeyPatch, limit_mib: int, own_mib: int, children: int, job_mib: int
+) -> None:
+    monkeypatch.setattr(memory, "limit_bytes", lambda: limit_mib << 20)
+    monkeypatch.setattr(memory, "_own_bytes", lambda: own_mib << 20)
+    assert (memory.children_max(), memory.job_bytes_max()) == (children, job_mib << 20)
+
+
+@pytest.mark.parametrize(
+    ("groups", "files", "limits"),
+    [
+        ("0::/", {"memory.max": "7", "memory.high": "max"}, [7]),
+        ("0::/a/b", {"a/b/memory.max": "max", "a/memory.high": "7", "c/memory.max": "1"}, [7]),
+        ("5:cpu:/\n4:memory:/a\n0::/", {"memory/a/memory.limit_in_bytes": "7"}, [7]),
+        ("4:memory:/docker/1f", {"memory/memory.limit_in_bytes": "7"}, [7]),
+        ("", {}, []),
+    ],
+    ids=["v2-container", "v2-slice", "v1-host", "v1-container", "none"],
+)
+def test_the_limits_of_the_cgroup_are_found(
+    tmp_path: Path, groups: str, files: dict[str, str], limits: list[int]
+) -> None:
+    texts = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    for name, text in {"proc/self/cgroup": groups, **texts}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+    assert list(memory.cgroup_limits(f"{tmp_path}/")) == limits
+
+
 async def test_a_full_queue_drops_jobs_of_the_team_that_has_the_most(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(sandbox, "RUNNING_MAX", 1)
+    monkeypatch.setattr(memory, "children_max", lambda: 1)
     monkeypatch.setattr(sandbox, "QUEUED_BYTES_MAX", 1 << 20)
     async with long_job("hostile", tmp_path):
         teams = ["quiet", *["hostile"] * 20]

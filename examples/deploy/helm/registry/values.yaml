@@ -101,8 +101,10 @@ server:
   antiAffinity: required
   # How long a terminating server waits until the others can do without it.
   stopWaitSeconds: 120
+  # Keep a memory limit: the processes that parse configuration files get at most half of it.
   resources:
     requests: {cpu: 250m, memory: 256Mi}
+    limits: {memory: 1Gi}
   # Keys of the agent's configuration. They override the chart's, and must hold no secrets.
   extraConfig: {}
   extraEnv: []
@@ -121,6 +123,7 @@ client:
   hostPath: ""
   resources:
     requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 512Mi}
   extraConfig: {}
   extraEnv: []
   extraVolumes: []
