@@ -83,6 +83,12 @@ DISK_RULES = {
         [(GroupCommit._sync, "self._parts.store.sync()", "pass")],
         Seed(0, "--seconds 20 --faults crash_all --engine raft"),
     ),
+    "state-sync": Rule(
+        "a crash undoes the last command in the state of an idle server, however old it is",
+        [(GroupCommit._sync_state, "self._start_sync()", "pass")],
+        "raft/test_driver.py::TestOneServer"
+        "::test_the_last_command_becomes_durable_in_the_state_without_a_further_one",
+    ),
     "wiped-id": Rule(
         "a server with a wiped store votes under its old id",
         [(identity.server_id, "str(uuid.uuid4())", "node_id(data_dir)")],

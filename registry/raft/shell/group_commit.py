@@ -5,6 +5,9 @@ meanwhile, so a thousand concurrent proposals share one sync, and a single propo
 only (R-11). A message that promises something (`Ready.after`) leaves only after the sync that makes
 the promise durable (consensus.md, section 3).
 
+**The state** becomes durable with the next sync of the log. If none follows, it gets its own. No
+promise depends on that, but a server that restarts without a leader answers from this state.
+
 **Failure.** A failed sync or write is final: the process must stop, and trust only the data that it
 reads back after a restart (R-8).
 """
@@ -27,6 +30,9 @@ from registry.raft.shell.compaction import Compaction
 from registry.raft.shell.measuring import elapsed_ms
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.tasks import wait_despite_cancellation
+
+#: How long applied entries wait for a sync of the log, before they get their own.
+STATE_SYNC_S = 0.5
 
 
 def must_sync(ready: Ready) -> bool:
@@ -74,18 +80,23 @@ class GroupCommit:
         self._thread: SyncThread | None = None
         self._synced: int | None = None
         self._failure: BaseException | None = None
+        self._covered_index = 0  # the applied index when the last sync began
+        self._state_timer: asyncio.TimerHandle | None = None
 
     @property
     def is_idle(self) -> bool:
-        """Whether all writes are durable."""
-        return not self._unsynced
+        """Whether all `Ready`s are durable, and no sync runs."""
+        return not (self._unsynced or self._syncing)
 
     def begin(self) -> None:
         self._report = asyncio.get_running_loop().call_soon_threadsafe
         self._thread = SyncThread()
+        self._covered_index = self._parts.machine.applied_index
 
     async def end(self) -> None:
         """Stop the thread, and wait for a running sync: the store may be closed afterwards."""
+        if self._state_timer is not None:
+            self._state_timer.cancel()
         if self._thread is not None:
             ended = asyncio.get_running_loop().create_future()
             self._thread.submit(lambda: self._report(ended.set_result, None))
@@ -130,13 +141,27 @@ class GroupCommit:
         if self._unsynced:
             self._start_sync()
 
+    def sync_state_soon(self) -> None:
+        """Make the applied entries durable, unless a sync of the log does that first."""
+        if self._state_timer is None and self._parts.machine.applied_index != self._covered_index:
+            loop = asyncio.get_running_loop()
+            self._state_timer = loop.call_later(STATE_SYNC_S, self._sync_state, self.syncs)
+
+    def _sync_state(self, syncs_before: int) -> None:
+        self._state_timer = None
+        if self.syncs == syncs_before:
+            self._start_sync()
+        self.sync_state_soon()
+
     def _start_sync(self) -> None:
         if not self._syncing:
             assert self._thread is not None
             self._syncing = True
             self.syncs += 1
             self._sync_began_s = time.perf_counter()
-            self._thread.submit(partial(self._sync, self._unsynced[-1].token))
+            self._covered_index = self._parts.machine.applied_index
+            token = self._unsynced[-1].token if self._unsynced else -1
+            self._thread.submit(partial(self._sync, token))
 
     def _sync(self, token: int) -> None:
         """Runs in the thread. After a failure `_syncing` stays set, as a sync is never retried."""

@@ -8,7 +8,7 @@ Life of a write on the leader:
     answer <─ machine.apply (one write) <─ Ready: committed <─ core.persisted(token)
 
 Input waits in `inbox` and `requests` for the next step. `group_commit` syncs the log; `disk`
-explains why the state needs no sync of its own (R-7).
+explains why no answer waits for a sync of the state (R-7).
 
 On a log engine the core is an `ExternalLogCore` (`registry.raft.external_log`), which has the same
 inputs and the same `Ready`. `segments` runs the calls to the engine, and `segment_switch` replaces
@@ -92,6 +92,7 @@ class RaftLoop:
         self.freshness.invalidate()
         self._pass_input()
         self._execute_readies()
+        self.commit.sync_state_soon()
         self.switch.cut_if_sealed()
         self.segments.stepped()
         self.transitions.publish_configuration_if_new()

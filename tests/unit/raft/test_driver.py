@@ -287,6 +287,20 @@ class TestOneServer:
             assert (first.result()[1], second.result()[1]) == (b"one", b"two")
             assert store.syncs <= before + 3
 
+    async def test_the_last_command_becomes_durable_in_the_state_without_a_further_one(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        store = SlowSyncStore()
+        machine = WordMachine(store)
+        driver = single(store, machine=machine)
+        synced: list[int] = []
+        monkeypatch.setattr(store, "sync", lambda: synced.append(machine.applied_index))
+        async with running(driver), asyncio.timeout(10):
+            await driver.wait_for_leader()
+            index, _ = await driver.propose(b"last")
+            await until(lambda: index in synced and driver._commit.is_idle)
+            assert driver._commit._state_timer is None, "an idle server syncs no more"
+
     async def test_unsynced_writes_of_a_killed_process_are_synced_first(self) -> None:
         store = SlowSyncStore()
         bootstrap(store, servers("a"), ServerIdentity("a"))
