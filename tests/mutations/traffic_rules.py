@@ -45,6 +45,11 @@ TRAFFIC_RULES = {
         [(lost_data, "last_indexes(server.machine.reader).rebuilt_ms", "0")],
         "agent/test_self_checks.py::test_lost_data_is_reported_for_an_hour",
     ),
+    "drain-clock": Rule(
+        "a drain lasts longer because the leader's clock was wrong for a moment",
+        [(expire, "min(left_ms / 1000, _WAIT_S_MAX)", "left_ms / 1000")],
+        with_fault("wall_clock_jump", servers=1, seed=4),
+    ),
     "drain-expiry": Rule(
         "a drain never expires",
         [(expire, "due.at_ms - now_ms()", "60_000")],

@@ -16,7 +16,7 @@ logger = logging.getLogger("registry.steering")
 _ACTION: Final = "end an expired drain"
 _RETRY_S: Final = 5.0
 #: The wall clock may be corrected during a wait.
-_WAIT_S_MAX: Final = 60.0
+_WAIT_S_MAX: Final = 5.0
 
 
 async def expire(state: ReplicatedState) -> None:
