@@ -54,12 +54,12 @@ DISCOVERY_RULES = {
     "restart-grace": Rule(
         "the restart of an agent deletes its services",
         [(Liveness.member_changed, "restart_grace_s(member.tags)", "0")],
-        with_fault("graceful_restarts"),
+        with_fault("graceful_restarts", seed=1),
     ),
     "restart-grace-end": Rule(
         "an agent that never returns keeps its services",
         [(Liveness.member_changed, "now + grace_s", "now + 1000")],
-        with_fault("failed_restart"),
+        with_fault("failed_restart", seed=10),
     ),
     "restart-tag": Rule(
         "the news of a leave overtakes the request for a grace",

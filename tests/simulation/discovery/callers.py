@@ -29,7 +29,7 @@ _QUESTIONS = (
     "/v1/query/{}/execute?cached",
 )
 
-#: These may fail. The caller then keeps their last answer.
+#: So must the cached watch at a client agent. After an error, the caller keeps the last answer.
 _WATCHES = tuple(f"{_HEALTH}{mode}&wait=5m" for mode in ("", "&stale", "&consistent", "&cached"))
 
 #: The mean pause between questions while no watch has news. Several callers ask for each service.
@@ -115,8 +115,10 @@ class Caller:
             self._news.clear()
             for question in _QUESTIONS:
                 ask = self._get if question.startswith("/") else self._resolve
-                is_defined = self._site.has_queries
+                is_defined, may_deny = self._site.has_queries, self._oracle.may_deny(self._agent)
                 answer = await ask(question.format(self._service))
+                if may_deny and not answer:
+                    continue  # the warm-up may have held the reply, after the catalog was read
                 if "query" not in question or (is_defined and self._site.has_queries):
                     self._judge(question, answer)
             await is_set_within(self._news, self._rng.uniform(0, 2 * _PAUSE_S))
@@ -141,6 +143,8 @@ class Caller:
             path = f"{watch.format(self._service)}&index={self._indexes[watch]}"
             reply = await self._http(self._agent, "GET", path, limit_s=400)
             if isinstance(answer := _answer(reply), str):
+                if reply.status:  # else its connection has broken
+                    self._judge(watch, answer)
                 await asyncio.sleep(self._rng.uniform(1, 3))
                 continue
             index = int(reply.headers[b"x-consul-index"])
@@ -153,7 +157,7 @@ class Caller:
         self._site.scheduler.counts["answers judged"] += 1
         if not isinstance(answer, str) and answer != self._answers.get(question):
             self._keep(question, answer)
-        if self._violation(question, answer) and not self._oracle.may_be_wrong(self._agent):
+        if self._violation(question, answer) and not self._oracle.may_deny(self._agent):
             self._oracle.look()  # the facts may have changed a moment ago
             if violation := self._violation(question, answer):
                 self._site.fail(*violation)
@@ -170,16 +174,20 @@ class Caller:
             if self._agent not in duty.binds and (self._agent, question) not in duty.binds_early:
                 continue
             if isinstance(answer, str):
-                if not duty.is_gone and question in self._answers and self._must_answer():
+                if not duty.is_gone and self._must_answer(question):
                     return "no answer", f"{answer} from {self._describe(question, program)}"
             elif duty.is_gone == (program.number in answer):
                 rule = "dead instance" if duty.is_gone else "missing instance"
                 return rule, f"{sorted(answer)} from {self._describe(question, program)}"
         return None
 
-    def _must_answer(self) -> bool:
-        agent = self._agent
-        return agent.process is self._process and is_up(agent) and not self._oracle.may_fail(agent)
+    def _must_answer(self, question: str) -> bool:
+        agent, oracle = self._agent, self._oracle
+        outlasts = question in _QUESTIONS or ("cached" in question and "server" not in agent.keys)
+        is_kept = outlasts and question in self._answers
+        if not (is_kept or oracle.has_steady_leader(agent)):
+            return False
+        return agent.process is self._process and is_up(agent) and not oracle.may_fail(agent)
 
     def _describe(self, question: str, program: Program) -> str:
         duty, asked = self._oracle.duties[program], question.format(self._service)

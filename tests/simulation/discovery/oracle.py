@@ -115,6 +115,11 @@ def _bound_s(program: Program, state: State) -> float:
     return _BOUNDS_S.get(state, CHANGE_S)
 
 
+def _lacks_witness(program: Program, state: State) -> bool:
+    """Whether the program is dead, and no agent can tell that to restored servers."""
+    return state in (_WITHOUT_AGENT if isinstance(program, Local) else _DEAD)
+
+
 def is_up(agent: Agent) -> bool:
     """A server outside the cluster's history must refuse all reads, so it counts as down."""
     return agent.is_serving and agent.checks is agent.cluster.checks
@@ -162,7 +167,8 @@ class Oracle:
         for program in site.instances:
             program.update_port()
             old, state = self.duties.get(program), self._state(program, down)
-            if old is None or state is not old.state or (has_lost_state and state in _DEAD):
+            may_return = has_lost_state and _lacks_witness(program, state)
+            if old is None or state is not old.state or may_return:
                 self.duties[program] = self._new_duty(program, old, state)
                 site.note("duties", f"{program} {state.value}")
         self._looked_s = now_s
@@ -176,6 +182,9 @@ class Oracle:
 
     def _is_calm(self, at_s: float, connected_s: float = 0) -> bool:
         return max(self._site.trouble_ends_s, connected_s) + TROUBLE_S < at_s
+
+    def has_steady_leader(self, agent: Agent) -> bool:
+        return self._is_calm(self._looked_s, self._connected_s.get(agent, math.inf))
 
     def will_bind(self, program: Program) -> bool:
         """Whether the answers about a program must come true once the faults have ended."""
@@ -211,18 +220,17 @@ class Oracle:
         if agent not in self._site.servers or agent.process in self._settled:
             return False
         can_answer = agent.disk in self._settled and _has_command(agent)
-        return self._site.leader() is not None or not can_answer
+        return self._site.leader() is not None or not can_answer or self._may_lack_revocation(agent)
 
-    def may_be_wrong(self, agent: Agent) -> bool:
-        """Until an agent calls, a server cannot tell an emptied disk from a new cluster.
+    def _may_lack_revocation(self, server: Agent) -> bool:
+        """Whether its crash may have undone a restore, or a change of a token."""
+        has_either = "acl" in server.keys or self._site.state_lost_at_s > -math.inf
+        return has_either and server.lost_batches > 0
 
-        A server whose crash has undone its last commands gets them back from a leader.
-        """
-        site, now_s = self._site, self._site.scheduler.now_s
-        if now_s < site.emptied_at_s + _FIRST_CALL_S and agent in site.servers:
-            return True
-        has_leader = now_s > self._connected_s.get(agent, math.inf) + NEWS_S
-        return agent.lost_batches > 0 and not (has_leader or agent.process in self._settled)
+    def may_deny(self, agent: Agent) -> bool:
+        """Until an agent calls, a server cannot tell an emptied disk from a new cluster."""
+        site = self._site
+        return site.scheduler.now_s < site.emptied_at_s + _FIRST_CALL_S and agent in site.servers
 
     def _state(self, program: Program, down: set[Agent]) -> State:
         if program.traffic is Traffic.OFF:
@@ -266,6 +274,7 @@ class Oracle:
                 at_s
                 for agent, at_s in program.tried_s.items()
                 if at_s >= self._looked_s and not (agent in down or self._is_cut_off(agent))
+                if at_s >= self._site.searches_until_s.get(agent, 0)
             ]
             self._heard_s[program] = max(heard_s, program.renewed_s, *sent_s)
 

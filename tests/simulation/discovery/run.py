@@ -26,7 +26,6 @@ from simulation.faults.differences import planted_difference
 from simulation.faults.disks import empty_moved_copies
 from simulation.faults.drills import DRILLS
 from simulation.faults.forgeries import forged_gossip
-from simulation.faults.hosts import wall_clock_jump
 from simulation.faults.starts import guarded_start, plain_start
 from simulation.world.scheduler import Scheduler
 
@@ -128,12 +127,11 @@ class DiscoveryRun:
         site, rng = self.site, self._rng
 
         async def steer() -> None:
+            site.operator.look()  # the fault may have set a clock, for less than `_LOOK_S`
             if rng.random() < 0.5:
                 await asyncio.sleep(rng.uniform(0, 2))
                 await site.operator.change_a_drain()
 
-        if fault is wall_clock_jump:
-            site.operator.distrust_expiries()
         if fault in (*EXCLUSIVE, *DRILLS):
             await steer()
             await fault(site)

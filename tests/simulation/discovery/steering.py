@@ -62,15 +62,10 @@ class Operator:
             if max(clocks_s) + _MARGIN_S > at_s:
                 program.traffic = Traffic.ON if min(clocks_s) > at_s else Traffic.CHANGING
 
-    def distrust_expiries(self) -> None:
-        """Stop judging the programs whose drain may now end at another time."""
-        for program in self._expiries_s:
-            program.traffic, self._expiries_s[program] = Traffic.CHANGING, math.inf
-
     def lose_all(self) -> None:
-        """The servers start with empty disks."""
+        """The servers start with empty disks. A drain with an expiry is not defined again."""
         self._site.has_queries = False
-        self.distrust_expiries()
+        self._expiries_s = dict.fromkeys(self._expiries_s, -math.inf)
         for program in (*self.drained, *self._site.external):
             program.traffic = Traffic.CHANGING
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from simulation.checks.recovery import MOVED_S
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
 
@@ -15,12 +16,16 @@ def _some_servers(cluster: Cluster) -> list[Agent]:
 
 def change_addresses(cluster: Cluster, servers: list[Agent], ips: list[str]) -> None:
     """Kill the servers, and give their hosts these addresses."""
+    known = {each.ip for each in cluster.servers}
     for server in servers:
         server.crash(loses_power=False)
         del cluster.network.hosts[server.ip]
     for server, ip in zip(servers, ips, strict=True):
         cluster.note("address changed", f"{server.name} from {server.ip} to {ip}")
         server.ip, cluster.network.hosts[ip] = ip, server
+    if known.isdisjoint(each.ip for each in cluster.servers):
+        ends_s = cluster.scheduler.now_s + MOVED_S
+        cluster.searches_until_s |= dict.fromkeys(cluster.clients, ends_s)
 
 
 def other_address(server: Agent) -> str:

@@ -9,7 +9,6 @@ from contextlib import ExitStack
 from functools import partial
 
 from registry.raft.membership import voter_ids
-from simulation.checks.recovery import MOVED_S
 from simulation.checks.verdicts import settle, staying_alive
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
@@ -74,8 +73,6 @@ async def blank_servers(cluster: Cluster) -> None:
             cluster.has_lost_all_servers = True
             ips = [other_address(each) if moves else each.ip for each in cluster.servers]
             change_addresses(cluster, cluster.servers, ips)
-            for each in cluster.clients if moves else ():
-                cluster.searches_until_s[each] = cluster.scheduler.now_s + MOVED_S
             for server in cluster.servers:
                 wipe(server)
                 server.keys["log_engine"] = engine
