@@ -66,7 +66,7 @@ DISK_RULES = {
     "received-snapshots": Rule(
         "a follower keeps the snapshots that it has installed",
         [(GroupCommit._complete, "self._compaction.drop_snapshot(ready.snapshot)", "pass")],
-        Seed(1, "--seconds 10 --servers 3 --engine raft --faults broken_snapshot"),
+        Seed(2, "--seconds 10 --servers 3 --engine raft --faults broken_snapshot"),
     ),
     "record-checksum": Rule(
         "an agent accepts a registration with a flipped bit",
