@@ -312,9 +312,15 @@ class Oracle:
         return not (is_disturbed(one, other) or is_disturbed(other, one))
 
     def _is_cut_off(self, agent: Agent) -> bool:
-        """Only links count. That servers are down excuses nothing."""
+        """Only links count. That servers are down excuses nothing.
+
+        A leader whose gossip lacks the agent depends on the servers that it can ask.
+        """
         servers = self._site.servers
-        return 2 * sum(self._are_linked(agent, each) for each in servers) <= len(servers)
+        witnesses = [each for each in servers if self._are_linked(agent, each)]
+        if agent.keys["node_name"] not in self._alive and (leader := self._leader()):
+            witnesses = [each for each in witnesses if self._are_linked(each, leader)]
+        return 2 * len(witnesses) <= len(servers)
 
     def _follow_connections(self, down: set[Agent]) -> None:
         site, leader = self._site, self._leader()
