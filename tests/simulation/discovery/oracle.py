@@ -269,12 +269,14 @@ class Oracle:
         return isinstance(program, Local) and self._is_cut_off(program.agent)
 
     def _follow_renewals(self, down: set[Agent]) -> None:
+        leader = self._site.leader()
+        can_arrive = leader is None or not self._is_cut_off(leader)  # a new one gives a whole TTL
         for program, heard_s in self._heard_s.items():
             sent_s = [
                 at_s
                 for agent, at_s in program.tried_s.items()
                 if at_s >= self._looked_s and not (agent in down or self._is_cut_off(agent))
-                if at_s >= self._site.searches_until_s.get(agent, 0)
+                if can_arrive and at_s >= self._site.searches_until_s.get(agent, 0)
             ]
             self._heard_s[program] = max(heard_s, program.renewed_s, *sent_s)
 
