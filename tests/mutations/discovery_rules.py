@@ -54,12 +54,12 @@ DISCOVERY_RULES = {
     "restart-grace": Rule(
         "the restart of an agent deletes its services",
         [(Liveness.member_changed, "restart_grace_s(member.tags)", "0")],
-        with_fault("graceful_restarts"),
+        with_fault("graceful_restarts", seed=1),
     ),
     "restart-grace-end": Rule(
         "an agent that never returns keeps its services",
         [(Liveness.member_changed, "now + grace_s", "now + 1000")],
-        with_fault("failed_restart"),
+        with_fault("failed_restart", seed=10),
     ),
     "restart-tag": Rule(
         "the news of a leave overtakes the request for a grace",
@@ -176,7 +176,7 @@ DISCOVERY_RULES = {
     ),
     "lost-index": Rule(
         "a watch sleeps on the index of a state that is lost",
-        [(Reads.read, "min(deadline, began + RESET_WAIT_S)", "deadline")],
+        [(Reads._block, "min(deadline, began + RESET_WAIT_S)", "deadline")],
         f"{_FORMER}::test_only_a_read_with_an_unknown_index_ends_early",
     ),
     "former-index": Rule(
@@ -191,7 +191,7 @@ DISCOVERY_RULES = {
     ),
     "lost-cached-index": Rule(
         "a cached watch sleeps on the index of a lost state at an agent that has restarted",
-        [(wait_at_any_age, "wait.waited_s() >= _LAG_S", "False")],
+        [(wait_at_any_age, "wait.waited_s() >= LAG_S", "False")],
         f"{_REMOTE}::test_a_server_judges_a_cached_watch_that_is_ahead_of_its_view",
     ),
     "lost-index-in-outage": Rule(
@@ -237,7 +237,13 @@ DISCOVERY_RULES = {
     ),
     "leftovers": Rule(
         "a restore brings back a service for good if the agent token cannot read it",
-        [(AntiEntropy._mark_leftovers, "self._local.removed_services.add(service_id)", "pass")],
+        [
+            (
+                AntiEntropy._mark_leftovers,
+                'self._local.removed_services.setdefault(service_id, "")',
+                "pass",
+            )
+        ],
         _WITHOUT_TOKEN,
     ),
     "own-removal": Rule(

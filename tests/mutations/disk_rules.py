@@ -66,7 +66,7 @@ DISK_RULES = {
     "received-snapshots": Rule(
         "a follower keeps the snapshots that it has installed",
         [(GroupCommit._complete, "self._compaction.drop_snapshot(ready.snapshot)", "pass")],
-        Seed(1, "--seconds 10 --servers 3 --engine raft --faults broken_snapshot"),
+        Seed(2, "--seconds 10 --servers 3 --engine raft --faults broken_snapshot"),
     ),
     "record-checksum": Rule(
         "an agent accepts a registration with a flipped bit",
@@ -82,6 +82,12 @@ DISK_RULES = {
         "group commit does not reach the disk",
         [(GroupCommit._sync, "self._parts.store.sync()", "pass")],
         Seed(0, "--seconds 20 --faults crash_all --engine raft"),
+    ),
+    "state-sync": Rule(
+        "a crash undoes the last command in the state of an idle server, however old it is",
+        [(GroupCommit._sync_state, "self._start_sync()", "pass")],
+        "raft/test_driver.py::TestOneServer"
+        "::test_the_last_command_becomes_durable_in_the_state_without_a_further_one",
     ),
     "wiped-id": Rule(
         "a server with a wiped store votes under its old id",
