@@ -93,27 +93,27 @@ class Parser:
                 yield Part(digest, conditions)
 
     def _imports(self, importer: str, properties: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-        """The files that a document imports, then their variants for profiles."""
+        """The files that a document imports, each before its variants for profiles."""
         texts = ",".join(text for name, text in properties.items() if _IMPORT.fullmatch(name))
-        plain, variants = [], []
+        found = []
         for text in dict.fromkeys(filter(None, map(str.strip, re.split("[,;]", texts)))):
             location = text.removeprefix("optional:")
             path = posixpath.normpath(posixpath.join(posixpath.dirname(importer), location))
             stem, suffix = posixpath.splitext(path)
-            if suffix in SUFFIXES:
-                others = (it for it in self._files if it.startswith(f"{stem}-"))
-                named = (
-                    (it, it[len(stem) + 1 : -len(suffix)]) for it in others if it.endswith(suffix)
-                )
-                variants += sorted(each for each in named if is_name(each[1]))
             if suffix in SUFFIXES and path in self._files:
-                plain.append((path, ""))
+                found.append((path, ""))
             elif suffix in SUFFIXES or location.endswith("/"):
                 self.warnings.append(
                     f"{importer}: the import {text[:200]!r} is not followed. "
                     "Name a file of this directory by its path relative to the importing file"
                 )
-        return (*plain, *variants)
+            if suffix in SUFFIXES:
+                others = (it for it in self._files if it.startswith(f"{stem}-"))
+                named = (
+                    (it, it[len(stem) + 1 : -len(suffix)]) for it in others if it.endswith(suffix)
+                )
+                found += sorted(each for each in named if is_name(each[1]))
+        return tuple(found)
 
     def _as_utf8(self, place: Place) -> bytes:
         data, encoding = self._files[place.path], self._encoding

@@ -87,12 +87,10 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         positions = {*self.positions.get("", ()), *self.positions.get(name, ())}
         places = [self.places[at] for at in sorted(positions)]
         values = sorted((it for it in places if it.role == "values"), key=lambda it: it.rank)
-        loaded = {each.path for each in values if not each.profile}
-        walk = (each for place in values for each in self._walk(place, loaded, ()))
-        steps = _limited(walk)
+        steps = _Imports(self.parsed).steps(values)
         parts = [(place, part) for place, part in steps if part]
         groups = joined_groups(
-            part.groups for place, part in parts if place.is_for_all and part.conditions == ALWAYS
+            part.groups for place, part in parts if _is_unconditional(place, part)
         )
         layers = _limited(each for place, part in parts for each in _layers(place, part, groups))
         # Ranks are renumbered, so that a rule for another application changes nothing here.
@@ -110,21 +108,6 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             groups=tuple(groups.items()),
         )
 
-    def _walk(
-        self, place: Place, loaded: set[str], importers: tuple[str, ...]
-    ) -> Iterator[tuple[Place, Part | None]]:
-        """Each part of a file, followed by the files that it imports. None for a broken file."""
-        chain = (*importers, place.path)
-        if len(chain) > IMPORT_DEPTH_MAX:
-            raise InvalidInput(f"imports are nested deeper than {IMPORT_DEPTH_MAX}")
-        if place.path not in self.parsed:
-            yield place, None
-        for part in self.parsed.get(place.path, ()):
-            yield place, part
-            for (path, profile), condition in itertools.product(part.imports, part.conditions):
-                if path not in loaded and path not in chain:
-                    yield from self._walk(_imported(path, profile, place, condition), loaded, chain)
-
     def _file(self, place: Place) -> File:
         stored = self.by_path[place.path]
         return replace(
@@ -137,6 +120,61 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         )
 
 
+class _Imports:
+    """Follows `spring.config.import` for one name. As in Spring, a file is read once."""
+
+    def __init__(self, parsed: Mapping[str, tuple[Part, ...]]) -> None:
+        self._parsed = parsed
+        self._loaded: set[str] = set()
+        #: Spring reads these before it knows the profiles, so no profile imports them again.
+        self._early: set[str] = set()
+        #: For the profile variants of each file that a file without a profile imports.
+        self._ranks: dict[tuple[str, str], int] = {}
+
+    def steps(self, places: Sequence[Place]) -> list[tuple[Place, Part | None]]:
+        """Each part of each file, followed by the files that it imports. None for a broken file."""
+        self._loaded = {each.path for each in places if not each.profile}
+        steps = _limited(each for place in places for each in self._walk(place, ()))
+        for place, part in steps:
+            if part and _is_unconditional(place, part):
+                self._early.update(path for path, _ in part.imports)
+        if not self._early:
+            return steps
+        return _limited(each for place in places for each in self._walk(place, ()))
+
+    def _walk(self, place: Place, outer: tuple[str, ...]) -> Iterator[tuple[Place, Part | None]]:
+        chain = (*outer, place.path)
+        if len(chain) > IMPORT_DEPTH_MAX:
+            raise InvalidInput(f"imports are nested deeper than {IMPORT_DEPTH_MAX}")
+        if place.path not in self._parsed:
+            yield place, None
+        for part in self._parsed.get(place.path, ()):
+            yield place, part
+            for (path, profile), condition in itertools.product(part.imports, part.conditions):
+                is_late = path in self._early and not _is_unconditional(place, part)
+                if not (is_late or path in self._loaded or path in chain):
+                    yield from self._walk(self._imported(path, profile, place, condition), chain)
+
+    def _imported(self, path: str, profile: str, importer: Place, condition: Condition) -> Place:
+        """An imported file applies only if the document that imports it does."""
+        slot, rank = importer.profile, importer.rank
+        if profile and rank == 0:
+            key = importer.path, path.rpartition(f"-{profile}.")[0]
+            slot = profile
+            rank = self._ranks.setdefault(key, _IMPORTED_VARIANT_RANK + len(self._ranks))
+        return Place(
+            path=path,
+            profile=slot,
+            needs=(importer.profile, *importer.needs, *condition.needs, profile),
+            unless=(*importer.unless, *condition.unless),
+            rank=rank,
+        )
+
+
+def _is_unconditional(place: Place, part: Part) -> bool:
+    return place.is_for_all and part.conditions == ALWAYS
+
+
 def too_many_entries() -> InvalidInput:
     return InvalidInput(f"over {ENTRIES_PER_APPLICATION_MAX} files and layers: use fewer profiles")
 
@@ -146,18 +184,6 @@ def _limited(entries: Iterator[_Entry]) -> list[_Entry]:
     if len(found) > ENTRIES_PER_APPLICATION_MAX:
         raise too_many_entries()
     return found
-
-
-def _imported(path: str, profile: str, importer: Place, condition: Condition) -> Place:
-    """An imported file applies only if the document that imports it does."""
-    is_lifted = bool(profile) and importer.rank == 0
-    return Place(
-        path=path,
-        profile=profile if is_lifted else importer.profile,
-        needs=(importer.profile, *importer.needs, *condition.needs, profile),
-        unless=(*importer.unless, *condition.unless),
-        rank=_IMPORTED_VARIANT_RANK if is_lifted else importer.rank,
-    )
 
 
 def _layers(place: Place, part: Part, groups: Mapping[str, Sequence[str]]) -> Iterator[Layer]:
