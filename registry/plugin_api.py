@@ -550,7 +550,8 @@ class Configurations(Protocol):
         """The merged configuration, or one `file`, as `/v1/appconfig/APP` returns it.
 
         The further format "spring" is a JSON object with names such as `db.hosts[0]`, and
-        "spring-sources" divides it by file: a list of `{path, values}`, lowest first.
+        "spring-sources" divides it by file: a list of `{path, document, position, profile,
+        values}`, lowest first. `position` is that of the file's profile among the active ones.
         Raises `InvalidInput` if the format cannot hold the values. The read is no report.
         """
         ...

@@ -29,6 +29,8 @@ pytestmark = pytest.mark.slow
 FILES = {
     "registry.yaml": "profiles: [prod, eu]",
     "application.yml": "greeting: ${NO_SUCH_VARIABLE:grüezi}\n",
+    "application.properties": "shop.mail=shared\nshop.database=h2:mem:dev",
+    "application-prod.yml": "shop.queue: shared-prod",
     "shop.yml": """
 db:
   hosts: [a, b, c]
@@ -127,7 +129,8 @@ def consul_config(site: Site) -> dict[str, str]:
 def starter_config(site: Site) -> dict[str, str]:
     url = f"http://{site.agent.address}/spring-config/instance=INSTANCE"
     return {
-        "spring.config.import": f"configserver:{url}",
+        "shop.import": f"configserver:{url}",
+        "spring.cloud.config.import-check.enabled": "false",  # it does not see through a variable
         "spring.cloud.config.token": site.token,
         "spring.cloud.consul.config.enabled": "false",
         "spring.cloud.consul.discovery.metadata.config-refresh": "/actuator/refresh",
@@ -165,6 +168,8 @@ def test_spring_gets_the_merged_result_and_each_change(
     spring_application: Path, site: Site, client: Callable[[Site], dict[str, str]]
 ) -> None:
     site.release(FILES)
+    override = {"Application": "shop", "Name": "shop.cache", "Value": "override"}
+    site.agent.ok("PUT release/apply", body={"Set": [override], "Now": True})
     [port] = free_ports(1)
     with (
         site.running(*spring(spring_application, site, client, port, "shop-1")) as wait,
@@ -176,6 +181,9 @@ def test_spring_gets_the_merged_result_and_each_change(
         assert shop.get("/greeting").text == "grüezi"
         assert (bound := shop.get("/settings").json()) == MERGED
         assert list(bound["routes"]) == list(ROUTES)
+        if client is starter_config:  # the jar's files for `prod` lie between the repository's
+            found = [shop.get(f"/value/{it}").text for it in ("mail", "database", "queue", "cache")]
+            assert found == ["shared", "jar-prod", "shared-prod", "override"]
         site.release(FILES | CHANGE)
         wait(site.has_report, "the report of the change")
         wait(lambda: shop.get("/settings").json() == CHANGED, "the change")

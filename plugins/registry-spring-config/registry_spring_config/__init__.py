@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import msgspec
 from starlette.routing import Mount, Route, Router
 
 from registry.hooks import HttpRoute, hookimpl
 from registry.http.operations import ErrorResponse, Operation, Parameter, SuccessResponse
 
-from . import endpoints
+from .endpoints import routes
+from .settings import Settings
 
 __version__ = "0.9.0"
-
-
-class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    #: The labels that clients may ask for. Each means the current release.
-    labels: tuple[str, ...] = ("main", "master")
 
 
 class _Paths(Router):
@@ -35,8 +30,8 @@ def registry_http_routes() -> list[HttpRoute]:
         responses=(SuccessResponse({}, media=("*/*",)),),
         errors=tuple(ErrorResponse(status, "…") for status in (400, 403, 404, 500)),
     )
-    routes = endpoints.routes()
-    mounts = [Mount(f"/spring-config{it}", routes=routes) for it in ("/instance={instance}", "")]
+    paths = routes()
+    mounts = [Mount(f"/spring-config{it}", routes=paths) for it in ("/instance={instance}", "")]
     return [
         HttpRoute(
             # No mount: its lifespan would start a thread in each agent, also if it is never used.

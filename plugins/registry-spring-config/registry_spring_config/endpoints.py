@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable
+from collections import ChainMap
+from collections.abc import Awaitable, Callable, Hashable, Mapping
 from functools import partial
 from typing import Any, Final
 from urllib.parse import unquote
@@ -16,8 +17,12 @@ from starlette.routing import Route
 
 from registry.plugin_api import Api, Configuration, Read
 
-from .precedence import interleaved
-from .refresh_plugin import META
+from .ciphers import MARK
+from .decrypting import Decrypter
+from .documents import rewritten
+from .placeholders import Placeholders
+from .settings import REFRESH_META
+from .sources import Source, property_sources
 
 #: How long the report of a read without profiles waits for a read with them.
 LATE_S: Final = 5.0
@@ -26,7 +31,8 @@ LATE_MAX: Final = 1024
 #: The applications in one request.
 NAMES_MAX: Final = 8
 
-_JSON, _TEXT = "application/json", "text/plain"
+_JSON, _TEXT, _BYTES = "application/json", "text/plain", "application/octet-stream"
+_SOURCES: Final = "spring-sources"
 _FORMATS: Final = {"yml": "yaml", "yaml": "yaml", "properties": "properties", "json": "json"}
 #: A body may have secrets, and a released web page must not run in the origin of the UI.
 _HEADERS: Final = {
@@ -51,9 +57,15 @@ def routes() -> list[Route]:
 
 async def document(format: str, request: Request) -> Response:
     _validate_label(request, request.path_params.get("label"))
-    found = await _read(request, request.path_params["app"], format=format)
-    await _report(request, request.path_params["app"], found)()
-    return Response(found.body, 200, _HEADERS, _JSON if format == "json" else _TEXT)
+    app, fills = request.path_params["app"], _wants_placeholders_filled(request)
+    found = await _read(request, app, format=format)
+    body = found.body
+    if MARK.encode() in body or (fills and b"${" in body):
+        found = await _read(request, app, format="spring" if format == "properties" else "json")
+        decrypter = await _decrypter(request, app, found)
+        body = await asyncio.to_thread(rewritten, found.body, format, decrypter, fills=fills)
+    await _report(request, app, found)()
+    return Response(body, 200, _HEADERS, _JSON if format == "json" else _TEXT)
 
 
 async def labeled(reports: LateReports, request: Request) -> Response:
@@ -63,35 +75,59 @@ async def labeled(reports: LateReports, request: Request) -> Response:
     _validate_label(request, label)
     if not file:
         return await environment(reports, request, label or None)
-    found = await _read(request, request.path_params["app"], file=file)
-    return Response(found.body, 200, _HEADERS, _TEXT)
+    return await whole_file(request, file)
+
+
+async def whole_file(request: Request, file: str) -> Response:
+    app = request.path_params["app"]
+    body = (await _read(request, app, file=file)).body
+    if request.headers.get("Accept", "").startswith(_BYTES):
+        return Response(body, 200, _HEADERS, _BYTES)
+    if b"${" in body and _wants_placeholders_filled(request):
+        sources = await _sources(request, {app: await _read(request, app, format=_SOURCES)})
+        fill = Placeholders(dict(ChainMap(*sources.values()))).filled
+        text = await asyncio.to_thread(fill, body.decode(errors="surrogateescape"))
+        body = text.encode(errors="surrogateescape")
+    return Response(body, 200, _HEADERS, _TEXT)
 
 
 async def environment(reports: LateReports, request: Request, label: str | None = None) -> Response:
-    """A single application has one merged source. Spring prefers the first source."""
-    names, profiles = request.path_params["app"], request.path_params["profiles"]
+    names = request.path_params["app"]
     if len(apps := names.split(",")) > NAMES_MAX:
         raise HTTPException(400, f"Too many applications: name at most {NAMES_MAX}")
     apps = [each for each in apps if each != "application"] or apps  # each contains those files
-    if len(apps) == 1:
-        found = {app: await reports.read(request, app, "spring") for app in apps}
-        sources = {app: msgspec.Raw(each.body) for app, each in found.items()}
-    else:
-        found = {app: await reports.read(request, app, "spring-sources") for app in apps}
-        sources = interleaved(found, profiles.split(","))
-    # Spring tells by the name whether a source belongs to a profile.
-    suffix = "" if profiles == "default" else f"-{profiles}"
+    found = {app: await reports.read(request, app) for app in apps}
+    sources = await _sources(request, found)
     body = {
         "name": names,
-        "profiles": profiles.split(","),
+        "profiles": request.path_params["profiles"].split(","),
         "label": label,
         "version": str(max(each.release for each in found.values())),
         "state": None,
-        "propertySources": [
-            {"name": f"registry:{name}{suffix}", "source": each} for name, each in sources.items()
-        ],
+        "propertySources": [{"name": name, "source": each} for name, each in sources.items()],
     }
     return Response(msgspec.json.encode(body), 200, _HEADERS, _JSON)
+
+
+async def _sources(
+    request: Request, found: Mapping[str, Configuration]
+) -> dict[str, dict[str, Any]]:
+    by_app = {app: msgspec.json.decode(it.body, type=list[Source]) for app, it in found.items()}
+    for app, configuration in found.items():
+        if MARK.encode() in configuration.body:
+            decrypter = await _decrypter(request, app, configuration)
+            for source in by_app[app]:
+                source.values = await asyncio.to_thread(decrypter.decrypted, source.values)
+    return property_sources(by_app)
+
+
+async def _decrypter(request: Request, app: str, found: Configuration) -> Decrypter:
+    profiles = request.path_params["profiles"].split(",")
+    return await Decrypter.of(request, app, profiles, found.repository)
+
+
+def _wants_placeholders_filled(request: Request) -> bool:
+    return request.query_params.get("resolvePlaceholders", "").lower() != "false"
 
 
 class LateReports:
@@ -103,10 +139,10 @@ class LateReports:
     def __init__(self) -> None:
         self._waiting: dict[Hashable, asyncio.Task[None]] = {}
 
-    async def read(self, request: Request, app: str, format: str) -> Configuration:
+    async def read(self, request: Request, app: str) -> Configuration:
         instance = request.path_params.get("instance")
         is_first = instance and request.path_params["profiles"] == "default"
-        found = await _read(request, app, format=format)
+        found = await _read(request, app, format=_SOURCES)
         key = request.state.api_request.token, app, instance
         if former := self._waiting.pop(key, None):
             former.cancel()
@@ -139,7 +175,7 @@ def _report(request: Request, app: str, found: Configuration) -> Callable[[], Aw
         **_selection(request),
         release=found.release,
         digest=found.digest,
-        follows_meta=META,
+        follows_meta=REFRESH_META,
     )
 
 

@@ -9,9 +9,6 @@ import msgspec
 from registry.hooks import LeaderTask, PluginContext, hookimpl
 from registry.plugin_api import Rule
 
-#: The key in the metadata of a service.
-META = "config-refresh"
-
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     #: The networks, such as "10.1.0.0/16", in which the leader asks instances to refresh.

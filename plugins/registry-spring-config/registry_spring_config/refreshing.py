@@ -24,7 +24,7 @@ from registry.plugin_api import InstanceReport
 from registry.runtime.tasks import task_group
 from registry.values.catalog import InstanceHealth
 
-from .refresh_plugin import META
+from .settings import REFRESH_META
 
 T = TypeVar("T")
 
@@ -78,7 +78,7 @@ class Refresher:
             yield {
                 (report, _registered(each))
                 for each in instances
-                if META in (each.service.meta or ())
+                if REFRESH_META in (each.service.meta or ())
                 and (report := old.get((each.service.node, each.service.id)))
             }
 
@@ -118,7 +118,7 @@ class Refresher:
         """Raises `ValueError` for a place that is not allowed."""
         parts = _PLACE.fullmatch(place)
         if not (parts and 0 < (port := int(parts[1] or port)) < 1 << 16):
-            raise ValueError(f"set {META} to /actuator/refresh, or to :PORT/PATH/refresh")
+            raise ValueError(f"set {REFRESH_META} to /actuator/refresh, or to :PORT/PATH/refresh")
         addresses = await _addresses(host)
         if not (address := next(filter(self._context.settings.covers, addresses), None)):
             raise ValueError(f"{host} is not in plugins.settings.spring-refresh.networks")
@@ -146,7 +146,7 @@ async def _addresses(host: str) -> list[str]:
 def _registered(instance: InstanceHealth) -> tuple[str, str, int, str]:
     service, meta = instance.service, instance.service.meta or {}
     scheme = "https" if meta.get("secure") == "true" else "http"
-    return scheme, service.address or instance.node.address, service.port, meta[META]
+    return scheme, service.address or instance.node.address, service.port, meta[REFRESH_META]
 
 
 async def _for_each(

@@ -18,7 +18,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import registry_spring_config
 from registry_spring_config import endpoints, refresh_plugin, refreshing
 
-from support.access.guarded import Guarded, guarded_agent
+from support.access.guarded import ROOT, Guarded, guarded_agent
 from support.leaks.cluster import new_key, write_keys
 from support.timing.waiting import until
 
@@ -54,8 +54,7 @@ async def reports(agent: Guarded, count: int) -> dict[str, list[str]]:
 
 
 async def test_the_paths_of_springs_server(agent: Guarded) -> None:
-    source = {"z": "1", "db.hosts[0]": "p", "db.pool": 5, "db.tls": False, "db.pw": ""}
-    source["db.v"] = "1.10"
+    source = {"z": "1", "db.pool": 5, "db.tls": False, "db.pw": "", "db.v": "1.10"}
     found = await agent.ok(f"{GET}/my-shop/prod,eu/main")
     assert found == {
         "name": "my-shop",
@@ -64,10 +63,11 @@ async def test_the_paths_of_springs_server(agent: Guarded) -> None:
         "version": "1",
         "state": None,
         "propertySources": [
-            {"name": "registry:my-shop-prod,eu", "source": source},
+            {"name": "registry:my-shop/prod.yaml (for-prod)", "source": {"db.hosts[0]": "p"}},
+            {"name": "registry:my-shop/default.yaml", "source": source},
         ],
     }
-    assert list(found["propertySources"][0]["source"]) == list(source)
+    assert list(found["propertySources"][1]["source"]) == list(source)
     for path, status, text in [
         ("my-shop/prod/", 200, '"label": null'),
         ("my-shop-prod.yml", 200, "- p\n"),
@@ -90,10 +90,52 @@ async def test_several_applications_have_springs_order(agent: Guarded) -> None:
     stems = ["application", "a", "b", "application-prod", "a-prod", "b-prod", "a-dev"]
     # Each file sets its own name, and those of all higher files.
     files = {f"{it}.yml": str(dict.fromkeys(stems[at:], it)) for at, it in enumerate(stems)}
-    await agent.ok("PUT release/apply", body={"Files": files})
+    await agent.ok("PUT release/apply", body={"Files": files, "Repository": "spring"})
     sources = (await agent.ok(f"{GET}/application,a,b/prod,dev"))["propertySources"]
     assert ChainMap(*(each["source"] for each in sources)) == {each: each for each in stems}
     assert len({each["name"] for each in sources}) == len(sources)
+
+
+async def test_a_service_without_any_file_starts(agent: Guarded) -> None:
+    await agent.ok("PUT release/apply", body={"Files": {"pay.yml": "a: 1"}, "Repository": "spring"})
+    assert (await agent.ok(f"{GET}/mail/prod"))["propertySources"] == []
+
+
+async def test_placeholders_are_filled_in_files_and_documents(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("LEVEL", "of the agent")
+    template = r"${url} ${LEVEL} ${LEVEL:info} ${no:${tls}} \${host} ${loop} ${hosts[0]}"
+    files = {
+        "application.yml": "host: a\ntls: true\nurl: //${host}/\nloop: ${loop}\nhosts: ['${host}']",
+        "pay-prod.yml": "host: 'b: \\ ü'",
+        "log.xml": template,
+    }
+    await agent.ok("PUT release/apply", body={"Files": files, "Repository": "spring"})
+    for path, text in [
+        ("*/default/main/log.xml", "//a/ ${LEVEL} info true ${host} ${loop} a"),
+        ("pay/prod/main/log.xml", "//b: \\ ü/ "),
+        ("pay/prod/main/log.xml?resolvePlaceholders=false", template),
+        ("no-file-default.yml", "url: //a/\nloop: ${loop}\nhosts:\n- a\n"),
+        ("pay-prod.yml", "url: '//b: \\ ü/'\n"),
+        ("pay-prod.properties", "tls=true\n"),
+        ("pay-prod.properties", "url=//b: \\\\ \\u00fc/\n"),
+        ("pay-prod.json?resolvePlaceholders=false", "//${host}/"),
+        ("pay/prod", "//${host}/"),  # the client fills these in
+    ]:
+        assert text in (await agent.send(f"{GET}/{path}")).text, path
+    headers = {"X-Config-Token": ROOT, "Accept": "application/octet-stream"}
+    as_bytes = await agent.http.get("/spring-config/pay/prod/main/log.xml", headers=headers)
+    assert as_bytes.text == template
+
+
+@pytest.mark.parametrize("value", ["${{v{0}}}", "${{v{0}}}" * 100], ids=["deep", "large"])
+async def test_placeholders_are_bounded(agent: Guarded, value: str) -> None:
+    lines = [f"v{at}: {value.format(at + 1)}" for at in range(100 if len(value) < 20 else 9)]
+    files = {"application.yml": "\n".join(lines), "log.xml": "${v0}"}
+    await agent.ok("PUT release/apply", body={"Files": files, "Repository": "spring"})
+    answer = await agent.send(f"{GET}/pay/prod/main/log.xml")
+    assert (answer.status_code, "resolvePlaceholders=false" in answer.text) == (400, True)
 
 
 async def test_the_token_is_a_password_or_springs_header(agent: Guarded) -> None:
@@ -114,10 +156,11 @@ async def test_the_token_is_a_password_or_springs_header(agent: Guarded) -> None
 async def test_an_override_reaches_the_group_of_its_profile(agent: Guarded) -> None:
     files = {"application.yml": "spring.profiles.group.prod: db", "pay.yml": "u: old"}
     override = {"Application": "pay", "Profile": "db", "Name": "u", "Value": "new"}
-    await agent.ok("PUT release/apply", body={"Files": files, "Set": [override]})
+    await agent.ok("PUT release/apply", body={"Files": files, "Repository": "spring"})
+    await agent.ok("PUT release/apply", body={"Set": [override]})
     for apps in "pay", "pay,base":
         [first, *_] = (await agent.ok(f"{GET}/{apps}/prod"))["propertySources"]
-        assert first["source"]["u"] == "new"
+        assert first == {"name": "overrides", "source": {"u": "new"}}
 
 
 async def test_a_read_without_profiles_reports_only_if_no_other_follows(
@@ -194,7 +237,7 @@ async def test_only_changed_instances_are_asked_and_only_at_allowed_places(
     assert "127.0.0.2 is not in" in caplog.text
 
 
-async def test_a_rollout_and_its_abort_refresh_only_the_chosen_instance(
+async def test_a_rollout_and_its_rollback_refresh_only_the_chosen_instance(
     agent: Guarded, instances: Instances
 ) -> None:
     await allow_refreshing(agent)
@@ -206,6 +249,6 @@ async def test_a_rollout_and_its_abort_refresh_only_the_chosen_instance(
     await until(lambda: instances.asked)
     assert (await agent.ok(f"{GET}/instance=a/my-shop/prod"))["version"] == str(number)
     await agent.until("release/status/my-shop", lambda it: it["Instances"][0]["Release"] == number)
-    await agent.ok(f"PUT release/abort/{number}")
+    await agent.ok("PUT release/apply", body={"Rollback": {"Application": "my-shop"}})
     await until(lambda: len(instances.asked) > 1)
     assert instances.asked == ["POST /a/refresh"] * 2

@@ -48,6 +48,11 @@ public class Shop {
         return Binder.get(environment).bindOrCreate("db", Bindable.of(Settings.class));
     }
 
+    @GetMapping("/value/{name}")
+    String value(@PathVariable String name) {
+        return environment.getProperty("shop." + name);
+    }
+
     @GetMapping("/call/{service}")
     byte[] call(@PathVariable String service) throws IOException {
         try (var body = balancer.choose(service).getUri().toURL().openStream()) {

@@ -26,6 +26,8 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     origin: str  # for people: the path of the file, or which override it is
     document: bytes = b""  # encoded
+    profile: str = ""  # the one to which the file or the section of the document belongs
+    position: int = 0  # of that profile among the active ones, from 1
     name: str = ""
     value: str = ""  # JSON; empty for a secret that is not revealed
     secret: str = ""  # identifies the version of a secret

@@ -95,6 +95,7 @@ def property_sources(configuration: Configuration) -> bytes:
     An override has no `path`. `document` is the number within a file that has several documents.
     A document of Spring has all its values, also those that a higher source hides. Other dialects
     merge in ways that Spring's client does not know, so their sources have only what is left.
+    They also name their `profile`, which Spring's client could not tell from their path.
     """
     nodes: list[list[Node]] = [[] for _ in configuration.sources]
     for node in configuration.nodes:
@@ -102,7 +103,8 @@ def property_sources(configuration: Configuration) -> bytes:
     found = []
     for source, own in zip(configuration.sources, nodes, strict=True):
         document = Document.decode(source.document) if source.document else None
-        if document and document.dialect == "spring":
+        is_spring = document is not None and document.dialect == "spring"
+        if document and is_spring:
             values = {
                 name_of(path): text
                 for top, value in leaves_in(document)
@@ -110,9 +112,15 @@ def property_sources(configuration: Configuration) -> bytes:
             }
         else:
             values = _properties(own, _for_java)
+        entry = {
+            "path": source.origin if document else "",
+            "document": document.number if document else None,
+            "position": source.position,
+            "profile": "" if is_spring else source.profile,
+            "values": values,
+        }
         if values:
-            path, number = (source.origin, document.number) if document else ("", None)
-            found.append({"path": path, "document": number, "values": values})
+            found.append(entry)
     return msgspec.json.encode(found)
 
 

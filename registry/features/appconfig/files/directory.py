@@ -81,7 +81,7 @@ def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Direct
     tree = _tree(places, files, manifest, parser, is_spring)
     tree = replace(tree, stopped_names=_stopped_names(tree))
     warnings = [*_left_out(found.left_out, places), *dict.fromkeys(parser.warnings)]
-    warnings += _about_whole_files(places, files)
+    warnings += _about_whole_files(places)
     if rest := warnings[WARNINGS_MAX:]:
         warnings[WARNINGS_MAX:] = [f"{len(rest)} more warnings are not shown"]
     documents = {it: parser.documents[it] for it in tree.parts if it in parser.documents}
@@ -238,7 +238,7 @@ def _expression(condition: Condition) -> str:
     return " & ".join([*condition.needs, *(f"!{each}" for each in condition.unless)])
 
 
-def _about_whole_files(places: list[Place], files: Mapping[str, bytes]) -> Iterator[str]:
+def _about_whole_files(places: list[Place]) -> Iterator[str]:
     """Warn of what may surprise in Spring's layout."""
     whole = [each for each in places if each.role == "whole" and each.dialect == "spring"]
     paths = sorted({each.path for each in whole if each.owners != (ANY,)})
@@ -250,8 +250,6 @@ def _about_whole_files(places: list[Place], files: Mapping[str, bytes]) -> Itera
     for path in paths:
         if path.lower().endswith(_KEY_SUFFIXES):
             yield f"each application here can read {path}: make it a secret, or ignore it"
-        elif b"${" in files[path] and not path.endswith(spring.SUFFIXES):
-            yield f"{path} keeps its ${{…}}, unlike with Spring's server: fill them in"
 
 
 def _left_out(paths: list[str], places: list[Place]) -> Iterator[str]:

@@ -184,7 +184,8 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         return bool(meant) and meant <= nodes
 
     def _find(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
-        if not revision.content.files:  # it may have secrets already
+        # Spring's server answers each name, if need be with no values.
+        if not (revision.content.files or revision.content.prefers_first_file):
             return _missing(
                 f"there is no configuration for {self.app}: release its files with `registry "
                 "release apply DIRECTORY`"

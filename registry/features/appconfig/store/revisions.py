@@ -60,8 +60,14 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def sources(self, profiles: Sequence[str], document: Callable[[str], bytes]) -> list[Source]:
         """The inputs of a merge, the lowest first. `document` returns a document by its digest."""
+        positions = self.content.positions(profiles)
         return [
-            Source(origin=each.path, document=document(each.digest))
+            Source(
+                origin=each.path,
+                document=document(each.digest),
+                profile=each.slot,
+                position=positions[each.slot],
+            )
             if isinstance(each, Layer)
             else _source_of(each)
             for each in self.select(profiles)

@@ -134,11 +134,20 @@ def test_the_client_gets_each_document_with_all_its_values():
     layers = found.tree.content_of("web").select(["prod"])
     sources = [Source(origin=it.path, document=found.documents[it.digest]) for it in layers]
     merged = merge([*sources, Source(origin="override", name="y[1]", value='"c"')])
-    assert json.loads(property_sources(merged)) == [
-        {"path": "application.yml", "document": None, "values": {"x": 1, "y[0]": "a", "y[1]": "b"}},
-        {"path": "web.yml", "document": 1, "values": {condition: "prod", "x": 3}},
-        {"path": "", "document": None, "values": {"y[0]": "a", "y[1]": "c"}},
+    entries = json.loads(property_sources(merged))
+    assert [(it["path"], it["document"], it["values"]) for it in entries] == [
+        ("application.yml", None, {"x": 1, "y[0]": "a", "y[1]": "b"}),
+        ("web.yml", 1, {condition: "prod", "x": 3}),
+        ("", None, {"y[0]": "a", "y[1]": "c"}),
     ]
+
+
+def test_the_order_of_imports_decides_before_that_of_profiles():
+    files = empty("db.yml db-eu.yml mq.yml mq-prod.yml log.yml log-prod.yml tls.yml")
+    files["web.yml"] = "spring.config.import: db.yml, mq.yml"
+    files["web-eu.yml"] = "spring.config.import: log.yml, tls.yml, db.yml"
+    expected = "web db mq web-eu log log-prod tls db-eu mq-prod"
+    assert order(read(files), "web", "prod", "eu") == [f"{it}.yml" for it in expected.split()]
 
 
 def test_groups_and_included_profiles():
@@ -213,7 +222,6 @@ def test_whole_files_in_folders():
     [
         ({"config/a.yml": ""}, "no application gets the values of config/a.yml"),
         ({"b.yml": "", "a-keystore.p12": ""}, "can read a-keystore.p12"),
-        ({"logback.xml": "${a}"}, "logback.xml keeps"),
         ({".env": "F=${A}", "registry.yaml": "files: [{path: .env, app: a}]"}, "${A} is served"),
     ],
 )

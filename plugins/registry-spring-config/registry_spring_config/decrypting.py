@@ -1,0 +1,79 @@
+"""Replaces the `{cipher}` values of one answer, if the token of the request may read them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
+from logging import Logger
+from typing import Any, Final
+
+from starlette.requests import Request
+
+from .ciphers import MARK
+from .settings import Settings
+
+#: In one answer. It bounds the time that a request can spend on RSA.
+VALUES_MAX: Final = 1000
+#: Spring's server gives this value to `invalid.NAME` if it cannot decrypt `NAME`.
+UNAVAILABLE: Final = "<n/a>"
+
+
+class Decrypter:
+    """For the values of one application. Its methods take CPU time: call them in a thread."""
+
+    def __init__(
+        self, settings: Settings, repository: str, *, may_read: bool, warn: Callable[[str], None]
+    ) -> None:
+        self._key, self._may_read, self._warn = settings.keys.get(repository), may_read, warn
+        self._repository, self._is_off = repository, repository in settings.decrypted_by_clients
+        self._count = 0
+
+    @classmethod
+    async def of(
+        cls, request: Request, app: str, profiles: Sequence[str], repository: str
+    ) -> Decrypter:
+        """The token needs the secrets of the application for each profile that it names."""
+        context, permissions = request.state.context, await request.state.api.permissions()
+        parts = ["default", *(f"profile/{it}" for it in profiles if it and it != "default")]
+        prefixes = (f"config/{app}/{part}/".encode() for part in parts)
+        return cls(
+            context.settings,
+            repository,
+            may_read=all(
+                permissions.allows("key", each, "read-secret")
+                and not permissions.hides_some("secret", each)
+                for each in prefixes
+            ),
+            warn=lambda reason: _warn_once(context.logger, app, reason),
+        )
+
+    def decrypted(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        """A value that cannot be decrypted is left out, and `invalid.NAME` takes its place."""
+        found = {}
+        for name, value in values.items():
+            if self._is_off or not (isinstance(value, str) and value.startswith(MARK)):
+                found[name] = value
+            elif (plain := self._plain(value)) is not None:
+                found[name] = plain
+            else:
+                found[f"invalid.{name}"] = UNAVAILABLE
+        return found
+
+    def _plain(self, value: str) -> str | None:
+        self._count += 1
+        if self._key is None:
+            self._warn(f"plugins.settings.spring-config.keys lacks {self._repository!r}")
+        elif not self._may_read:
+            self._warn("the token lacks read-secret on the application and its profiles")
+        elif self._count > VALUES_MAX:
+            self._warn(f"it has over {VALUES_MAX} of them")
+        elif (plain := self._key.decrypt(value)) is None:
+            self._warn(f"the key of {self._repository!r} does not fit")
+        else:
+            return plain
+        return None
+
+
+@lru_cache(maxsize=1024)
+def _warn_once(logger: Logger, app: str, reason: str) -> None:
+    logger.warning("A {cipher} value is served as invalid, because %s: app=%r", reason, app)

@@ -1,0 +1,63 @@
+"""Writes a merged configuration in which values are decrypted and placeholders are filled in."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import msgspec
+
+from .decrypting import UNAVAILABLE, Decrypter
+from .placeholders import Placeholders, text_of
+
+
+def rewritten(body: bytes, format: str, decrypter: Decrypter, *, fills: bool) -> bytes:
+    """`body` is JSON: flat names for the format "properties", and otherwise a tree."""
+    tree = msgspec.json.decode(body)
+    encrypted = dict(_leaves(tree, ""))
+    values = decrypter.decrypted(encrypted)
+    placeholders = Placeholders(values)
+
+    def final(name: str) -> Any:
+        value = values[name]
+        return placeholders.filled(value) if fills and isinstance(value, str) else value
+
+    invalid = {name: UNAVAILABLE for name in values if name not in encrypted}
+    tree = _mapped(tree, "", final, encrypted.keys() - values.keys()) | invalid
+    if format == "properties":
+        return "".join(map(_line, tree.items())).encode()
+    return msgspec.yaml.encode(tree) if format == "yaml" else msgspec.json.encode(tree)
+
+
+def _children(node: dict[str, Any] | list[Any], name: str) -> Iterator[tuple[Any, str, Any]]:
+    """The key or index, the full name and the value of each child."""
+    if isinstance(node, list):
+        return ((at, f"{name}[{at}]", each) for at, each in enumerate(node))
+    return ((key, f"{name}.{key}" if name else key, each) for key, each in node.items())
+
+
+def _leaves(node: Any, name: str) -> Iterator[tuple[str, Any]]:
+    if isinstance(node, dict | list):
+        for _, child_name, child in _children(node, name):
+            yield from _leaves(child, child_name)
+    else:
+        yield name, node
+
+
+def _mapped(node: Any, name: str, final: Callable[[str], Any], left_out: set[str]) -> Any:
+    if not isinstance(node, dict | list):
+        return final(name)
+    children = {
+        key: _mapped(child, child_name, final, left_out)
+        for key, child_name, child in _children(node, name)
+        if child_name not in left_out
+    }
+    return children if isinstance(node, dict) else list(children.values())
+
+
+def _line(item: tuple[str, Any]) -> str:
+    # Java reads the escapes of JSON in a file of properties.
+    name, value = (json.dumps(text_of(each))[1:-1] for each in item)
+    return re.sub(r"([ :=#!])", r"\\\1", name) + "=" + re.sub(r"^ ", r"\\ ", value) + "\n"

@@ -1,0 +1,71 @@
+"""The property sources of an environment: one for each document of a file, and the overrides.
+
+Spring's client ranks them against the files in its jar by their names. A name with `-PROFILE`
+outranks the jar's `application-PROFILE.yml`, and any other name does not. The name `overrides`
+outranks all files.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+OVERRIDES: Final = "overrides"
+
+
+class Source(msgspec.Struct):
+    """An item of the format `spring-sources`."""
+
+    path: str  # "" for an override
+    document: int | None
+    position: int
+    profile: str
+    values: dict[str, Any]
+
+    @property
+    def name(self) -> str:
+        if not self.path:
+            return OVERRIDES
+        profile = f" (for-{self.profile})" if self.profile else ""
+        document = "" if self.document is None else f" (document #{self.document})"
+        return f"registry:{self.path}{profile}{document}"
+
+
+def property_sources(by_app: Mapping[str, Sequence[Source]]) -> dict[str, dict[str, Any]]:
+    """The values by the name of their source, the highest first."""
+    if len(by_app) == 1:
+        [ordered] = by_app.values()
+    else:
+        ranked = (each for app, sources in by_app.items() for each in _ranked(app, sources))
+        ordered = [source for _, source in sorted(ranked, key=lambda each: each[0])]
+    found: dict[str, dict[str, Any]] = {}
+    for source in ordered:  # applications share files, and each override is a source
+        found[source.name] = values = found.pop(source.name, {})
+        values.update(source.values)
+    return dict(reversed(found.items()))
+
+
+def _ranked(app: str, sources: Sequence[Source]) -> Iterator[tuple[tuple[int, ...], Source]]:
+    """Spring orders files by profile, then by folder, then `application` before the other names.
+
+    An imported file stays beside the file that imports it. If that file has no profile, the
+    variants of the imported file for profiles are above all other files.
+    """
+    is_in_folder, is_own = False, False
+    variants: tuple[str, ...] = ()  # how their paths start
+    for source in sources:
+        folder, file = posixpath.split(source.path)
+        is_common = file.startswith(("application.", "application-"))
+        if is_common or folder == app or file.startswith((f"{app}.", f"{app}-")):
+            is_in_folder, is_own = bool(folder), folder == app or not is_common
+        elif not source.position:
+            variants += (f"{posixpath.splitext(source.path)[0]}-",)
+        if not source.path:
+            yield (2,), source
+        elif source.position and source.path.startswith(variants):
+            yield (1,), source
+        else:
+            yield (0, source.position, is_in_folder, is_own), source

@@ -1,0 +1,124 @@
+"""`{cipher}` values on a real agent. `tests/clients` tries RSA keys with Spring's own server."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+# Import the package from the source tree, so that the tests need no installation.
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+import registry_spring_config
+from registry_spring_config import decrypting
+from registry_spring_config.settings import Settings
+
+from support.access.guarded import Guarded, guarded_agent
+
+#: From the `/encrypt` of Spring's server, with this `encrypt.key` and the salt `cafe`.
+KEY, PLAIN = "clé 1", "s3 cr3t"
+ENCRYPTED = "52055c15a1e410048eb0c151a89463ccbf2455c784aa5387a165853df490b271"
+VALUE = f"{{cipher}}{ENCRYPTED}"
+FILES = {
+    "application.yml": f"db: {{user: app, password: '{VALUE}'}}",
+    "log.xml": "<password>${db.password}</password>",
+}
+PATHS = ("/prod", "-prod.yml", "-prod.json", "-prod.properties", "/prod/main/log.xml")
+INVALID = {"db.user": "app", "invalid.db.password": "<n/a>"}
+
+
+@pytest.fixture
+async def agent(tmp_path: Path) -> AsyncIterator[Guarded]:
+    (tmp_path / "key").write_text(f"{KEY}\n")
+    (tmp_path / "other").write_text("another key")
+    keys = {
+        "shop": {"file": str(tmp_path / "key"), "salt": "cafe"},
+        "wrong": {"file": str(tmp_path / "other"), "salt": "cafe"},
+    }
+    settings = {"spring-config": {"keys": keys, "decrypted_by_clients": ["raw"]}}
+    plugins = {"spring-config": registry_spring_config}
+    async with guarded_agent(plugins, selection={"settings": settings}) as running:
+        for name in "shop", "wrong", "keyless", "raw":
+            files = FILES | {"registry.yaml": f"applications: [{name}]"}
+            await running.ok("PUT release/apply", body={"Files": files, "Repository": name})
+        yield running
+
+
+async def values(agent: Guarded, path: str, *token: str) -> Any:
+    return (await agent.ok(f"GET /spring-config/{path}", *token))["propertySources"][0]["source"]
+
+
+def secrets_rule(prefix: str) -> str:
+    return f'key_prefix "config/{prefix}" {{ policy = "read", secrets = "read" }}'
+
+
+async def test_only_a_token_that_may_read_secrets_gets_the_plain_text(
+    agent: Guarded, caplog: pytest.LogCaptureFixture
+) -> None:
+    plain = 'key_prefix "config/" { policy = "read" }'
+    for rules, is_allowed in [
+        ([secrets_rule("shop/")], True),
+        ([secrets_rule("shop/default/"), secrets_rule("shop/profile/prod/")], True),
+        ([plain], False),
+        ([plain, secrets_rule("wrong/")], False),
+        ([plain, secrets_rule("shop/default/"), secrets_rule("shop/profile/dev/")], False),
+    ]:
+        token = (await agent.issue(*rules)).secret
+        for path in PATHS:
+            answer = await agent.send(f"GET /spring-config/shop{path}", token)
+            found = answer.status_code, PLAIN in answer.text, ENCRYPTED in answer.text
+            assert found == (200, is_allowed, False), (rules, path)
+    assert await values(agent, "shop/prod", token) == INVALID
+    assert "lacks read-secret" in caplog.text
+    assert PLAIN not in caplog.text
+    assert KEY not in caplog.text
+
+
+async def test_each_repository_has_its_own_key(
+    agent: Guarded, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert await values(agent, "shop/prod") == {"db.user": "app", "db.password": PLAIN}
+    assert await values(agent, "raw/prod") == {"db.user": "app", "db.password": VALUE}
+    for name, reason in ("wrong", "key of 'wrong' does not fit"), ("keyless", "lacks 'keyless'"):
+        assert await values(agent, f"{name}/prod") == INVALID
+        document = await agent.ok(f"GET /spring-config/{name}-prod.json")
+        assert document == {"db": {"user": "app"}, "invalid.db.password": "<n/a>"}
+        assert caplog.text.count(reason) == 1
+
+
+async def test_the_work_of_one_answer_is_bounded(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(decrypting, "VALUES_MAX", 0)
+    assert await values(agent, "shop/prod") == INVALID
+
+
+async def test_a_reload_reads_the_key_again(agent: Guarded, tmp_path: Path) -> None:
+    (tmp_path / "other").write_text(KEY)
+    await agent.ok("PUT agent/reload")
+    assert (await values(agent, "wrong/prod"))["db.password"] == PLAIN
+
+
+@pytest.mark.parametrize(
+    ("content", "fields", "error"),
+    [
+        (b"hunter2", {"file": "/none"}, "cannot read /none"),
+        (b"\n", {}, "is empty"),
+        (b"hunter2", {"salt": "pepper"}, "hexadecimal"),
+        (b"hunter2", {"alias": "a"}, "unknown field"),
+        (b"-----BEGIN PUBLIC KEY-----\nhunter2", {}, "no private RSA key"),
+        (b"\x30\x82hunter2", {}, "password_file does not fit"),
+        (b"\xfe\xed\xfe\xedhunter2", {}, "keytool"),
+    ],
+)
+def test_a_bad_key_is_refused(
+    tmp_path: Path, content: bytes, fields: dict[str, str], error: str
+) -> None:
+    (tmp_path / "key").write_bytes(content)
+    with pytest.raises(msgspec.ValidationError, match=error) as raised:
+        msgspec.convert({"keys": {"shop": {"file": str(tmp_path / "key"), **fields}}}, Settings)
+    assert "hunter2" not in str(raised.value)
