@@ -5,8 +5,8 @@ features add theirs through their `state_hook`, before any state is opened. That
 disabled features, so all servers of one version have the same schema.
 
 The parts of a module are found by their types, so their names do not matter: subclasses of
-`Command` and `Query`, and values of `Table`, `PlainRows`, `SecretRows`, `Listener`, `NeededStep`,
-`HintSource` and `ConsulRecords`.
+`Command` and `Query`, and values of `Table`, `PlainRows`, `SecretRows`, `Listener`, `NeededStep`
+and `ConsulRecords`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ import msgspec
 
 from registry.state.acl.rechecked import Rechecked
 from registry.state.base import Command, Listener, NeededStep, Query, Transaction
-from registry.state.hints import HINT_SOURCES, HintSource
 from registry.state.secret_rows import SECRET_TABLES, SecretRows
 
 T = TypeVar("T")
@@ -56,7 +55,6 @@ class Schema:
         self.needed_steps = tuple(declared_in(self.modules, NeededStep))
         tables = {*SECRET_TABLES, *declared_in(new, SecretRows)}
         SECRET_TABLES[:] = sorted(tables, key=lambda each: each.prefix)
-        HINT_SOURCES.extend(it for it in declared_in(new, HintSource) if it not in HINT_SOURCES)
         for decoder in ("command_decoder", "query_decoder"):
             vars(self).pop(decoder, None)
 

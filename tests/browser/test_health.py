@@ -130,7 +130,7 @@ def test_a_service_that_always_had_a_healthy_instance_is_available_and_not_red(
     expect(page.get_by_role("main").locator(".facts")).to_contain_text("100% available")
 
 
-def test_the_overview_ranks_causes_by_harm_and_keeps_maintenance_apart(
+def test_the_overview_ranks_failures_by_harm_and_keeps_maintenance_apart(
     page: Page, site: Site, take_picture: Callable[[Page, str], None]
 ) -> None:
     site.ago_s = 40 * MINUTE

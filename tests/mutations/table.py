@@ -1,6 +1,5 @@
 """Each rule, the edits that remove it, and what notices that. A campaign tries them."""
 
-from mutations.cause_rules import CAUSE_RULES
 from mutations.discovery_rules import DISCOVERY_RULES
 from mutations.disk_rules import DISK_RULES
 from mutations.engine_rules import ENGINE_RULES
@@ -31,5 +30,4 @@ RULES = (
     | VIEW_RULES
     | RELEASE_RULES
     | WRITE_RULES
-    | CAUSE_RULES
 )

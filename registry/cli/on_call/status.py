@@ -11,15 +11,15 @@ import msgspec
 from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.on_call import absences, blocked, capacity, out_of_service, screen
 from registry.cli.on_call.capacity import Histories, check_text, check_title, service_row
-from registry.cli.on_call.causes import print_causes, read_diagnosis
 from registry.cli.on_call.comparison import has_difference, print_comparison, read_comparison
+from registry.cli.on_call.failures import print_failures, read_diagnosis
 from registry.cli.on_call.health import exit_status, no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.cli.on_call.servers import UNHEALTHY, UNKNOWN, ServerState, read_servers
 from registry.client import ApiError
 from registry.values.capacity import CheckState, ServiceState, deciding_first, triage
 from registry.values.catalog import CRITICAL, WARNING
-from registry.values.causes import Diagnosis
+from registry.values.failures import Diagnosis
 from registry.values.findings import SERVERS, Finding
 from registry.values.goflags import switch
 
@@ -78,7 +78,7 @@ class Report(Diagnosis, frozen=True):
 )
 def status(call: Invocation) -> int:
     """Shows the agent's datacenter on one screen: the leader, the servers and whether their states
-    are equal, the findings of the self-checks with their remedies, the causes of failures by their
+    are equal, the findings of the self-checks with their remedies, the failures by their
     harm to services, what is out of service, and what has recovered in the last hour.
     Without a leader, it shows stale data and says so. It judges only what the token may read, and
     names what it cannot check.
@@ -112,7 +112,7 @@ def _read_report(reader: Reader) -> Report:
     absent = absences.read_absences(reader)
     answering = {each.node for each in absent if each.reason == "no-gossip"}
     return Report(
-        **{"causes": [], **msgspec.structs.asdict(found)},
+        **{"failures": [], **msgspec.structs.asdict(found)},
         leader=next((each.title for each in servers if each.leader), reader.leader),
         servers=servers,
         problems=_server_problems(reader, [each for each in servers if each.name not in answering]),
@@ -194,8 +194,8 @@ def _print_report(report: Report, rows_max: int | None) -> None:
         text = f"Services: {report.services} registered, {failing or 'none'} failing"
         screen.say(f"{text}, {flapping} flapping" if flapping else text)
     _print_findings(report.findings, rows_max)
-    print_causes(report.causes, rows_max, names_all=rows_max is None)
-    if not report.causes:  # the agent cannot tell them
+    print_failures(report.failures, rows_max, names_all=rows_max is None)
+    if not report.failures:  # the agent cannot tell them
         screen.say_section(
             "Failing services", list(map(service_row, report.failing_services)), rows_max
         )

@@ -12,17 +12,13 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-import msgspec
-
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import screen
-from registry.cli.on_call.causes import hint_text
 from registry.cli.on_call.reading import TIMEOUT_S, Reader, stale_s, stale_text
 from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals
 from registry.client import AgentUnreachable, ApiError, Client
 from registry.runtime.backoff import retry_pause_s
-from registry.values.causes import Hint
 from registry.values.goflags import Flag, switch, unsigned
 
 PATH = "/v1/timeline"
@@ -50,6 +46,10 @@ _OF_RELEASES = {
     "step": "is rolling out",
     "promoted": "was rolled out",
     "held": "is held",
+    "waiting": "waits for approval",
+    "untried": "was served untried",
+    "failed": "failed and was rolled back",
+    "unconfirmed": "was not confirmed and was rolled back",
     "aborted": "was rolled back",
 }
 
@@ -225,8 +225,6 @@ def describe(entry: Any) -> str:
         text += f', reason "{screen.excerpt(reason)}"'
     if output := entry.get("Output"):
         text += f": {screen.excerpt(output)}"
-    if hint := entry.get("Hint"):
-        text += f"; {hint_text(msgspec.convert(hint, Hint))}"
     return text
 
 

@@ -15,10 +15,11 @@ from registry.cli.on_call import (
     capacity,
     external_checks,
     out_of_service,
+    releases,
     screen,
 )
 from registry.cli.on_call.capacity import Histories, check_text
-from registry.cli.on_call.causes import print_causes, read_diagnosis
+from registry.cli.on_call.failures import print_failures, read_diagnosis
 from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.client import ApiError, key_path
@@ -67,7 +68,7 @@ def why(call: Invocation) -> int:
     """Lists each instance of a service, and why DNS and a health query with ?passing return it or
     not. NAME is a service or its DNS name. DNS is judged by the settings and the DNS token of the
     agent that is asked, so ask the one that the client uses. The health query is judged with your
-    token. It also names the causes of failures, and a related change that came shortly before.
+    token. If an instance fails, it also lists the last releases of the service's configuration.
 
     The exit status is 2 if DNS returns no instance, 3 if it leaves out some, and 1 for an error. A
     drain, maintenance and a preferred zone are no cause for 3. If the agent serves no
@@ -106,7 +107,8 @@ def why(call: Invocation) -> int:
         absent = [each for each in absences.read_absences(reader) if each.node.lower() in nodes]
         is_troubled = any(check.is_notable for each in rows for check in each.instance.checks)
         diagnosis = read_diagnosis(reader, rows[0].instance.service) if is_troubled else None
-    causes = diagnosis.causes if diagnosis else []
+        applications = releases.read_applications(reader, service) if is_troubled else []
+    failures = diagnosis.failures if diagnosis else []
     narrowed = {"tag": tag, "dc": reader.datacenter}
     query = f"{path}?passing" + "".join(
         f"&{key}={quote(value, errors='surrogateescape')}"
@@ -121,7 +123,8 @@ def why(call: Invocation) -> int:
                 "DNS": about,
                 "Query": query,
                 "Instances": rows,
-                "Causes": causes,
+                "Failures": failures,
+                "Applications": applications,
                 "Drains": drains,
                 "Weights": weights,
                 "AbsentNodes": absent,
@@ -130,8 +133,9 @@ def why(call: Invocation) -> int:
             }
         )
     else:
-        _print(rows, dns, query)
-        print_causes(causes)
+        _print(rows, dns, query, applications)
+        print_failures(failures)
+        releases.print_releases(applications)
         screen.say_section("Drains", list(map(out_of_service.row, drains)))
         screen.say_section("Weights", list(map(out_of_service.row, weights)))
         _print_section(absences.TITLE, [each.cells() for each in absent])
@@ -191,7 +195,9 @@ def _query_verdict(entry: Any, instance: InstanceState, tag: str) -> Verdict:
     return Verdict(True, ["the service fails open"] if fails_open else [])
 
 
-def _print(rows: Sequence[Explanation], dns: Any, query: str) -> None:
+def _print(
+    rows: Sequence[Explanation], dns: Any, query: str, applications: Sequence[releases.Application]
+) -> None:
     total = screen.counted(len(rows), "instance")
     if dns and dns["IsServed"]:
         count = sum(each.is_returned for each in rows)
@@ -214,4 +220,6 @@ def _print(rows: Sequence[Explanation], dns: Any, query: str) -> None:
             if check.is_notable:
                 text = ", ".join(filter(None, (screen.since(check.since), check_text(check))))
                 lines.append((capacity.STYLES[check.status], [check.status, text]))
+        if any(check.is_notable for check in instance.checks):
+            lines += releases.instance_lines(applications, instance.node, instance.id)
         screen.say_table(lines, "  ")

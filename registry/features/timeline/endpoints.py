@@ -10,7 +10,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from registry.errors import PermissionDenied
-from registry.features.timeline.hints import failure_in
 from registry.features.timeline.queries import (
     KEY_KINDS,
     LAST,
@@ -24,7 +23,6 @@ from registry.features.timeline.storage import Entry, Position
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes, encode_json
 from registry.http.endpoints.stream_topics import Item
-from registry.http.hints import read_hints
 from registry.http.long_responses import set_list
 from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
 from registry.http.params import READ, parse_time, parse_uint
@@ -33,7 +31,6 @@ from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.objects import ApiObject
 from registry.runtime.background import in_background
 from registry.runtime.wall_clock import now_ms
-from registry.values.causes import Failure, Hint
 from registry.values.times import time_text
 
 routes = Routes(is_namespaced=True)
@@ -55,8 +52,7 @@ _ID: Final = r"([0-9]{1,18})-([0-9]{1,9})"
 class TimelineEntryObject(ApiObject, frozen=True, omit_defaults=True):
     """One change. With `Count`, it stands for so many since `FirstTime`, and describes the last.
 
-    `Prefix`: it is about keys that start with `Key`. A failure has a `Hint` if a change that
-    concerns it came shortly before. Empty fields are left out.
+    `Prefix`: it is about keys that start with `Key`. Empty fields are left out.
     """
 
     id: str
@@ -77,7 +73,6 @@ class TimelineEntryObject(ApiObject, frozen=True, omit_defaults=True):
     reason: str = ""
     count: int = 0
     first_time: str = ""
-    hint: Hint | None = None
 
 
 class TimelineObject(ApiObject, frozen=True):
@@ -179,7 +174,7 @@ _STATE: Final = Parsed(
 )
 
 
-def _entry_object(entry: Entry, hints: dict[Failure, Hint]) -> TimelineEntryObject:
+def _entry_object(entry: Entry) -> TimelineEntryObject:
     is_folded = entry.count > 1
     return TimelineEntryObject.of(
         entry,
@@ -190,16 +185,14 @@ def _entry_object(entry: Entry, hints: dict[Failure, Hint]) -> TimelineEntryObje
         author=AuthorObject.of(entry.author) if entry.author else None,
         count=entry.count if is_folded else 0,
         first_time=_time_text(entry.first_ms) if is_folded else "",
-        hint=hints.get(failure) if (failure := failure_in(entry)) else None,
     )
 
 
 async def _objects(request: ApiRequest, page: TimelinePage) -> list[TimelineEntryObject]:
     """The entries, except those about things that `block_endpoints` covers."""
     paths, entries = request.subjects, page.entries
-    hints = await read_hints(request, list(filter(None, map(failure_in, entries))))
     objects = (
-        _entry_object(each, hints) for each in entries if not paths or paths.allows(_subjects(each))
+        _entry_object(each) for each in entries if not paths or paths.allows(_subjects(each))
     )
     if len(entries) <= _LOOP_ENTRIES_MAX:
         return list(objects)

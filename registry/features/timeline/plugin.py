@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 @state_hook
 def registry_state() -> list[ModuleType]:
-    from registry.features.timeline import hints, queries, recording, storage
+    from registry.features.timeline import queries, recording, storage
 
-    return [storage, recording, queries, hints]
+    return [storage, recording, queries]
 
 
 @server_hook

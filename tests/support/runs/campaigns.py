@@ -196,10 +196,6 @@ CAMPAIGNS = {
         "20,000 requests made out of the API's document, most of them nonsense",
         _tests("tests/cluster/test_fuzz.py tests/cluster/test_bad_input.py -s"),
     ),
-    "incidents": Campaign(
-        "200 generated incidents: the web UI and `status` name the cause, and no innocent change",
-        _tests("tests/browser/test_incidents.py"),
-    ),
     "kubernetes": Campaign(
         "the chart's 10 procedures and their 100 pairs in the cluster of KUBECONFIG; takes hours",
         _tests("tests/examples/test_kubernetes.py -s --timeout=0"),

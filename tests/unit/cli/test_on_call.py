@@ -129,12 +129,12 @@ def cells(text: str) -> list[list[str]]:
     return [re.split(r"\s{2,}", line.strip()) for line in lines if line]
 
 
-def test_status_ranks_causes_by_harm_and_keeps_maintenance_apart(run: RunCommand) -> None:
+def test_status_ranks_failures_by_harm_and_keeps_maintenance_apart(run: RunCommand) -> None:
     done = run("status")
     assert (done.status, done.err) == (2, "")
     rows = cells(done.out)
-    assert [row[:2] for row in rows[rows.index(["Causes:"]) :]] == [
-        ["Causes:"],
+    assert [row[:2] for row in rows[rows.index(["Failures:"]) :]] == [
+        ["Failures:"],
         ["node planned", "affects 1 service"],
         ["node dead", "affects 2 services"],
         ["service payments", "0 of 2 healthy"],

@@ -86,7 +86,6 @@ from registry.state.catalog.queries import (
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.cluster import GetOrigin
 from registry.state.freeze import GetFreeze
-from registry.state.hints import FindHints
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet, KvReap
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
@@ -250,7 +249,6 @@ NEVER_BLOCKING = {
     ChangedAfter,
     ChangeTimes,
     CheckRecords,
-    FindHints,
     NodeStates,
     NodeZones,
     ServiceStates,

@@ -17,6 +17,7 @@ from registry.features.appconfig.store.current import (
     current_of,
     is_behind,
     known_applications,
+    member_services,
     revision_of,
     served_topics,
 )
@@ -38,6 +39,7 @@ from registry.features.appconfig.store.rights import (
 )
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query
+from registry.state.catalog.records import fold
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 
@@ -68,6 +70,7 @@ class ListApplications(Listing, tag="config-release-applications", frozen=True, 
     """The known applications, by name. With `app`, only that one, also if it is not known."""
 
     app: str = ""
+    service: str = ""  # only the applications to which the instances of this service belong
 
     waits_for = (TOPIC,)
     uses_subject_index = True
@@ -81,6 +84,8 @@ class ListApplications(Listing, tag="config-release-applications", frozen=True, 
         self, permissions: Permissions, reader: Reader
     ) -> Generator[Application, None, int]:
         rows = [current_of(reader, self.app)] if self.app else list(known_applications(reader))
+        if self.service:
+            rows = [each for each in rows if fold(self.service) in member_services(reader, each)]
         yield from filter(None, (_application(permissions, reader, each) for each in rows))
         return 0
 

@@ -342,14 +342,19 @@ async def _compared(team: str, stored: StoredRelease) -> Plan:
 # Applications and repositories
 
 
-@routes.get("/v1/release/applications", *READ, _ONLY)
+_SERVICE: Final = Parameter(
+    "service", "Only the applications that have this service's name, or list it in `services`."
+)
+
+
+@routes.get("/v1/release/applications", *READ, _ONLY, _SERVICE)
 async def applications(request: ApiRequest) -> ReadResponse[list[ApplicationObject]]:
     """List the known applications. With `app`, it also returns a name that only reads the head.
 
     A token sees the profiles that it may read. The fields about releases need the right to read
     all of `config/APP/`, to approve the application, or to roll it back.
     """
-    query = ListApplications(app=_ONLY.of(request))
+    query = ListApplications(app=_ONLY.of(request), service=_SERVICE.of(request))
     request.declare(subjects_of([query.app] if query.app else []))
     return await _listed(request, query, application_object, lambda each: [each.name])
 

@@ -306,7 +306,7 @@ async def running(request: ApiRequest) -> ApiResponse:
 
 
 class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
-    """`State` is fetched, applied or rejected. Like `Time`, it is missing without a report.
+    """`State` is fetched, applied or rejected. The instance has had its `Release` since `Time`.
 
     `Canary`: the instance gets the release of the running rollout. `Follows`: it takes a new
     release while it runs, so a rollout can try it. `Rejected` is the release of its `Error`.
@@ -356,7 +356,7 @@ async def status(request: ApiRequest) -> ReadResponse[ReleaseStatusObject]:
 
 def _status_object(status: Status, throttle: Throttle) -> ReleaseStatusObject:
     def show(report: Report, health: str, is_canary: bool) -> ReleaseReportObject:
-        time = time_text(report.time_ms, digits_min=3) if report.time_ms else ""
+        time = time_text(report.since_ms, digits_min=3) if report.state else ""
         return ReleaseReportObject.of(
             report, profiles=list(report.profiles), time=time, health=health, canary=is_canary
         )

@@ -144,7 +144,8 @@ class StoreReports(Command, tag="config-report", frozen=True, kw_only=True):
             if len(applications := _applications(tx, key)) >= APPLICATIONS_MAX:
                 return Refused(Outcome.FULL.value, "bad-request")
             REPORTERS.put(tx, Reporter((*applications, self.app)), *key)
-        REPORTS.put(tx, replace(new, time_ms=time_ms), self.app, *key)
+        since_ms = old.since_ms if old and old.release == new.release else time_ms
+        REPORTS.put(tx, replace(new, time_ms=time_ms, since_ms=since_ms), self.app, *key)
         tx.touch(reports_topic(self.app))
         if not (notice.is_fetch and new.confirms):
             is_known = old and (old.release, old.error) == (new.release, new.error)

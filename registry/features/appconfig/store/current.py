@@ -24,6 +24,7 @@ from registry.features.appconfig.store.repositories import (
 )
 from registry.features.appconfig.store.revisions import Revision
 from registry.state.base import Transaction
+from registry.state.catalog.records import fold
 from registry.state.subjects import topic_index
 from registry.state.tables import Table
 from registry.state.topics import Topic
@@ -77,6 +78,16 @@ def revision_of(reader: Reader, current: Current) -> Revision:
     if current.has_row:
         return get_revision(reader, current.revision)
     return Revision(head_of(reader, current.repository).content_of(current.app))
+
+
+def member_services(reader: Reader, current: Current) -> set[str]:
+    """The services whose instances belong to an application, in lower case.
+
+    They are the one with its name, and those that its manifest lists, now or in the rollout.
+    """
+    revisions = revision_of(reader, current), get_revision(reader, current.rollout_revision)
+    listed = (name for each in revisions for name in each.content.terms.services)
+    return set(map(fold, (current.app, *listed)))
 
 
 def known_applications(reader: Reader) -> Iterator[Current]:

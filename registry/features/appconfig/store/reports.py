@@ -46,6 +46,7 @@ class Report(msgspec.Struct, frozen=True, gc=False, array_like=True):
     time_ms: int = 0  # since when it reports this
     follows: bool = False  # whether it takes a new configuration while it runs
     rejected: int = 0  # the release that `error` is about; 0 if unknown
+    since_ms: int = 0  # since when it has `release`
 
 
 class Reporter(msgspec.Struct, frozen=True):

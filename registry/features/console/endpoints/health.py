@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from itertools import chain, islice
 from typing import Any, Final
 
 import msgspec
@@ -11,7 +10,6 @@ import msgspec
 from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, encode_json
-from registry.http.hints import read_hints
 from registry.http.long_responses import set_list
 from registry.http.operations import INDEX_HEADERS, Parameter, SuccessResponse
 from registry.http.params import READ
@@ -19,24 +17,16 @@ from registry.http.reads import ask, read_response
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.wall_clock import now_ms
 from registry.state.base import Query, ReadResult
-from registry.state.hints import FAILURES_MAX
 from registry.state.pages import Pages
 from registry.values.capacity import CheckState, ServiceState, Triage, triage
 from registry.values.catalog import CRITICAL, fold
-from registry.values.causes import (
-    Diagnosis,
-    ExaminedService,
-    Failure,
-    failure_of,
-    find_causes,
-    samples,
-)
+from registry.values.failures import Diagnosis, ExaminedService, group_failures
 
 routes = Routes(is_namespaced=True)
 
 _SERVICE: Final = Parameter("service", "Only this service.")
 _HARMED: Final = Parameter(
-    "service", "Only the causes that harm this service. Each lists it first."
+    "service", "Only the groups that harm this service. Each lists it first."
 )
 
 
@@ -81,7 +71,7 @@ async def node_states(request: ApiRequest) -> ReadResponse[list[CheckState]]:
     SuccessResponse(Diagnosis, headers=INDEX_HEADERS),
 )
 async def triage_of_all(request: ApiRequest) -> ApiResponse:
-    """List the causes of failures by their harm, what fails, recoveries and maintenance.
+    """List the groups of failures by their harm, what fails, recoveries and maintenance.
 
     `registry status` shows the same lists.
     """
@@ -98,29 +88,21 @@ async def triage_of_all(request: ApiRequest) -> ApiResponse:
             failing[service.name] = service
         return service.summary()
 
-    def examine(throttle: Throttle) -> tuple[Triage, list[Failure]]:
-        found = triage(
-            map(summary, throttle.through(_rows(services))), throttle.through(_rows(nodes))
-        )
-        worst_first = (failing[each.name] for each in throttle.through(found.failing_services))
-        failures = chain(
-            (failure for each in worst_first for failure, _ in samples(each)),
-            (failure_of(each, nodes.index) for each in found.failing_nodes),
-        )
-        return found, list(islice(failures, FAILURES_MAX))
+    def examine(throttle: Throttle) -> Triage:
+        summaries = map(summary, throttle.through(_rows(services)))
+        return triage(summaries, throttle.through(_rows(nodes)))
 
-    found, failures = await in_background(examine)
-    hints = await read_hints(request, failures)
+    found = await in_background(examine)
     places = await _read_zones(request, found.failing_nodes)
 
     def encode(throttle: Throttle) -> dict[str, list[msgspec.Raw]]:
         zones = {fold(each.node): each.locality for each in throttle.through(places)}
-        causes = find_causes(throttle.through(failing.values()), found.failing_nodes, zones, hints)
+        groups = group_failures(throttle.through(failing.values()), found.failing_nodes, zones)
         if harmed:
-            causes = [it for it in causes if any(fold(each.name) == harmed for each in it.services)]
-            for cause in causes:
-                cause.services.sort(key=lambda each: fold(each.name) != harmed)
-        lists = (*msgspec.structs.astuple(found), causes)
+            groups = [it for it in groups if any(fold(each.name) == harmed for each in it.services)]
+            for group in groups:
+                group.services.sort(key=lambda each: fold(each.name) != harmed)
+        lists = (*msgspec.structs.astuple(found), groups)
         return {
             name: [msgspec.Raw(encode_json(row)) for row in throttle.through(rows)]
             for name, rows in zip(Diagnosis.__struct_encode_fields__, lists, strict=True)

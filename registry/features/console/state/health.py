@@ -25,7 +25,7 @@ from registry.storage.store import Reader
 from registry.values import capacity
 from registry.values.capacity import CheckState, InstanceState
 from registry.values.catalog import Check, InstanceHealth, Locality
-from registry.values.causes import ExaminedService, Symptom, explaining_check, failure_of
+from registry.values.failures import ExaminedService, Symptom, explaining_check
 from registry.values.traffic import locality_of
 
 #: Outputs are cut to this many characters. The pages of a service and a node have all of them.
@@ -123,13 +123,9 @@ def _examined(
     states = [state for _, state in instances]
     service = capacity.service_state(states, share)
     examined = ExaminedService(*astuple(service))
-    for found, state in instances if service.is_failing else ():
+    for state in states if service.is_failing else ():
         if check := explaining_check(state, service):
-            indexes = (
-                each.modify_index for each in found.checks if each.check_id == check.check_id
-            )
-            failure = failure_of(check, next(indexes, 0), state.service, state.id)
-            examined.symptoms.append(Symptom(failure, check))
+            examined.symptoms.append(Symptom(check, state.id))
     return examined
 
 

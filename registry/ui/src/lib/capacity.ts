@@ -11,8 +11,7 @@ export type Past = Pick<CheckState, "Since" | "Availability" | "Flapping">;
 /** `Output` is the reason if the check stands for maintenance. */
 export type CheckState = Api["CheckState"];
 export type ServiceState = Api["ServiceState"];
-export type Cause = Api["Cause"];
-export type Hint = Api["Hint"];
+export type FailureGroup = Api["FailureGroup"];
 export type Triage = Api["Diagnosis"];
 type History = Omit<Api["CheckHistoryObject"], "Since"> & Past;
 

@@ -175,9 +175,9 @@ async def test_a_long_page_is_converted_off_the_event_loop(
         endpoints._entry_object,
     )
 
-    def noted(entry: Entry, hints: Any) -> Any:
+    def noted(entry: Entry) -> Any:
         threads.add(threading.current_thread())
-        return convert(entry, hints)
+        return convert(entry)
 
     monkeypatch.setattr(endpoints, "_entry_object", noted)
     monkeypatch.setattr(endpoints, "_LOOP_ENTRIES_MAX", 1)

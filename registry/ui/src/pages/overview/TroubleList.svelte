@@ -1,7 +1,6 @@
 <script lang="ts">
   import Ago from "../../parts/Ago.svelte";
   import Icon from "../../parts/Icon.svelte";
-  import Hint from "../timeline/Hint.svelte";
   import type { Trouble } from "./troubles";
   import { t } from "./words";
 
@@ -32,7 +31,6 @@
               <span class={["line", trouble.remedy && "whole"]}>{#if line.name}<b>{line.name}</b>{/if}<span title={line.text}>{line.text}</span></span>
             {/each}
             {#if trouble.lines.length > LINES_MAX}<span class="faint">{t("more", { n: trouble.lines.length - LINES_MAX })}</span>{/if}
-            {#if trouble.hint}<Hint hint={trouble.hint} since={trouble.since} />{/if}
             {#if trouble.remedy}
               <span class="remedy">{#each trouble.remedy.split("`") as part, at (at)}{#if at % 2}<code>{part}</code>{:else}{part}{/if}{/each}</span>
             {/if}

@@ -1,6 +1,6 @@
 /** Lists problems, most urgent first, and recoveries, each with a link to its page. */
 
-import type { Cause, CheckState, Hint, ServiceState, Triage } from "../../lib/capacity";
+import type { CheckState, FailureGroup, ServiceState, Triage } from "../../lib/capacity";
 import { GOSSIP_CHECK } from "../../lib/catalog";
 import { grouped } from "../../lib/groups";
 import { downAbout, logText, warningsOf } from "../../lib/log";
@@ -23,23 +23,22 @@ export interface Trouble {
   /** The last change of its status. */
   since?: string | null | undefined;
   lines: { id: string; name: string; text: string }[];
-  hint?: Hint | null | undefined;
   /** What to do. With it, the lines are shown in full. */
   remedy?: string;
 }
 
 export function troubles(now: Now): Trouble[] {
   const servers = fromServers(now);
-  const causes = now.triage.value ? causesOf(now.triage.value) : [];
+  const failures = now.triage.value ? failuresOf(now.triage.value) : [];
   // A failed server has one row, which also lists the services that it ran.
-  const isNodeOf = (server: Trouble, cause: Trouble) => cause.id === `node:${server.title}`;
-  for (const server of servers) server.lines.push(...(causes.find((cause) => isNodeOf(server, cause))?.lines ?? []));
+  const isNodeOf = (server: Trouble, failure: Trouble) => failure.id === `node:${server.title}`;
+  for (const server of servers) server.lines.push(...(failures.find((failure) => isNodeOf(server, failure))?.lines ?? []));
   const findings = fromFindings(now, servers.length > 0);
   return [
     ...findings.filter((each) => each.tone === "critical"),
     ...servers,
     ...differences(now),
-    ...causes.filter((cause) => !servers.some((server) => isNodeOf(server, cause))),
+    ...failures.filter((failure) => !servers.some((server) => isNodeOf(server, failure))),
     ...(servers.length ? [] : unknownHealth(now)),
     ...findings.filter((each) => each.tone === "warning"),
     ...unsafeEngine(now),
@@ -47,27 +46,26 @@ export function troubles(now: Now): Trouble[] {
   ];
 }
 
-/** One row for each cause, in the order and with the severity that the server has given it. */
-export function causesOf({ Causes, FailingServices }: Triage): Trouble[] {
+/** One row for each group of failures, in the order and with the severity that the server has given it. */
+export function failuresOf({ Failures, FailingServices }: Triage): Trouble[] {
   const states = new Map(FailingServices.map((each) => [each.Name, each]));
-  return Causes.map((cause) => ({
-    ...describe(cause, states.get(cause.Name)),
-    id: `${cause.Kind}:${cause.Name}`,
-    tone: cause.Severity as Trouble["tone"],
-    since: cause.Since,
-    hint: cause.Hint,
+  return Failures.map((failure) => ({
+    ...describe(failure, states.get(failure.Name)),
+    id: `${failure.Kind}:${failure.Name}`,
+    tone: failure.Severity as Trouble["tone"],
+    since: failure.Since,
   }));
 }
 
-function describe(cause: Cause, service: ServiceState | undefined): Omit<Trouble, "id" | "tone"> {
-  const { Kind, Name, Check, Hint, Instance, Services } = cause;
+function describe(failure: FailureGroup, service: ServiceState | undefined): Omit<Trouble, "id" | "tone"> {
+  const { Kind, Name, Check, Instance, Services } = failure;
   const harm = Services.map((each) => ({ id: `service:${each.Name}`, name: each.Name, text: each.Lost || Kind === "service" ? capacity(each) : "" }));
   const notes = harm.length ? [t("affected", { n: harm.length })] : [];
   if (Kind === "zone") {
     const isDrained = Check.Status === "maintenance";
     const address = router.to("nodes", "", isDrained ? {} : { health: "critical" });
-    const about = isDrained ? t("drained") : t("nodesDown", { n: cause.NodeCount });
-    const nodes = { id: "", name: Check.Name, text: cause.Nodes.join(", ") + (cause.NodeCount > cause.Nodes.length ? ", …" : "") };
+    const about = isDrained ? t("drained") : t("nodesDown", { n: failure.NodeCount });
+    const nodes = { id: "", name: Check.Name, text: failure.Nodes.join(", ") + (failure.NodeCount > failure.Nodes.length ? ", …" : "") };
     return { icon: "nodes", title: t("zone", { name: Name }), about, address, notes, lines: [nodes, ...harm] };
   }
   if (Kind === "node") {
@@ -76,11 +74,6 @@ function describe(cause: Cause, service: ServiceState | undefined): Omit<Trouble
   }
   const place = Check.CheckID === `lease:${Instance}` ? [Instance] : [Instance !== Name && Instance, Check.Node];
   const example = { ...line(Check), name: place.filter(Boolean).join(" · ") };
-  if (Kind === "release" && Hint) {
-    const release = String(Hint.Release);
-    const address = router.to("applications", Hint.App, { tab: "releases", release });
-    return { icon: "applications", title: t("release", { release }), about: notes.join(), address, lines: [example, ...harm] };
-  }
   const address = router.to("services", Name);
   return { icon: "services", title: Name, about: harm[0]?.text ?? "", address, notes: service ? notesOf(service) : [], lines: [example] };
 }
@@ -163,7 +156,7 @@ function ofNode(check: CheckState): Trouble {
     tone: check.Status as Trouble["tone"],
     icon: "nodes",
     title: check.Node,
-    about: isGone(check) ? t("gone") : isFailing ? t(check.IsOfNode ? "failingNode" : "failingHere") : t(check.Status === "maintenance" ? "plannedNode" : "node"),
+    about: isGone(check) ? t("gone") : isFailing ? t("failingNode") : t(check.Status === "maintenance" ? "plannedNode" : "node"),
     notes: check.Flapping ? [catalogText("flapping")] : [],
     since: check.Since,
     address: router.to("nodes", check.Node),

@@ -32,12 +32,13 @@
   import Panels from "../../parts/Panels.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
   import TroubleList from "../overview/TroubleList.svelte";
-  import { causesOf } from "../overview/troubles";
+  import { failuresOf } from "../overview/troubles";
   import { followWithTimeline } from "../timeline/feed.svelte";
   import Section, { catalogFeed } from "../timeline/Section.svelte";
   import { idOf, lastChange, rowOf } from "./instance";
   import InstanceDetails from "./InstanceDetails.svelte";
   import InstanceLine from "./InstanceLine.svelte";
+  import LastReleases from "./LastReleases.svelte";
   import Reach, { curlLine, dnsName } from "./Reach.svelte";
   import { t } from "./words";
 
@@ -67,7 +68,7 @@
   const first = $derived(rows[0]?.instance.Service);
   const covers = $derived(covering(rows.map(({ instance: { Node, Service } }) => ({ Node: Node.Node, Zone: zoneOf(Service, Node) }))));
   const past = $derived(judged.value?.[0]);
-  const causes = $derived(triage.value ? causesOf(triage.value) : []);
+  const failures = $derived(triage.value ? failuresOf(triage.value) : []);
   const healthy = $derived(rows.filter((row) => row.health !== "critical" && row.health !== "maintenance").length);
   const fitting = $derived.by(() => {
     const fits = textFilter();
@@ -119,7 +120,7 @@
       <span class="push"><Availability share={past?.Availability} isLabelled /></span>
     </p>
     <HealthBar healths={rows.map((row) => row.health)} />
-    {#if causes.length}<TroubleList title={t("causes")} found={causes} step={3} />{/if}
+    {#if failures.length}<TroubleList title={t("failures")} found={failures} step={3} /><LastReleases service={name} failing={rows.filter((row) => row.health !== "passing").map((row) => row.instance)} />{/if}
     <div class="row">
       <HealthFilter healths={fitting.map((row) => row.health)} />
       <TextFilter label={t("searchInstances")} />

@@ -4,7 +4,6 @@
   import Details from "./Details.svelte";
   import { duration } from "./durations";
   import { nameOf, namesOf, summaryOf, timeOf, type Row } from "./entries";
-  import Hint from "./Hint.svelte";
   import Sign from "./Sign.svelte";
   import { t } from "./words";
 
@@ -15,8 +14,6 @@
   const lastMs = $derived(timeOf(row.last));
   const author = $derived(nameOf(row.last.Author));
   const gapMs = $derived(before ? firstMs - timeOf(before.last) : 0);
-  /** A burst of several services shows hints only when it is open, each beside its failure. */
-  const hinted = $derived(row.entries.every((each) => each.Service === row.last.Service) ? row.entries.find((each) => each.Hint) : undefined);
   let isOpen = $state(false);
 </script>
 
@@ -47,13 +44,12 @@
           {#each row.entries.toReversed() as entry (entry.ID)}
             <div class="part">
               <time class="faint" datetime={entry.Time}>{clock(timeOf(entry))}</time>
-              <div><Details {entry} />{#if entry.Hint}<Hint hint={entry.Hint} since={entry.Time} />{/if}</div>
+              <div><Details {entry} /></div>
             </div>
           {/each}
         {/if}
       </details>
     {/if}
-    {#if !isOpen && hinted?.Hint}<Hint hint={hinted.Hint} since={hinted.Time} />{/if}
   </div>
   {#if gapMs >= 1000}<small class="gap faint">{t("gap", { time: duration(gapMs) })}</small>{/if}
 </li>

@@ -11,7 +11,7 @@ import { get, type Query } from "../../lib/api";
 import { router } from "../../lib/router.svelte";
 import type { Api } from "../../lib/schema";
 import { follow, type Items, type Options } from "../../lib/stream.svelte";
-import { GROUPS, timeOf, toneOf, type Entry } from "./entries";
+import { GROUPS, timeOf, type Entry } from "./entries";
 import { queryOf, type Filter } from "./filter";
 
 export type Page = Api["TimelineObject"];
@@ -167,9 +167,6 @@ export class Feed {
   async #loadFrom(index: number): Promise<boolean> {
     const newer = await this.#ask({ after: `${index - 1}-999999999` });
     if (!this.#page || newer.More) return false;
-    // The server withdraws the hint of an instance when its node turns out to have failed.
-    const failed = new Set(newer.Entries.filter((entry) => !entry.Service && toneOf(entry) === "bad").map((entry) => entry.Node));
-    if (this.#page.Entries.some((entry) => entry.Hint && failed.has(entry.Node))) return false;
     const entries = merged(this.#page.Entries, newer.Entries);
     const More = this.#page.More || entries.length > this.#keptMax;
     this.#page = { ...newer, More, Entries: entries.slice(-this.#keptMax) };

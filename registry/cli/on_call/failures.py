@@ -1,0 +1,59 @@
+"""Reads the groups of failures from the agent, and prints them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from registry.cli.on_call import screen
+from registry.cli.on_call.capacity import STYLES, check_text
+from registry.cli.on_call.reading import Reader
+from registry.values.capacity import MAINTENANCE
+from registry.values.failures import Diagnosis, FailureGroup, Harm
+from registry.values.leases import lease_check_id
+from registry.values.quote import first_few
+
+#: The nodes that a row names, and its services unless all are asked for.
+_NAMES_MAX = 3
+
+
+def read_diagnosis(reader: Reader, service: str = "") -> Diagnosis | None:
+    """None if the agent cannot tell. With `service`, only the groups that harm it."""
+    found = reader.part("failures", "/v1/internal/ui/health/triage", {"service": service or None})
+    return msgspec.convert(found, Diagnosis) if found and "Failures" in found else None
+
+
+def print_failures(
+    groups: Sequence[FailureGroup], rows_max: int | None = None, *, names_all: bool = False
+) -> None:
+    screen.say_section("Failures", [_row(each, names_all=names_all) for each in groups], rows_max)
+
+
+def _row(group: FailureGroup, *, names_all: bool) -> tuple[str, list[str]]:
+    title = f"{group.kind} {group.name}"
+    facts = [("" if group.kind == "node" else f"{_place(group)}: ") + check_text(group.check)]
+    if group.kind == "service":
+        harm = f"{group.services[0].healthy} of {group.services[0].instances} healthy"
+        if (planned := group.services[0].maintenance) and group.check.status != MAINTENANCE:
+            facts.append(f"{planned} in maintenance")
+    else:
+        harm = f"affects {screen.counted(len(group.services), 'service')}"
+        names = list(map(_harm_text, group.services))
+        facts.append(first_few(names, len(names) if names_all else _NAMES_MAX))
+    cells = [title, harm, screen.since(group.since), "; ".join(filter(None, facts))]
+    return STYLES[group.severity], cells
+
+
+def _place(group: FailureGroup) -> str:
+    if group.kind == "zone":
+        names = ", ".join(group.nodes[:_NAMES_MAX]) + ", …" * (group.node_count > _NAMES_MAX)
+        return f"{screen.counted(group.node_count, 'node')} ({names})"
+    if group.check.check_id == lease_check_id(group.instance):  # its node is no machine
+        return group.instance
+    is_named = group.instance not in ("", group.name)
+    return f"{group.instance} on {group.check.node}" if is_named else group.check.node
+
+
+def _harm_text(harm: Harm) -> str:
+    return f"{harm.name} ({harm.healthy} of {harm.instances} healthy)" if harm.lost else harm.name

@@ -1,0 +1,67 @@
+"""Reads the last releases of a service's configuration, and prints them beside its failures."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any
+
+from registry.cli.on_call import screen
+from registry.cli.on_call.reading import Reader
+from registry.client import key_path
+from registry.values.capacity import Fact
+
+_RELEASES_MAX = 3
+
+
+class Application(Fact, frozen=True):
+    """`releases` are the last ones, the newest first. `reports` are by node and instance."""
+
+    name: str
+    releases: list[Any]
+    reports: dict[str, dict[str, Any]]
+
+
+def read_applications(reader: Reader, service: str) -> list[Application]:
+    """The applications to which the service belongs, as far as the token may read them."""
+    found = reader.optional("/v1/release/applications", {"service": service}) or ()
+    return [_read_application(reader, each["Name"]) for each in found]
+
+
+def _read_application(reader: Reader, name: str) -> Application:
+    releases = reader.optional("/v1/release/list", {"app": name}) or []
+    status = reader.optional(key_path("/v1/release/status", name)) or {}
+    reports: dict[str, dict[str, Any]] = {}
+    for each in status.get("Instances", ()):
+        if each.get("Release"):
+            reports.setdefault(each["Node"].lower(), {})[each["Instance"]] = each
+    return Application(name, releases[:_RELEASES_MAX], reports)
+
+
+def instance_lines(
+    applications: Sequence[Application], node: str, instance: str
+) -> list[tuple[str, list[str]]]:
+    """Which release the instance has of each application, and since when."""
+    lines = []
+    for each in applications:
+        if report := each.reports.get(node.lower(), {}).get(instance):
+            since = screen.since(datetime.fromisoformat(report["Time"]))
+            lines.append(("", ["release", f"{report['Release']} of {each.name}, {since}"]))
+    return lines
+
+
+def print_releases(applications: Sequence[Application]) -> None:
+    for each in applications:
+        screen.say_section(f"Last releases of {each.name}", list(map(_row, each.releases)))
+
+
+def _row(release: Any) -> tuple[str, list[str]]:
+    # A name that was not known then has simply read the release.
+    state, time = "applied", release["Time"]
+    for each in release["Applications"]:
+        state, time = each["State"], each["Time"]
+        if each["Withdrawn"] and state in ("applied", "promoted", "untried"):
+            state += ", later rolled back"
+    made, changed = (screen.clock(datetime.fromisoformat(it)) for it in (release["Time"], time))
+    outcome = state if made == changed else f"{state} ({changed})"
+    return "", [str(release["Number"]), made, outcome, screen.excerpt(release["Message"])]
