@@ -48,7 +48,7 @@ def _list(name: str, metavar: str, about: str, convert: Callable[[str], Any] = s
 
 SHARED = (
     _list("profile", "name", "A profile"),
-    _text("instance", "id", "The id of the service instance, for its overrides and rollouts."),
+    _text("instance", "id", "The id of the service instance, so that it takes part in rollouts."),
     _text("node", "name", "The node of the instance, if the agent does not hold it."),
     Flag("format", "json, yaml, toml, env or properties. Default: json", default="json"),
     switch("flat", "Write full names instead of a tree."),

@@ -1,1 +1,5 @@
-"""`registry release …`. `directory` reads and writes the files, `commands` talks to the agent."""
+"""`registry release …`.
+
+The commands are in `making`, `rollouts`, `reading` and `importing`. `directory` reads and writes
+the files, `plans` prints what would change, and `outcomes` waits for a release and reports on it.
+"""

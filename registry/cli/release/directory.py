@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import os
+import re
 import subprocess
 from collections.abc import Iterable, Iterator
 from itertools import islice
@@ -66,6 +67,13 @@ class Directory:
             return ""
         return head + "-dirty" * bool(self._git("status", "--porcelain", "."))
 
+    def repository(self) -> str:
+        """Git's remote with the path in the work tree, or "default" if there is no remote."""
+        if not (remotes := self._git("remote").split()):
+            return "default"
+        url = self._git("remote", "get-url", "--", "origin" if "origin" in remotes else remotes[0])
+        return f"{remote_name(url)}/{self._git('rev-parse', '--show-prefix').strip()}".strip("/")
+
     def _link_error(self, entry: Path) -> str | None:
         """A plan prints values, so a link in a pull request could show `.git/config`."""
         root, target = self.root.resolve(), Path(os.path.realpath(entry))
@@ -101,6 +109,15 @@ class Directory:
             "Binary": {path: base64.b64encode(self.read(path)).decode() for path in whole},
             "Digests": {path: self._digest(path) for path in self.paths if path not in wanted},
         }
+
+
+def remote_name(url: str) -> str:
+    """Such as "example.com/shop/config", whatever protocol, port and credentials the URL has."""
+    _, has_scheme, rest = url.strip().lower().rpartition("://")
+    # A password may have any character, so all is dropped up to the last "@".
+    address = re.split(r"[?#&]", rest.rpartition("@")[2])[0]
+    address = re.sub(r":\d*(?=/)" if has_scheme else ":", "/", address, count=1)
+    return "/".join(filter(None, address.split("/"))).removesuffix(".git")
 
 
 def write_directory(root: Path, files: dict[str, bytes]) -> None:

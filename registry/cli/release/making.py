@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from pathlib import Path
 from typing import Any, Final
 
@@ -11,69 +12,89 @@ from registry.cli.command import (
     Invocation,
     UsageError,
     command,
-    fails_as,
+    duration,
     file_fails_as,
     read_data,
 )
 from registry.cli.on_call import screen
 from registry.cli.output import print_json
-from registry.cli.release import rollouts
 from registry.cli.release.directory import MANIFEST, Directory
-from registry.cli.release.plans import names_text, print_plan, warn
-from registry.cli.release.rollouts import release_number
-from registry.client import ApiError
-from registry.errors import InvalidInput
+from registry.cli.release.outcomes import REFUSED, TAKEN_BACK, Follower, statuses_of
+from registry.cli.release.plans import names_text, print_forecast, print_plan, print_stopped, warn
+from registry.cli.release.rollouts import REASON, application_argument, put, release_number
+from registry.values.durations import format_duration
 from registry.values.goflags import Flag, switch
 
-#: The exit status of a plan with changes. Errors have 1, as in all commands.
+#: The exit status of a plan with changes.
 HAS_CHANGES: Final = 2
 
-_APP = Flag("app", "Only this application.", repeat=True, metavar="name")
-_RETRY = switch("retry", "Allow changes that were rolled back before.")
-_MESSAGE = Flag("m", "The reason, for the list of releases and the timeline.", default="")
-_BASE = Flag("base", "Fail if the plan that printed this value is outdated.", default="")
-_FORCE = switch("force", "Change _shared, or roll back, even if that breaks a configuration.")
+_DURATIONS: Final = {
+    "bake": "How long each step is watched; default 2m.",
+    "grace": "How long a check may be critical, as for a restart; default 30s.",
+    "timeout": "How long to wait for reports and check results; default 2m.",
+}
+#: Without a flag, the manifest's value or the default applies.
+_TERMS = (
+    switch("now", "Skip the rollout: all instances get it at once, and nothing takes it back."),
+    Flag(
+        "steps",
+        "Such as 3, 25%, tag:NAME, zone:NAME, profile:NAME or id:NAME; default 1,25%,all.",
+        default=None,
+    ),
+    *(Flag(name, about, duration, None, metavar="duration") for name, about in _DURATIONS.items()),
+)
 _OF_DIRECTORY = (
-    _APP,
-    Flag("profile", "Only the files of this profile.", repeat=True, metavar="name"),
-    _RETRY,
-    switch("allow-deletes", "Proceed even if most of a profile's values are deleted."),
-    switch("drop-overrides", "Discard overrides, and edits made in the web UI. Secrets stay."),
+    Flag(
+        "repository",
+        "The repository's name. By default git's remote with the path, or else `default`.",
+        default="",
+        metavar="name",
+    ),
+    Flag("app", "Release to this application only.", repeat=True, metavar="name"),
+    switch("retry", "Allow changes that were rolled back before."),
+    switch("prune", "Remove applications that the files no longer have, and allow empty results."),
+    switch("take-over", "Move applications here that belong to another repository."),
+    *_TERMS,
+    FORMAT,
 )
-_SCOPE = (
+_DETACH = switch("detach", "Do not wait for the end of the rollout.")
+_OF_OVERRIDE = (
     Flag("profile", "Only for this profile.", default="", metavar="name"),
-    Flag("instance", "Only for the instance with this id.", default="", metavar="id"),
+    REASON,
+    *_TERMS,
+    _DETACH,
+    FORMAT,
 )
-_OF_RELEASE = (_MESSAGE, _FORCE, *rollouts.FLAGS, rollouts.DETACH, FORMAT)
 
 
-@command("release init [options] DIRECTORY", flags_anywhere=True)
+@command(
+    "release init [options] DIRECTORY",
+    Flag(
+        "framework",
+        "Such as spring, rails, dotnet or helm. By default it is the one whose files are found.",
+        default="",
+        metavar="name",
+    ),
+    flags_anywhere=True,
+)
 def init(call: Invocation) -> None:
     """Writes registry.yaml, which says to which application and profile each file belongs.
 
-    It is a proposal from the names of the files: review it with `release plan`. A directory in the
-    registry's or in Spring's layout needs none.
+    Review it with `release plan`. A directory in the folder layout or in Spring's needs none.
+
+    $ registry release init config/ -framework=rails
     """
     directory = Directory(Path(call.only_argument("DIRECTORY")))
     if (file := directory.root / MANIFEST).exists():
         raise CommandError(f"{file} exists: edit it, or delete it to get a new proposal")
-    found = _send(call, "init", directory.body())
-    if found["Missing"]:
-        found = _send(call, "init", directory.body(found["Missing"]))
+    _, found = _send_directory(call, "init", directory, {"Framework": call["framework"]})
     with file_fails_as("Error writing the manifest", str(file)), file.open("xb") as manifest:
         manifest.write(found["Manifest"].encode())
     print(found["Manifest"])
     print(f"Wrote {file}. Review it with `registry release plan {directory.root}`.")
 
 
-@command(
-    "release plan [options] DIRECTORY",
-    *_OF_DIRECTORY,
-    _FORCE,
-    *rollouts.FLAGS,
-    FORMAT,
-    flags_anywhere=True,
-)
+@command("release plan [options] DIRECTORY", *_OF_DIRECTORY, flags_anywhere=True)
 def plan(call: Invocation) -> int:
     """Shows how each file is understood, and how each application and profile would change.
 
@@ -81,80 +102,92 @@ def plan(call: Invocation) -> int:
     layout with a manifest (`release init`). Files that git ignores are left out.
 
     It writes nothing, and needs only read access. The exit status is 0 without changes, 2 with
-    changes, and 1 if the release would be refused.
+    changes, and 1 if the release would be refused, or stopped for an application.
 
     $ registry release plan config/
     """
-    _, found = _plan_directory(call, {"Force": call["force"], **rollouts.requested(call)})
+    _, found = _plan_directory(call, {})
     if call.wants_json:
         print_json(found)
-    _review(call, found, lists_all_files=True)
-    if not (found["Changed"] or found["Aborts"]):
-        return 0
-    if not call.wants_json:
-        print(f"To refuse it if another release comes first, apply it with -base={found['Base']}")
-    return HAS_CHANGES
+    else:
+        screen.say(f"Repository {found['Repository']}", screen.BOLD)
+        print_plan(found, lists_all_files=True)
+        print_forecast(found)
+        if found["Changed"]:
+            print(f"To refuse it if another release comes first, apply with -base={found['Base']}")
+        elif not found["Stopped"]:
+            print("No changes.")
+    print_stopped(found)
+    return REFUSED if found["Stopped"] else HAS_CHANGES if found["Changed"] else 0
 
 
 @command(
-    "release apply [options] DIRECTORY", _BASE, *_OF_DIRECTORY, *_OF_RELEASE, flags_anywhere=True
+    "release apply [options] DIRECTORY",
+    Flag("base", "Fail if the plan that printed this value is outdated.", default=""),
+    *_OF_DIRECTORY,
+    REASON,
+    _DETACH,
+    flags_anywhere=True,
 )
 def apply(call: Invocation) -> int:
-    """Releases a directory atomically: a reader gets all of its changes or none.
+    """Releases the files of a repository. Overrides and secrets stay on top of them.
 
-    The release replaces the files of each application in the directory. Other applications and
-    secrets stay as they are. An override is removed once the files have the same value.
-
-    Instances get it step by step, and it is rolled back if their checks fail. The command waits
-    for that. Its exit status is 3 if the release was rolled back, and 4 if it needs approval or was
-    paused.
+    Each application whose files change tries the release on a few instances, and then goes on or
+    goes back. The command waits for that. The first exit status that applies counts: 1 if it is
+    refused or stopped for an application, 3 if it is taken back, 4 if it waits for approval or is
+    paused or replaced, and 5 if it is served although no instance could try it.
 
     $ registry release apply config/ -m "Raise the pool size"
     $ registry release apply config/ -m "New database" -steps=zone:a,50% -bake=5m
     """
     if not call["m"]:
         raise UsageError("Missing -m with the reason for the release")
-    body, found = _plan_directory(call, _common(call, ""))
+    body, found = _plan_directory(call, {"Message": call["m"]})
     _review(call, found)
     if found["Changed"] and "base" in call.flags.given and not call["base"]:  # a script found none
         raise CommandError("Error! There are changes, but -base is empty: pass that of a new plan")
-    status = _apply(call, {**body, "Base": call["base"] or found["Base"]}, found)
-    if status == rollouts.ABORTED and not call.wants_json:
-        print("Revert these changes in your files, or fix the cause and apply them with -retry.")
-    return status
+    outcome = _send(call, "apply", {**body, "Base": call["base"] or found["Base"]})
+    return _report(call, outcome, waits=not call["detach"])
 
 
 @command(
-    "release rollback [options] NUMBER",
-    _APP,
-    _RETRY,
-    switch("secrets", "Also return to the secrets of that release."),
-    *_OF_RELEASE,
+    "release rollback [options] APP",
+    Flag(
+        "to", "The release to return to; by default the one before.", default="", metavar="number"
+    ),
+    switch("now", "Return all instances at once, not a quarter at a time."),
+    REASON,
+    FORMAT,
     flags_anywhere=True,
 )
 def rollback(call: Invocation) -> int:
-    """Makes a new release with the files and overrides of an earlier one.
+    """Ends the rollout of an application, or else returns it to what it was served before.
 
-    It ends a running rollout, and reaches all instances at once unless it has -steps.
+    Its secrets stay as they are, and so do all other applications.
 
-    $ registry release rollback 41
+    $ registry release rollback web
+    $ registry release rollback web -to=41
     """
-    number = release_number(call.only_argument("NUMBER"))
-    body = {
-        "Rollback": number,
-        "Only": call["app"],
-        "Retry": call["retry"],
-        "Secrets": call["secrets"],
-    }
-    return _release(call, body, f"Roll back to release {number}")
+    advice = (
+        "`registry release rollback APP` goes back by one release, and -to={number} to that one"
+    )
+    app, number = application_argument(call, advice), call["to"] and release_number(call["to"])
+    body = {"Rollback": {"Application": app, "To": number or 0}, "Now": call["now"]}
+    body["Message"] = call["m"] or screen.excerpt(f"Roll back {app}")
+    _review(call, found := _send(call, "plan", body))
+    if not found["Changed"]:
+        raise CommandError(
+            f"Error! Nothing was rolled back: {app} is on release {number}. To undo that release, "
+            "leave out -to"
+        )
+    # It has no base, because a release in between must not stop a rollback.
+    return _report(call, _send(call, "apply", body), waits=False)
 
 
 @command(
     "release set [options] APP NAME=VALUE...",
-    *_SCOPE,
     switch("secret", "Encrypt the value. It may be - for standard input, or @FILE."),
-    Flag("type", "text or json, in place of the type that the name has.", default=""),
-    *_OF_RELEASE,
+    *_OF_OVERRIDE,
     flags_anywhere=True,
 )
 def set_(call: Invocation) -> int:
@@ -163,42 +196,39 @@ def set_(call: Invocation) -> int:
     An override gets the type of the schema, or of the value that it replaces. It beats all files of
     its application until they have its value, or until `release unset`.
 
-    $ registry release set web -profile=prod db.pool=50 -now -m "Black Friday"
+    $ registry release set web -profile=prod db.pool=50 -m "Black Friday"
     $ printf %s "$PASSWORD" | registry release set web -secret db.password=-
     """
-    if call["type"] not in ("", "text", "json"):
-        raise UsageError("-type is text or json")
     scope, pairs = _scope(call, "NAME=VALUE")
-    values = [{**scope, **_assignment(call, pair)} for pair in pairs]
-    return _release(call, {"Set": values}, f"Set {', '.join(each['Name'] for each in values)}")
+    return _override(call, "Set", [{**scope, **_assignment(call, pair)} for pair in pairs])
 
 
-@command("release unset [options] APP NAME...", *_SCOPE, *_OF_RELEASE, flags_anywhere=True)
+@command("release unset [options] APP NAME...", *_OF_OVERRIDE, flags_anywhere=True)
 def unset(call: Invocation) -> int:
     """Drops overrides or secrets, so that the files count again.
 
     $ registry release unset web -profile=prod db.pool
     """
     scope, names = _scope(call, "NAME")
-    body = {"Unset": [{**scope, "Name": name} for name in names]}
-    return _release(call, body, f"Unset {', '.join(names)}")
+    return _override(call, "Unset", [{**scope, "Name": name} for name in names])
 
 
-@command(
-    "release remove [options] APP", _MESSAGE, _FORCE, rollouts.DETACH, FORMAT, flags_anywhere=True
-)
+@command("release remove [options] REPOSITORY", REASON, FORMAT, flags_anywhere=True)
 def remove(call: Invocation) -> int:
-    """Stops serving the configuration of an application. A rollback brings it back."""
-    app = call.only_argument("APP")
-    body = {"Remove": [app], "Message": call["m"] or f"Remove {app}", "Force": call["force"]}
-    return _plan_and_apply(call, body)
+    """Stops serving a repository with all its applications. `release status` lists repositories.
+
+    To remove one application, delete its files and apply the directory with -prune.
+    """
+    name = call.only_argument("REPOSITORY")
+    body = {"Remove": name, "Message": call["m"] or screen.excerpt(f"Remove {name}")}
+    return _report(call, _send(call, "apply", body), waits=False)
 
 
 def _scope(call: Invocation, what: str) -> tuple[dict[str, str], list[str]]:
     if len(call.arguments) < 2:
         raise CommandError(f"Missing APP or {what} argument")
     app, *rest = call.arguments
-    return {"Application": app, "Profile": call["profile"], "Instance": call["instance"]}, rest
+    return {"Application": app, "Profile": call["profile"]}, rest
 
 
 def _assignment(call: Invocation, pair: str) -> dict[str, Any]:
@@ -209,70 +239,101 @@ def _assignment(call: Invocation, pair: str) -> dict[str, Any]:
         value = read_data(value).decode() if call["secret"] else value
     except UnicodeDecodeError:
         raise CommandError(f"The value of {name} is not text: encode it, as in base64") from None
-    return {"Name": name, "Value": value, "Type": call["type"], "Secret": call["secret"]}
+    return {"Name": name, "Value": value, "Secret": call["secret"]}
 
 
-def _common(call: Invocation, default_message: str) -> dict[str, Any]:
-    message = call["m"] or screen.excerpt(default_message)
-    return {"Message": message, "Force": call["force"], **rollouts.requested(call)}
+def _override(call: Invocation, action: str, values: list[dict[str, Any]]) -> int:
+    message = call["m"] or screen.excerpt(f"{action} {', '.join(it['Name'] for it in values)}")
+    body = {action: values, "Message": message, **_terms(call)}
+    _review(call, found := _send(call, "plan", body))
+    outcome = _send(call, "apply", {**body, "Base": found["Base"]})
+    return _report(call, outcome, waits=not call["detach"])
+
+
+def _terms(call: Invocation) -> dict[str, Any]:
+    given = [name for name in _DURATIONS if call[name] is not None]
+    terms: dict[str, Any] = {name.title(): format_duration(call[name]) for name in given}
+    if call["steps"] is not None:
+        terms["Steps"] = call["steps"].split(",")
+        if "" in terms["Steps"]:
+            raise UsageError("-steps takes a list such as 1,25%,all")
+    if terms and call["now"]:
+        raise UsageError("-now skips the rollout: leave out its other flags")
+    return {"Now": call["now"], "Rollout": terms or None}
 
 
 def _send(call: Invocation, action: str, body: dict[str, Any]) -> Any:
-    with fails_as(f"Error! Failed to {action} the release"):
-        try:
-            return call.client.put(f"/v1/release/{action}", json_body=body).json()
-        except ApiError as error:
-            if error.status == 400:  # a mistake in the files is no "unexpected response"
-                raise InvalidInput(screen.plain(error.text)) from error
-            raise
+    return put(call, f"{action} the release", f"/v1/release/{action}", json_body=body).json()
 
 
-def _plan_directory(call: Invocation, fields: dict[str, Any]) -> tuple[dict[str, Any], Any]:
-    """Return the body of the request and its plan. It has only the files that the servers lack."""
-    directory, sent = Directory(Path(call.only_argument("DIRECTORY"))), set[str]()
-    if ignored := sorted(each for each in directory.ignored if not each.endswith("/")):
-        warn(f"left out, since git ignores them: {screen.excerpt(', '.join(ignored))}")
-    fields |= {"AllowDeletes": call["allow-deletes"], "DropOverrides": call["drop-overrides"]}
-    fields |= {"Commit": directory.commit(), "Retry": call["retry"]}
-    fields |= {"Only": call["app"], "Profiles": call["profile"]}
+def _send_directory(
+    call: Invocation, action: str, directory: Directory, fields: dict[str, Any]
+) -> tuple[dict[str, Any], Any]:
+    """Return the body of the request and its answer. It has only the files that the agent lacks."""
+    sent = set[str]()
     while True:
         body = fields | directory.body(sent)
-        if sent.issuperset((found := _send(call, "plan", body))["Missing"]):
+        if sent.issuperset((found := _send(call, action, body))["Missing"]):
             return body, found
         sent.update(found["Missing"])
 
 
-def _review(call: Invocation, found: Any, *, lists_all_files: bool = False) -> None:
-    """Print a plan unless the output is JSON, and raise its errors."""
+def _plan_directory(call: Invocation, fields: dict[str, Any]) -> tuple[dict[str, Any], Any]:
+    fields |= _terms(call)
+    directory = Directory(Path(call.only_argument("DIRECTORY")))
+    if ignored := sorted(each for each in directory.ignored if not each.endswith("/")):
+        warn(f"left out, since git ignores them: {screen.excerpt(', '.join(ignored))}")
+    fields |= {
+        "Repository": call["repository"] or directory.repository(),
+        "Commit": directory.commit(),
+        "Only": call["app"],
+        "Retry": call["retry"],
+        "Prune": call["prune"],
+        "TakeOver": call["take-over"],
+    }
+    return _send_directory(call, "plan", directory, fields)
+
+
+def _review(call: Invocation, found: Any) -> None:
     if not call.wants_json:
-        print_plan(found, lists_all_files=lists_all_files)
-    if found["Errors"]:
-        raise CommandError("\n".join(f"Error! {screen.plain(each)}" for each in found["Errors"]))
+        print_plan(found, lists_all_files=False)
 
 
-def _release(call: Invocation, body: dict[str, Any], default_message: str) -> int:
-    return _plan_and_apply(call, body | _common(call, default_message))
-
-
-def _plan_and_apply(call: Invocation, body: dict[str, Any]) -> int:
-    _review(call, found := _send(call, "plan", body))
-    # A release in between, even of another profile, must not stop a rollback.
-    is_urgent = "Rollback" in body and not body["Retry"]
-    return _apply(call, body if is_urgent else {**body, "Base": found["Base"]}, found)
-
-
-def _apply(call: Invocation, body: dict[str, Any], found: Any) -> int:
-    release = _send(call, "apply", body)
-    if release and release["State"] == "running":
-        return rollouts.follow(call, release["Number"], waits=not call["detach"])
-    if found["Running"] and not release:  # as when a job of CI is repeated
-        return max(rollouts.follow(call, it, waits=not call["detach"]) for it in found["Running"])
+def _report(call: Invocation, outcome: Any, *, waits: bool) -> int:
+    """Tell what became of each application, and return the exit status."""
+    statuses = {TAKEN_BACK if it["Kind"] == "withdrawn" else REFUSED for it in outcome["Stopped"]}
+    # A repeated job of CI finds its rollouts running, under the numbers of earlier releases.
+    by_release: dict[int, dict[str, Any]] = defaultdict(dict)
+    for each in outcome["Applications"]:
+        if each["Action"] != "ends":
+            by_release[each["Release"]][each["Application"]] = each
+    results = []
+    for number, planned in sorted(by_release.items()):
+        follower = Follower(call, number, planned)
+        standings = follower.wait(["running"] if waits else [])["Applications"]
+        for each in standings:
+            planned[each["Application"]] |= {"State": each["State"], "Reason": each["Reason"]}
+        statuses |= statuses_of(standings)
+        results.append((follower, standings))
     if call.wants_json:
-        print_json(release)
-    elif release:
-        print(
-            f"Success! Release {release['Number']} was applied to {names_text(release['Changed'])}"
+        print_json(outcome)
+    else:
+        _print_without_rollouts(outcome, is_success=not statuses)
+        for follower, standings in results:
+            follower.print_results(standings, is_success=not statuses)
+    print_stopped(outcome)
+    return min(statuses, default=0)
+
+
+def _print_without_rollouts(outcome: Any, *, is_success: bool) -> None:
+    """Print what no rollout tells."""
+    success, apps = "Success! " * is_success, outcome["Applications"]
+    if ended := [each["Application"] for each in apps if each["Action"] == "ends"]:
+        screen.say(f"{success}The unfinished release was taken back from {names_text(ended)}")
+    if outcome["Number"] and all(each["Release"] != outcome["Number"] for each in apps):
+        screen.say(
+            f"{success}Release {outcome['Number']} of {outcome['Repository']} changes no known "
+            "application. Other names read it at once, without a rollout."
         )
-    elif found["Aborts"]:
-        print("Success! The rollout is aborted")
-    return 0
+    if not (outcome["Changed"] or apps or outcome["Stopped"]):
+        print("No changes.")

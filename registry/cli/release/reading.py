@@ -1,24 +1,25 @@
-"""The commands about stored releases, and the status of an application."""
+"""The commands about stored releases, and the status of applications."""
 
 from __future__ import annotations
 
 from base64 import b64decode
 from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.timeline import author_text
 from registry.cli.output import print_json
-from registry.cli.release import rollouts
 from registry.cli.release.directory import write_directory
-from registry.cli.release.plans import names_text, print_difference, print_terms, value_text, warn
-from registry.cli.release.rollouts import release_number
+from registry.cli.release.outcomes import progress_text, state_text, summary_text
+from registry.cli.release.plans import names_text, print_difference, value_text, warn
+from registry.cli.release.rollouts import put, release_number
 from registry.client import ApiError, key_path
 from registry.values.goflags import Flag
 
-_STATES = {"promoted": "rolled out", "aborted": "rolled back"}
+#: `status` lists more applications only if they need attention.
+_APPLICATIONS_MAX: Final = 20
 
 _APP = Flag("app", "Only this application.", default="", metavar="name")
 _WHY_PURGED = Flag("m", "Why they are purged, for the timeline.", default="")
@@ -37,23 +38,18 @@ def list_(call: Invocation) -> None:
     if call.wants_json:
         print_json(releases)
     elif releases:
-        heading = ("Release", "State", "Time", "Changed", "Author", "Message")
-        screen.say_table([(screen.BOLD, heading), *(("", _row(call, each)) for each in releases)])
+        heading = ("Release", "Time", "Result", "Author", "Message")
+        screen.say_table([(screen.BOLD, heading), *(("", _row(each)) for each in releases)])
     else:
         print("No releases.")
 
 
-def _row(call: Invocation, release: Any) -> list[str]:
+def _row(release: Any) -> list[str]:
     time = screen.clock(datetime.fromisoformat(release["Time"]))
-    author = author_text(release.get("Author", {}))
-    changed = names_text(release["Changed"])
-    message = screen.excerpt(release["Message"])
-    state = _STATES.get(release["State"], release["State"])
-    if state == "running" and changed:  # otherwise the token may not read the rollout
-        rollout = _read(call, f"/v1/release/rollout/{release['Number']}", app=None)
-        state = "paused" if rollout["Paused"] else state
-    state += ", purged" * release.get("Purged", False)
-    return [str(release["Number"]), state, time, changed, author, message]
+    result = summary_text(release["Applications"]) or "stored"
+    result += ", purged" * release["Purged"]
+    author = author_text(release["Author"] or {})
+    return [str(release["Number"]), time, result, author, screen.excerpt(release["Message"])]
 
 
 @command("release show [options] NUMBER", _APP, FORMAT, flags_anywhere=True)
@@ -64,13 +60,16 @@ def show(call: Invocation) -> None:
         print_json(found)
         return
     release = found["Release"]
-    number, state, time, changed, author, _ = _row(call, release)
-    facts = {"Release": number, "State": state, "Reason": release.get("Reason", "")}
-    facts |= {"Time": time, "Index": str(release["Index"]), "Author": author}
-    facts |= {
+    number, time, result, author, _ = _row(release)
+    facts = {
+        "Release": number,
+        "Repository": release["Repository"],
+        "Result": result,
+        "Time": time,
+        "Index": str(release["Index"]),
+        "Author": author,
         "Message": release["Message"],
-        "Commit": release.get("Commit", ""),
-        "Changed": changed,
+        "Commit": release["Commit"],
     }
     screen.say_table([("", (f"{name}:", text)) for name, text in facts.items() if text])
     _print_overrides(found["Overrides"])
@@ -83,7 +82,7 @@ def show(call: Invocation) -> None:
 
 def _print_overrides(overrides: list[Any]) -> None:
     def row(each: Any) -> tuple[str, list[str]]:
-        where = f"instance {each['Instance']}" if each["Instance"] else each["Profile"] or "default"
+        where = each["Profile"] or "default"
         value = "(secret)" if each["Secret"] else screen.excerpt(value_text(each["Value"]))
         time = screen.clock(datetime.fromisoformat(each["Time"]))
         cells = [each["Name"], value, f"{each['Application']} ({where})", time]
@@ -113,11 +112,20 @@ def diff(call: Invocation) -> None:
         print("No changes.")
     for text in found.get("Warnings", ()):
         warn(text)
-    if any(
-        (it["Number"], it["State"]) == (last, "running") and it["Changed"]
-        for it in _read(call, "/v1/release/list")
-    ):
-        print_terms(_read(call, f"/v1/release/rollout/{last}", app=None))
+    standings = _read(call, f"/v1/release/state/{last}", app=None)["Applications"]
+    waiting = [each["Application"] for each in standings if each["State"] == "waiting"]
+    for app in [each for each in waiting if call["app"] in ("", each)][:_APPLICATIONS_MAX]:
+        _print_request(_read(call, key_path("/v1/release/rollout", app), app=None, release=last))
+
+
+def _print_request(rollout: Any) -> None:
+    """An approver also agrees to the terms of the rollout, which flags may have changed."""
+    screen.say(progress_text(rollout), screen.BOLD)
+    if not (rollout["Steps"] and (terms := rollout["Terms"])):
+        screen.say("  It then reaches all instances at once, with no rollout.", screen.YELLOW)
+        return
+    durations = (f"{name.lower()} {terms[name]}" for name in ("Bake", "Grace", "Timeout"))
+    screen.say(f"  Its rollout has the steps {','.join(terms['Steps'])}, {', '.join(durations)}.")
 
 
 @command("release export [options] NUMBER DIRECTORY", _APP, flags_anywhere=True)
@@ -150,37 +158,84 @@ def purge(call: Invocation) -> None:
     if not call.arguments:
         raise CommandError("Missing NUMBER argument")
     for number in [release_number(each) for each in call.arguments]:
-        with fails_as(f"Error! Failed to purge release {number}"):
-            call.client.put(f"/v1/release/purge/{number}", {"reason": call["m"] or None})
+        parameters = {"reason": call["m"] or None}
+        put(call, f"purge release {number}", f"/v1/release/purge/{number}", parameters)
         print(f"Success! Erased the files of release {number}")
 
 
-@command("release status [options] APP", FORMAT, flags_anywhere=True)
+@command("release status [options] [APP]", FORMAT, flags_anywhere=True)
 def status(call: Invocation) -> None:
-    """Shows the release of an application, what each of its instances runs, and its overrides.
+    """Shows the release of an application, what each of its instances has, and its overrides.
 
-    An instance reports its release if it reads the configuration with its id.
+    Without APP it lists the repositories and their applications, with those that are behind or
+    have an unfinished release. An instance reports its release if it reads with its id.
     """
-    if not call.arguments:
-        raise CommandError("Missing APP argument: `registry release list` names the applications")
-    app = call.only_argument("APP")
+    call.validate_argument_count(1)
     with fails_as("Error reading releases"):
-        found = call.client.get(key_path("/v1/release/status", app)).json()
-        found["Overrides"] = [
-            it for owner in sorted({"_shared", app}) for it in _overrides(call, owner)
-        ]
+        if call.arguments:
+            _print_application(call, call.only_argument("APP"))
+        else:
+            _print_overview(call)
+
+
+def _print_overview(call: Invocation) -> None:
+    repositories = call.client.get("/v1/release/repositories").json()
+    apps = call.client.get("/v1/release/applications").json()
+    if call.wants_json:
+        print_json({"Repositories": repositories, "Applications": apps})
+        return
+    if not (repositories or apps):
+        print("No applications. Release a directory with `registry release apply`.")
+    rows = [(it["Name"], str(it["Head"] or "-"), names_text(it["Claims"])) for it in repositories]
+    if rows:
+        heading: tuple[str, ...] = ("Repository", "Release", "Claims")
+        screen.say_table([(screen.BOLD, heading), *(("", each) for each in rows)])
+    shown = apps if len(apps) <= _APPLICATIONS_MAX else [each for each in apps if _remarks(each)]
+    if shown:
+        print()
+        heading = ("Application", "Release", "Repository", "Remarks")
+        screen.say_table([(screen.BOLD, heading), *map(_application_row, shown)])
+    if rest := len(apps) - len(shown):
+        counted = screen.counted(rest, "application")
+        print(f"\nUp to date and not shown: {counted}. -format=json lists them.")
+
+
+def _application_row(app: Any) -> tuple[str, list[str]]:
+    remarks = "; ".join(_remarks(app))
+    cells = [app["Name"], str(app["Release"] or "-"), app["Repository"] or "-", remarks]
+    return screen.YELLOW if remarks else "", cells
+
+
+def _remarks(app: Any) -> list[str]:
+    remarks = []
+    if rollout := app["Rollout"]:
+        state = "waiting for approval" if rollout["State"] == "waiting" else state_text(rollout)
+        remarks.append(f"release {rollout['Release']} is {state}")
+    elif app["Behind"]:
+        remarks.append("behind its repository")
+    if app["Unclaimed"]:
+        remarks.append("no longer in its repository")
+    if app["Overrides"]:
+        remarks.append(screen.counted(app["Overrides"], "override"))
+    return remarks
+
+
+def _print_application(call: Invocation, app: str) -> None:
+    found = call.client.get(key_path("/v1/release/status", app)).json()
+    found["Overrides"] = _overrides(call, app)
     if call.wants_json:
         print_json(found)
         return
-    if not (found["Instances"] or found.get("Rollout")):
-        with fails_as("Error reading releases"):  # any name would have the release of `_shared`
-            if not call.client.get("/v1/release/applications", {"app": app}).json():
-                raise CommandError(f"There is no configuration for {screen.plain(app)}")
-    current = found["Release"]
+    current, rollout = found["Release"], found.get("Rollout")
+    if not (current or rollout or found["Instances"]):
+        text = f"There is no configuration for {screen.plain(app)}: see `registry release status`"
+        raise CommandError(text)
     screen.say(f"{app} is on release {current}." if current else f"{app} has no release.")
-    if rollout := found.get("Rollout"):
-        state = "is waiting" if rollout["Phase"] == "approval" else "is being rolled out"
-        screen.say(f"Release {rollout['Release']} {state}. {rollouts.progress_text(rollout)}")
+    if rollout:
+        screen.say(f"Release {rollout['Release']} is unfinished. {progress_text(rollout)}.")
+    elif found["Behind"]:
+        text = f"It is behind its repository: `registry release plan` shows what {app} lacks."
+        screen.say(text, screen.YELLOW)
     if found["Instances"]:
         heading = (
             screen.BOLD,
@@ -190,10 +245,10 @@ def status(call: Invocation) -> None:
     _print_overrides(found["Overrides"])
 
 
-def _overrides(call: Invocation, owner: str) -> Any:
+def _overrides(call: Invocation, app: str) -> Any:
     """None of them for a token that may read only some profiles."""
     try:
-        return call.client.get(key_path("/v1/release/overrides", owner)).json()
+        return call.client.get(key_path("/v1/release/overrides", app)).json()
     except ApiError as error:
         if error.status != 403:
             raise

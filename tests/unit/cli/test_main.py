@@ -56,8 +56,8 @@ CLIENT_FLAGS = {
     "http-addr", "token", "token-file", "ca-file", "ca-path", "client-cert", "client-key",
     "tls-server-name",
 }  # fmt: skip
-TERMS = "bake grace now service steps timeout"
-OF_DIRECTORY = f"allow-deletes app drop-overrides force format profile retry {TERMS}"
+TERMS = "bake grace now steps timeout"
+OF_DIRECTORY = f"app format prune repository retry take-over {TERMS}"
 SIDECAR_FLAGS = (
     "address cache cache-dir check command-timeout file flat format health health-interval "
     "instance mode node out port profile register reload settle typed wait"
@@ -214,25 +214,24 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "plugins info": ("format", CLIENT_FLAGS),
     "plugins list": ("format", CLIENT_FLAGS),
     "plugins new": ("dir with", set()),
-    "release abort": ("format m", SERVER_FLAGS),
     "release apply": (f"base detach m {OF_DIRECTORY}", SERVER_FLAGS),
-    "release approve": ("app format m", SERVER_FLAGS),
+    "release approve": ("app m", SERVER_FLAGS),
     "release diff": ("app format", SERVER_FLAGS),
     "release export": ("app", SERVER_FLAGS),
     "release import": ("files", SERVER_FLAGS),
-    "release init": ("", SERVER_FLAGS),
+    "release init": ("framework", SERVER_FLAGS),
     "release list": ("app format", SERVER_FLAGS),
-    "release pause": ("format m", SERVER_FLAGS),
+    "release pause": ("m", SERVER_FLAGS),
     "release plan": (OF_DIRECTORY, SERVER_FLAGS),
-    "release promote": ("format m", SERVER_FLAGS),
+    "release promote": ("m", SERVER_FLAGS),
     "release purge": ("m", SERVER_FLAGS),
-    "release remove": ("detach force format m", SERVER_FLAGS),
-    "release resume": ("format m", SERVER_FLAGS),
-    "release rollback": (f"app force format m retry secrets detach {TERMS}", SERVER_FLAGS),
-    "release set": (f"force format instance m profile secret type detach {TERMS}", SERVER_FLAGS),
+    "release remove": ("format m", SERVER_FLAGS),
+    "release resume": ("m", SERVER_FLAGS),
+    "release rollback": ("format m now to", SERVER_FLAGS),
+    "release set": (f"format m profile secret detach {TERMS}", SERVER_FLAGS),
     "release show": ("app format", SERVER_FLAGS),
     "release status": ("format", SERVER_FLAGS),
-    "release unset": (f"force format instance m profile detach {TERMS}", SERVER_FLAGS),
+    "release unset": (f"format m profile detach {TERMS}", SERVER_FLAGS),
     "release wait": ("format", SERVER_FLAGS),
     "reload": ("", CLIENT_FLAGS),
     "rotate ca": ("deploy dir keep-old only-datacenter wait", set()),

@@ -15,9 +15,22 @@ from typing import Any
 import pytest
 
 from registry.cli import output
-from registry.cli.release import making, reading, rollouts
+from registry.cli.release import making, outcomes, reading
+from registry.cli.release.directory import remote_name
 from registry.testing.command_line import RunCommand, command_process
 from registry.testing.process import AgentProcess, wait_until
+
+
+@pytest.fixture
+def registry(registry: RunCommand, tmp_path: Path) -> RunCommand:
+    """The tests share an agent, so each directory is a repository of its own."""
+
+    def run(*words: str, stdin: bytes = b"") -> Any:
+        if words[:2] in (("release", "plan"), ("release", "apply")):
+            words = (*words[:2], f"-repository={tmp_path.name}", *words[2:])
+        return registry(*words, stdin=stdin)
+
+    return run
 
 
 def directory(files: dict[str, str]) -> Path:
@@ -25,6 +38,10 @@ def directory(files: dict[str, str]) -> Path:
         Path("config", name).parent.mkdir(parents=True, exist_ok=True)
         Path("config", name).write_text(text)
     return Path("config")
+
+
+def number_of(done: Any) -> int:
+    return int(re.findall(r"Release (\d+)", done.out)[-1])
 
 
 def test_files_are_sent_once_and_exported_byte_for_byte(
@@ -83,33 +100,99 @@ def test_a_release_has_its_commit_and_no_ignored_file(registry: RunCommand) -> N
     git = ["git", "-C", "config", "-c", "user.name=a", "-c", "user.email=a@example.com"]
     for words in ("init", "add .", "commit --no-gpg-sign -m first", "rev-parse HEAD"):
         head = subprocess.check_output([*git, *words.split()], text=True).strip()
-    done = registry("release", "apply", "config", "-m=first", "-format=json")
-    made = json.loads(done.out)
-    assert (made["Commit"], "git/local.env" in done.err) == (head, True)
-    assert "PW" not in registry("release", "show", str(made["Number"])).out
+    done = registry("release", "apply", "config", "-m=first")
+    shown = registry("release", "show", str(number_of(done))).out
+    assert ("git/local.env" in done.err, f"{head}\n" in shown, "PW" in shown) == (True, True, False)
     directory({"git/default.yaml": "a: 2"})
-    assert f"{head}-dirty" in registry("release", "apply", "config", "-m=x", "-format=json").out
+    number = number_of(registry("release", "apply", "config", "-m=x"))
+    assert f"{head}-dirty" in registry("release", "show", str(number)).out
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "git@example.com:Shop/config.git",
+        "example.com:/shop/config",
+        "ssh://git@example.com:2222/shop/config.git/",
+        "https://user:hunter2@Example.com/shop/config\n",
+        "https://user:hun/t@e?r:2@example.com:443/shop/config.git",
+        "https://example.com/shop/config?token=hunter2",
+    ],
+)
+def test_a_remote_has_one_name_without_credentials(url: str) -> None:
+    assert remote_name(url) == "example.com/shop/config"
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
+def test_git_tells_two_directories_of_one_name_apart(registry: RunCommand, cli: RunCommand) -> None:
+    def apply(team: str, *flags: str) -> Any:
+        return cli("release", "apply", f"config/{team}/config", "-m=x", *flags)
+
+    for team in ("red", "blue"):
+        directory({f"{team}/config/{team}/default.yaml": "a: 1"})
+        for words in ("init -q", f"remote add origin https://me:hunter2@example.com/{team}.git"):
+            subprocess.check_call(["git", "-C", f"config/{team}", *words.split()])
+        assert "No longer" not in apply(team).out
+    status = cli("release", "status", "-format=json").out
+    assert ('"example.com/red/config"' in status, "hunter2" in status) == (True, False)
+
+    directory({"blue/config/red/default.yaml": "a: 2"})
+    refused = apply("blue")
+    assert (refused.status, "example.com/red/config already has red" in refused.err) == (1, True)
+    assert "Taken over from another repository: red." in apply("blue", "-take-over").out
+    assert "Left alone, because another repository has taken over: red." in apply("red").out
+    assert "has removed blue, red" in cli("release", "remove", "example.com/blue/config").out
 
 
 def test_init_proposes_a_manifest_that_works(registry: RunCommand) -> None:
     directory({"Api/appsettings.json": '{"A": 1}', "Api/appsettings.Staging.json": '{"A": 2}'})
     assert "release init" in registry("release", "plan", "config").err
-    assert registry("release", "init", "config").status == 0
+    assert "dotnet" in registry("release", "init", "config", "-framework=net").err
+    assert registry("release", "init", "config", "-framework=dotnet").status == 0
     assert "Api (Staging)\n  + A: 2\n" in registry("release", "plan", "config").out
     assert "exists" in registry("release", "init", "config").err
+
+
+def standing(app: str, state: str, **fields: Any) -> dict[str, Any]:
+    """It serves as a standing and as a rollout."""
+    found = {"Application": app, "Release": 7, "State": state, "Reason": "why", "Paused": False}
+    return found | {"Instances": [], "Gaps": [], "Taken": 0, "Until": ""} | fields
+
+
+@pytest.mark.parametrize(
+    ("states", "status"),
+    [
+        ("applied promoted", 0),
+        ("promoted untried", 5),
+        ("untried replaced", 4),
+        ("replaced unconfirmed", 3),
+        ("promoted failed untried", 3),
+        ("aborted", 3),
+    ],
+)
+def test_the_worst_outcome_is_the_exit_status(
+    cli: RunCommand, monkeypatch: pytest.MonkeyPatch, states: str, status: int
+) -> None:
+    apps = [standing(f"app-{state}", state) for state in states.split()]
+    answer = apps[0] | {"Applications": apps}
+    monkeypatch.setattr(outcomes.Follower, "_read", lambda *_, **__: (answer, 1))
+    done = cli("release", "wait", "7")
+    assert (done.status, "Success" in done.out, "-now" in done.out) == (status, not status, False)
+    assert all(each["Application"] in done.out for each in apps)
 
 
 def test_an_interrupted_wait_says_that_the_rollout_continues(
     cli: RunCommand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def read(call: object, number: int, index: int, wait_s: int) -> Any:
+    def read(follower: object, path: str, index: int) -> Any:
         if index:
             raise KeyboardInterrupt
-        return {"State": "running"}, 1
+        return {"Applications": [standing("a", "running"), standing("b", "running")]}, 1
 
-    monkeypatch.setattr(rollouts, "_read", read)
-    done = cli("release", "wait", "7", "-format=json")
+    monkeypatch.setattr(outcomes.Follower, "_read", read)
+    done = cli("release", "wait", "7")
     assert (done.status, "continues: use `registry release wait 7`" in done.err) == (130, True)
+    assert done.out == "Release 7: rolling out (a, b)\n"
 
 
 def test_a_terminal_gets_one_live_line(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -117,14 +200,52 @@ def test_a_terminal_gets_one_live_line(monkeypatch: pytest.MonkeyPatch) -> None:
         def isatty(self) -> bool:
             return True
 
-    held = {"Release": 7, "Phase": "baking", "Step": 1, "Steps": 3, "Paused": False, "Held": "why"}
-    held |= {"State": "running", "Until": "", "Instances": [], "Taken": 0, "Reason": ""}
-    states = iter([held, held | {"Step": 2}, held | {"State": "aborted"}])
-    monkeypatch.setattr(rollouts, "_read", lambda *_: (next(states), 1))
+    def held(*steps: str) -> Any:
+        return standing("web", "running", Held="why", Steps=[{"State": each} for each in steps])
+
+    first, last = held("current", "pending"), standing("web", "aborted")
+    answers = [{"Applications": [first]}, first, held("done", "current"), last]
+    answers.append({"Applications": [last]})
+    monkeypatch.setattr(outcomes.Follower, "_read", lambda *_, **__: (answers.pop(0), 1))
     monkeypatch.setattr(sys, "stdout", output._Terminal(screen := Screen()))
-    assert rollouts.follow(SimpleNamespace(wants_json=False), 7, waits=True) == 3
+    outcomes.Follower(SimpleNamespace(wants_json=False), 7).wait(["running"])
     lines = screen.getvalue().split(b"\r\x1b[K")
-    assert lines[1:3] == [b"Step 1 of 3 is held: why", b"Step 2 of 3 is held: why"]
+    assert lines[1:3] == [b"web, step 1 of 2: held: why", b"web, step 2 of 2: held: why"]
+
+
+def test_a_shared_change_of_many_applications_is_told_once(registry: RunCommand) -> None:
+    directory({f"many{at:02}/default.yaml": "a: 1" for at in range(40)})
+    directory({"_shared/default.yaml": "b: 1"})
+    registry("release", "apply", "config", "-m=first")
+    directory({"_shared/default.yaml": "b: 2"})
+    for words in (["plan", "config"], ["apply", "config", "-m=shared"]):
+        out = registry("release", *words).out
+        assert (out.count("b: 1 -> 2"), "and 35 more" in out, out.count("\n") < 10) == (
+            1,
+            True,
+            True,
+        )
+    assert "many07" not in registry("release", "status").out
+    registry("release", "rollback", "many07")
+    assert re.search(r"many07 .* behind its repository", registry("release", "status").out)
+    registry("release", "remove", Path.cwd().name)
+
+
+def test_a_stopped_application_fails_the_command_and_others_go_on(registry: RunCommand) -> None:
+    directory({"whole/default.yaml": "a: 1", "broken/default.yaml": "a: 1"})
+    registry("release", "apply", "config", "-m=first")
+    directory({"whole/default.yaml": "a: 2", "broken/default.yaml": "a: ["})
+    assert registry("release", "plan", "config").status == 1
+    assert registry("release", "plan", "config", "-app=whole").status == 2
+    done = registry("release", "apply", "config", "-m=second")
+    assert (done.status, "Success" in done.out, "applied to whole" in done.out) == (1, False, True)
+    assert done.err.startswith("Error! Stopped for broken: broken/default.yaml")
+    assert "behind its repository" in registry("release", "status", "broken").out
+
+    shutil.rmtree("config/broken")
+    assert "served until -prune: broken." in registry("release", "apply", "config", "-m=x").out
+    assert "has removed broken" in registry("release", "apply", "config", "-m=x", "-prune").out
+    assert registry("appconfig", "render", "broken").status == 1
 
 
 def test_an_empty_base_allows_no_change(registry: RunCommand) -> None:
@@ -132,21 +253,17 @@ def test_an_empty_base_allows_no_change(registry: RunCommand) -> None:
     apply = ("release", "apply", "config", "-m", "first")
     refused = registry(*apply, "-base=")
     assert (refused.status, "-base is empty" in refused.err) == (1, True)
-    assert "This plan changes till.\nSuccess!" in registry(*apply).out
+    assert "Success!" in registry(*apply).out
     assert registry(*apply, "-base=") == (0, "No changes.\n", "")
 
 
 def test_a_missing_space_in_yaml_is_named(registry: RunCommand) -> None:
     directory({"typo/default.yaml": "currency:USD"})
-    assert registry("release", "plan", "config").err.startswith(
-        "Error! Failed to plan the release: typo/default.yaml: it is not a mapping of names to "
-        "values: write `name: value`, with a space after the colon"
-    )
+    assert "write `name: value`, with a space" in registry("release", "plan", "config").err
 
 
 def test_plan_apply_and_rollback(registry: RunCommand) -> None:
-    directory({"shop/default.yaml": "pool: 5", "shop/prod.yaml": "url: db?pool=${pool}"})
-    directory({"registry.yaml": "references: true"})
+    directory({"shop/default.yaml": "pool: 5", "shop/prod.yaml": "url: db"})
     assert "Missing -m" in registry("release", "apply", "config").err
     done = registry("release", "apply", "config", "-m", "first", "-format=json")
     assert done.status == 0, done.err
@@ -161,39 +278,41 @@ def test_plan_apply_and_rollback(registry: RunCommand) -> None:
     directory({"shop/default.yaml": "pool: 6"})
     plan = registry("release", "plan", "config")
     assert plan.status == 2
-    assert 'shop (prod)\n  ~ pool: 5 -> 6\n  ~ url: "db?pool=5" -> "db?pool=6"\n' in plan.out
+    assert "shop (default), shop (prod)\n  ~ pool: 5 -> 6\n" in plan.out
     base = re.findall(r"-base=(\w+)", plan.out)[0]
     assert f"Success! Release {first + 1}" in registry("release", "apply", "-m=more", "config").out
     assert registry("release", "diff", str(first + 1)).out.startswith(
-        "Files\n  ~ shop/default.yaml\nshop (default)\n  ~ pool: 5 -> 6\n"
+        "Files\n  ~ shop/default.yaml\nshop (default), shop (prod)\n  ~ pool: 5 -> 6\n"
     )
     assert "since the plan" in registry("release", "apply", f"-base={base}", "-m=x", "config").err
 
-    directory({"shop/default.yaml": "pol: 6"})
-    broken = registry("release", "plan", "config")
-    assert (broken.status, "${pool}, which does not exist" in broken.err) == (1, True)
-    assert '"db?pool=6" -> "db?pool=${pool}"' in broken.out
-
-    assert registry("release", "rollback", str(first)).status == 0
+    by_number = registry("release", "rollback", str(first + 1))
+    assert (by_number.status, "Name an application" in by_number.err) == (1, True)
+    idle = registry("release", "rollback", "shop", f"-to={first + 1}")
+    assert (idle.status, "Nothing was rolled back" in idle.err) == (1, True)
+    assert registry("release", "rollback", "shop").status == 0
+    repeated = registry("release", "apply", "config", "-m=again")
+    assert (repeated.status, "-retry" in repeated.err) == (3, True)
     assert json.loads(registry("appconfig", "render", "shop").out) == {"pool": 5}
     listed = registry("release", "list", "-app=shop").out.splitlines()
-    assert listed[1].endswith(f"Roll back to release {first}")
+    assert listed[1].endswith("Roll back shop")
     assert "# shop/default.yaml\npool: 6\n" in registry("release", "show", str(first + 1)).out
     assert f"release {first + 2}" in registry("release", "status", "shop").out
-    assert registry("release", "status", "shpo").err == "There is no configuration for shpo\n"
+    assert registry("release", "status", "shpo").err.startswith(
+        "There is no configuration for shpo"
+    )
     assert "is not empty" in registry("release", "export", str(first), "config").err
     assert registry("release", "export", str(first), "exported").status == 0
-    assert registry("release", "plan", "exported").status == 0
-    assert "still served" in registry("release", "purge", str(first)).err
+    assert "served" in registry("release", "purge", str(first + 2)).err
     assert "~ pool: 5 -> 7" in registry("release", "set", "shop", "-profile=prod", "pool=7").out
     assert re.search(r"pool +7 +shop \(prod\)", registry("release", "status", "shop").out)
     assert "~ pool: 7 -> 5" in registry("release", "unset", "shop", "-profile=prod", "pool").out
     assert registry("release", "set", "shop", "pool=5").status == 0
     masked = registry("release", "diff", str(first + 5))
     assert masked.out == "Override pool=5 of shop (default) is set.\n"
-    assert registry("release", "remove", "shop").status == 0
+    assert registry("release", "remove", Path.cwd().name).status == 0
     assert registry("release", "purge", str(first), str(first + 1)).status == 0
-    assert registry("release", "list", "-app=shop").out.count("applied, purged") == 2
+    assert registry("release", "list", "-app=shop").out.count(", purged") == 2
 
 
 def test_a_diff_with_hidden_changes_does_not_deny_them(
@@ -203,7 +322,9 @@ def test_a_diff_with_hidden_changes_does_not_deny_them(
         reading,
         "_read",
         lambda _, path, **__: (
-            {"Files": [], "Changes": [], "Overrides": [], "More": True} if "diff" in path else []
+            {"Files": [], "Changes": [], "Overrides": [], "More": True}
+            if "diff" in path
+            else {"Applications": []}
         ),
     )
     assert cli("release", "diff", "2").out.startswith("Some changes may be missing")
@@ -222,7 +343,7 @@ def test_a_diff_with_hidden_changes_does_not_deny_them(
     ],
 )
 def test_wrong_terms_make_no_release(registry: RunCommand, flag: str, error: str) -> None:
-    done = registry("release", "rollback", "1", *flag.split())
+    done = registry("release", "set", "web", "a=1", *flag.split())
     assert (done.status, error in done.err) == (1, True)
 
 
@@ -244,18 +365,18 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
         try:
             wait_until(lambda: reported() == first, "the first report")
             good = apply(2, "-bake=1ms")
-            assert (good.status, "1 instance had no check" in good.out) == (0, True)
-            assert "tried, 1 instance: no health check" in good.out
+            assert (good.status, "applied the release; it has no check" in good.out) == (0, True)
+            assert "tried: not fully tested for 1 instance: no health check" in good.out
 
             assert apply(3, "-detach").status == 0
             wait_until(lambda: reported() == first + 2, "the report of the canary")
             wait_until(lambda: Path("pool").read_text() == "3\n", "the program with the canary")
             status = registry("release", "status", "tried").out
             assert ("(now on 1 instance)" in status, "tried (canary)" in status) == (True, True)
-            assert registry("release", "pause", str(first + 2)).status == 0
+            assert registry("release", "pause", "tried").status == 0
             assert apply(3).status == 4
-            assert " paused " in registry("release", "list", "-app=tried").out
-            assert registry("release", "abort", str(first + 2), "-m=too slow").status == 0
+            assert " paused (tried)" in registry("release", "list", "-app=tried").out
+            assert registry("release", "rollback", "tried", "-m=too slow").status == 0
             wait_until(lambda: reported() == first + 1, "the former release")
         finally:
             program.terminate()
@@ -263,25 +384,23 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
     waited = registry("release", "wait", str(first + 2))
     assert (waited.status, waited.out.splitlines()[0]) == (
         3,
-        f"Release {first + 2} was rolled back: too slow",
+        f"Release {first + 2} was taken back from tried: too slow",
     )
-    assert "rolled back" in registry("release", "list", "-app=tried").out.splitlines()[1]
+    assert "taken back" in registry("release", "list", "-app=tried").out.splitlines()[1]
 
     apply(4, "-now")
     assert registry("appconfig", "render", "tried", "-instance=tried", "-report").status == 0
     assert reported() == first + 3
 
 
-def test_a_diff_shows_lines_and_terms(registry: RunCommand) -> None:
+def test_a_release_that_nobody_tries_is_no_success(registry: RunCommand) -> None:
     root = directory({"lines/default.yaml": "a: 1", "lines/n.conf": "good\n"})
-    number = json.loads(registry("release", "apply", "config", "-m=x", "-format=json").out)[
-        "Number"
-    ]
+    registry("release", "apply", "config", "-m=x")
     registry("services", "register", "-name=lines")
     (root / "lines/n.conf").write_bytes(b"evil\r\x1b[2K\0\xe9\n")
-    registry("release", "apply", "config", "-m=x", "-steps=all", "-bake=1h", "-detach")
-    shown = registry("release", "diff", str(number + 1)).out
-    registry("release", "abort", str(number + 1))
+    assert "lines: served untried" in registry("release", "plan", "config").out
+    done = registry("release", "apply", "config", "-m=x")
     registry("services", "deregister", "-id=lines")
+    assert (done.status, "untried" in done.out, "Success" in done.out) == (5, True, False)
+    shown = registry("release", "diff", str(number_of(done))).out
     assert "-good\n+evil\\r\\x1b[2K\\x00\\xe9\n" in shown
-    assert "Rollout of lines: steps all, bake 1h0m0s, grace 30s, timeout 2m0s\n" in shown
