@@ -255,11 +255,6 @@ def draft_rollback(attempt: Attempt, reader: Reader) -> None:
     secrets = {each.target: each for each in old.overrides if each.secret}
     content = replace(target.revision.content, approval=old.content.approval)
     draft.new = Revision(content, tuple((plain | secrets).values()))
-    if (content, {*draft.new.overrides}) == (old.content, {*old.overrides}):
-        raise InvalidInput(
-            f"{app} has the files and overrides of release {target.number}. A rollback leaves "
-            "secrets and the approval policy alone: set them again, or go further back with -to"
-        )
     before = served_before(reader, current) if number else target
     draft.needs_approval = before is None or before.number != target.number
     draft.rollback_of = target.rollback_of or target.number

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from registry.errors import NotFound
+from msgspec.structs import replace
+
+from registry.errors import InvalidInput, NotFound
 from registry.features.appconfig.rollouts.storage import get_rollout, rollouts_of
 from registry.features.appconfig.store.current import Current, revision_of
 from registry.features.appconfig.store.objects import get_revision, get_tree
@@ -19,7 +21,6 @@ class Earlier(NamedTuple):
     revision: Revision  # `EMPTY` after a purge
     files_number: int = 0
     rollback_of: int = 0
-    is_head: bool = False  # the application was not known, so the release may not concern it
     is_withdrawn: bool = False
 
 
@@ -35,13 +36,13 @@ def _history(reader: Reader, current: Current, until: int) -> Iterator[Earlier]:
         if each.number <= until and each.state.is_published:
             revision = get_revision(reader, each.revision)
             yield Earlier(
-                each.number, revision, each.files_number, each.rollback_of, False, each.is_withdrawn
+                each.number, revision, each.files_number, each.rollback_of, each.is_withdrawn
             )
     heads = [it for it in RELEASES.scan(reader) if it.number <= until and was_head_for(current, it)]
     for head in reversed(heads):
         content = get_tree(reader, "" if head.is_purged else head.tree).content_of(current.app)
         if not content.errors:
-            yield Earlier(head.number, Revision(content), head.number, is_head=True)
+            yield Earlier(head.number, Revision(content), head.number)
 
 
 def revision_as_of(reader: Reader, current: Current, number: int) -> Revision:
@@ -55,27 +56,46 @@ def revision_as_of(reader: Reader, current: Current, number: int) -> Revision:
     return next((each.revision for each in _history(reader, current, number)), EMPTY)
 
 
+def _restored(revision: Revision) -> object:
+    """What a rollback restores: all but the secrets and the approval policy."""
+    plain = {each.target: each.value for each in revision.overrides if not each.secret}
+    return replace(revision.content, approval=()), plain
+
+
 def served_before(reader: Reader, current: Current) -> Earlier | None:
-    """The release to which a rollback returns. After a rollback, it is the one before that."""
+    """The last release with other files or overrides. After a rollback, the one before that."""
     own = get_rollout(reader, current.app, current.number)
     until = (own.rollback_of if own and own.rollback_of else current.number) - 1
-    content = revision_of(reader, current).content
-    for each in _history(reader, current, until):
-        if not (each.is_withdrawn or (each.is_head and each.revision.content == content)):
-            return each
-    return None
+    present = _restored(revision_of(reader, current))
+    served = (each for each in _history(reader, current, until) if not each.is_withdrawn)
+    return next((each for each in served if _restored(each.revision) != present), None)
+
+
+def _changed_only_secrets(reader: Reader, current: Current) -> bool:
+    """Whether the current release has changed nothing that a rollback restores."""
+    own = get_rollout(reader, current.app, current.number)
+    if own is None or own.rollback_of:
+        return False
+    former = revision_as_of(reader, current, own.former)
+    return _restored(former) == _restored(revision_of(reader, current))
 
 
 def rollback_target(reader: Reader, current: Current, number: int) -> Earlier:
-    """The release with this number, or with 0 the one before. Raises `NotFound`."""
+    """The release with this number, or with 0 the one before. Raises `NotFound`, `InvalidInput`."""
     app, see = current.app, f"see `registry release list -app={current.app}`"
-    found = (
-        next(_history(reader, current, number), None) if number else served_before(reader, current)
-    )
-    if found is None and not number:
-        raise NotFound(f"{app} has no earlier release to return to: {see}")
-    if found is None or number not in (0, found.number):
-        raise NotFound(f"release {number} is not stored, or was never served to {app}: {see}")
+    if number:
+        found = next(_history(reader, current, number), None)
+        if found is None or found.number != number:
+            raise NotFound(f"release {number} is not stored, or was never served to {app}: {see}")
+    elif (found := served_before(reader, current)) is None:
+        raise NotFound(f"{app} has no earlier release with other files or overrides: {see}")
+    elif _changed_only_secrets(reader, current):
+        # Somebody who wants to undo a wrong secret must not lose the last files instead.
+        raise InvalidInput(
+            f"release {current.number} has changed only secrets or the approval policy, which a "
+            f"rollback leaves alone: set them again, or use -to={found.number} to undo the last "
+            "change of the files or overrides"
+        )
     if found.is_withdrawn:
         raise NotFound(f"release {number} was rolled back: apply its files again, with -retry")
     if not found.revision.content.files:

@@ -179,13 +179,23 @@ async def test_a_rollback_leaves_secrets_and_withdrawn_releases_alone(agent: Gua
     await apply(agent, {"web/default.yaml": "a: 1"})
     await apply(agent, {"web/default.yaml": "a: 2"})
     await agent.ok(APPLY, body=setting("key", "k", Secret=True))
-    assert "leaves secrets" in (await agent.send(APPLY, body=rollback())).text
+    assert "use -to=1 " in (await agent.send(APPLY, body=rollback())).text
     await agent.ok(APPLY, body=rollback(to=1))
     assert await read(agent, "web") == {"a": 1, "key": "k"}
     assert "rolled back" in (await agent.send(APPLY, body=rollback(to=2))).text
     await apply(agent, {"web/default.yaml": "a: 3"})
     await agent.ok(APPLY, body=rollback())
     assert await read(agent, "web") == {"a": 1, "key": "k"}
+
+
+async def test_a_rollback_passes_over_a_release_that_changed_only_a_secret(agent: Guarded) -> None:
+    await apply(agent, {"web/default.yaml": "a: 1"})
+    await apply(agent, {"web/default.yaml": "a: 2"})
+    await agent.ok(APPLY, body=setting("key", "k", Secret=True))
+    await apply(agent, {"web/default.yaml": "a: 3"})
+    for value in (2, 1):
+        await agent.ok(APPLY, body=rollback())
+        assert await read(agent, "web") == {"a": value, "key": "k"}
 
 
 @pytest.mark.parametrize("has_acl", [True, False])
