@@ -117,11 +117,11 @@ def typed_value(
     text: str,
     name: str,
     configuration: Configuration,
-    schema: bytes | None,
+    schemas: Sequence[bytes],
     *,
     is_secret: bool = False,
 ) -> str:
-    """The JSON for `name=text`: typed by the schema, else like the present value, else as YAML.
+    """The JSON for `name=text`: typed by the schemas, else like the present value, else as YAML.
 
     A secret is text unless the schema needs another type.
     Raises `InvalidInput` rather than turn a boolean, a number or a list into text by mistake.
@@ -129,8 +129,7 @@ def typed_value(
     readings = _readings(text)
     present = "text" if is_secret else _kind(configuration.layers.find(name))
     fitting = readings
-    if schema is not None:
-        compiled = read_schema(schema)
+    if compiled := list(map(read_schema, schemas)):
 
         def errors(value: str) -> tuple[int, int]:
             trial = merge([*configuration.sources, Source(origin="set", name=name, value=value)])

@@ -47,9 +47,9 @@ def read_schema(data: bytes) -> Schema:
     return Schema(document)
 
 
-def type_errors(schema: Schema, tree: dict[str, Any]) -> tuple[int, int]:
+def type_errors(schemas: Iterable[Schema], tree: dict[str, Any]) -> tuple[int, int]:
     """Count the errors of `type`, and of all keywords about types. Untyped text is only text."""
-    errors = list(schema.violations(_plain(tree)))
+    errors = [each for schema in schemas for each in schema.violations(_plain(tree))]
     return sum(each.keyword == "type" for each in errors), len(list(_mistyped(errors)))
 
 

@@ -75,11 +75,6 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return [each for each in self.files if each.role == "schema"]
 
     @property
-    def schema(self) -> File | None:
-        """The most specific schema."""
-        return next(reversed(self.schemas), None)
-
-    @property
     def errors(self) -> list[str]:
         """The error of each broken file that the application could select."""
         return list(dict.fromkeys(each.error for each in self.files if each.error))

@@ -42,6 +42,17 @@ async def test_a_deleted_file_is_a_change_like_any_other(agent: Guarded, is_know
     assert (await apply(agent, files))["Number"] == 0
 
 
+async def test_the_shared_schema_counts_beside_that_of_an_application(agent: Guarded) -> None:
+    shared = '{"properties": {"version": {"type": "string"}}}'
+    files = FOLDERS | {"_shared/schema.json": shared, "web/schema.json": "{}"}
+    await apply(agent, files)
+    assert stops(await apply(agent, files | {"web/default.yaml": "version: 1"})) == {
+        "web": "invalid"
+    }
+    await agent.ok(APPLY, body=setting("version", "1.10"))
+    assert (await read(agent, "web"))["version"] == "1.10"
+
+
 async def test_a_new_file_does_not_change_the_meaning_of_another(agent: Guarded) -> None:
     await agent.register("n1", "user-sync")
     files = {"user-sync.yml": "a: 1", "mail-sync.yml": "a: 2"}

@@ -81,10 +81,10 @@ def test_an_invalid_schema(schema: bytes) -> None:
     ],
 )
 def test_the_type_of_an_override(source: Source, rule: Any, text: str, expected: str) -> None:
-    assert typed_value(text, "a", merge([source]), rule and schema_of(rule)) == expected
+    assert typed_value(text, "a", merge([source]), [schema_of(rule)] if rule else []) == expected
 
 
-@pytest.mark.parametrize("schema", [None, b"{}"])
-def test_a_misspelled_boolean_does_not_become_text(schema: bytes | None) -> None:
+@pytest.mark.parametrize("schemas", [[], [b"{}"]])
+def test_a_misspelled_boolean_does_not_become_text(schemas: list[bytes]) -> None:
     with pytest.raises(InvalidInput, match="is a boolean"):
-        typed_value("flase", "a[0].dark", merge([file("a: [{dark: true}]")]), schema)
+        typed_value("flase", "a[0].dark", merge([file("a: [{dark: true}]")]), schemas)
