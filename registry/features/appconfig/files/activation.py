@@ -27,6 +27,9 @@ class Condition(NamedTuple):
     needs: tuple[str, ...] = ()
     unless: tuple[str, ...] = ()
 
+    def __str__(self) -> str:
+        return " & ".join([*self.needs, *(f"!{each}" for each in self.unless)])
+
 
 ALWAYS: Final = (Condition(),)
 

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.parsing import format_of
 from registry.features.appconfig.files import spring
-from registry.features.appconfig.files.activation import Condition
 from registry.features.appconfig.files.content import (
     DEFAULT,
     MANIFEST,
@@ -229,13 +228,9 @@ def _meaning(place: Place, tree: Tree) -> str:
         return f"{whose}: " + (f"served whole as {place.name}" if place.name else "schema")
     parts = tree.parsed.get(place.path, ())
     conditions = dict.fromkeys(each for part in parts for each in part.conditions)
-    chosen = ", ".join(filter(None, map(_expression, conditions)))[:500]
+    chosen = ", ".join(filter(None, map(str, conditions)))[:500]
     dialect = f" ({place.dialect})" if place.dialect else ""
     return f"{whose}: {place.format}{dialect}" + (f", with parts for {chosen}" if chosen else "")
-
-
-def _expression(condition: Condition) -> str:
-    return " & ".join([*condition.needs, *(f"!{each}" for each in condition.unless)])
 
 
 def _about_whole_files(places: list[Place]) -> Iterator[str]:

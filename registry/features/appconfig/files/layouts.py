@@ -25,7 +25,6 @@ from registry.features.appconfig.files.paths import (
     validate_tree,
 )
 
-PATHS_MAX: Final = 100_000
 ADVICE: Final = f"run `registry release init`, which writes a {MANIFEST}"
 
 #: The files by which a program or another framework shows itself. They never give a file a
@@ -60,8 +59,6 @@ class Survey(NamedTuple):
 def survey(paths: Iterable[str], manifest: Manifest) -> Survey:
     """Raises `InvalidInput` for an unsafe path, and if the directory needs a manifest."""
     paths = sorted(set(paths) - {MANIFEST})
-    if len(paths) > PATHS_MAX:
-        raise InvalidInput(f"the directory has over {PATHS_MAX} files: release a folder of it")
     paths = patterns.without_ignored(paths, manifest.ignore)
     for path in paths:
         # Other odd names matter only if the release takes the file.
@@ -118,5 +115,6 @@ def recognize(paths: list[str], has_rules: bool = False) -> tuple[str, str]:
 def _unknown_layout(path: str) -> InvalidInput:
     return InvalidInput(
         f"cannot tell the application and profile of {path[:255]!r}, because the directory does "
-        f"not look like the folder layout (APP/default.yaml) or like Spring's: {ADVICE}"
+        f"not look like the folder layout (APP/default.yaml) or like Spring's: {ADVICE}. "
+        "For folders without a default file, write `layout: folders` there"
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -76,17 +76,6 @@ DEFAULT_TERMS: Final = Terms(
 
 #: In a list of profiles that need approval: each configuration does.
 EACH_PROFILE: Final = "*"
-
-
-def is_looser(approval: Collection[str], than: Collection[str]) -> bool:
-    return EACH_PROFILE not in approval and not set(than) <= set(approval)
-
-
-def strictest(approval: tuple[str, ...], other: tuple[str, ...]) -> tuple[str, ...]:
-    """The policy that guards what either does."""
-    if not is_looser(approval, other):
-        return approval
-    return tuple(sorted({*approval, *other})) if is_looser(other, approval) else other
 
 
 def _milliseconds(name: str, text: str) -> int:

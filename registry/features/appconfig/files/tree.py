@@ -71,10 +71,6 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         prefixes = tuple(each[:-1] for each in self.claims if each.endswith(ANY))
         return name in self.claims or name.startswith(prefixes)
 
-    def has_file_of(self, name: str) -> bool:
-        """Whether a file or a folder is named after this application."""
-        return name not in ("", ANY) and name in self.positions
-
     def content_of(self, name: str) -> Content:
         """All that this name can select. It is empty if the tree does not claim the name."""
         return self.selectable(name) if self.is_claimed(name) else Content()

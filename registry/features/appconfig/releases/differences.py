@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from registry.features.appconfig.documents.sources import Source
-from registry.features.appconfig.files.activation import Condition
 from registry.features.appconfig.files.tree import Part, Tree
 from registry.features.appconfig.releases.comparing import CHANGES_BYTES_MAX, size_bytes_of
 from registry.features.appconfig.releases.proposals import Change
@@ -54,14 +53,10 @@ def _values(parts: tuple[Part, ...], objects: dict[str, bytes]) -> dict[tuple[st
 
     found: dict[tuple[str, str], bytes] = {}
     for part in parts:
-        label = label_of(" | ".join(map(_expression, part.conditions)))
+        label = label_of(" | ".join(map(str, part.conditions)))
         alone = merge([Source(origin="", document=zlib.decompress(objects[part.digest]))])
         found |= {(label, name): each.json for name, each in alone.settings().items()}
     return found
-
-
-def _expression(condition: Condition) -> str:
-    return " & ".join([*condition.needs, *(f"!{each}" for each in condition.unless)])
 
 
 def changed_lines(

@@ -206,15 +206,9 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     def _file(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
         content, paths = revision.content, (self.file, f"{self.app}/{self.file}")
         by_path = (each for each in content.files if not each.name and each.path in paths)
-        if content.approval:  # the files of other profiles may change without approval
-            active = content.positions(self.profiles)
-            by_path = (each for each in by_path if each.profile in active)
         file = content.find_file(self.file, self.profiles) or next(by_path, None)
         if file is None:
-            advice = "name its profile, or see" if content.approval else "see"
-            return _missing(
-                f"{self.app} has no file {self.file!r}: {advice} `registry release plan`"
-            )
+            return _missing(f"{self.app} has no file {self.file!r}: see `registry release plan`")
         # A file with values may have those of any profile.
         denial = None if file.role == "whole" else _denial(permissions, [folder_of(self.app)])
         return denial or Served(file=packed_object(reader, file.digest), digest=file.digest)

@@ -35,8 +35,6 @@ def test_each_name_gets_the_common_files_unless_the_manifest_lists_names():
     found = read(files)
     assert (found.tree.claims, found.tree.applications) == (("*",), ())
     assert order(found, "mail") == order(found, "application") == ["application.yml"]
-    assert found.tree.has_file_of("web")
-    assert not found.tree.has_file_of("mail")
     found = read(files, "applications: [mail, 'team-*']")
     assert (found.tree.claims, found.tree.applications) == (("mail", "team-*"), ("mail",))
     assert order(found, "mail") == order(found, "team-a") == ["application.yml"]
