@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Generator
 
-import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.releases.comparing import Case, needed_objects
+from registry.features.appconfig.releases.queries import shown_time
 from registry.features.appconfig.rollouts.queries import is_approvable
 from registry.features.appconfig.rollouts.records import State
 from registry.features.appconfig.rollouts.storage import unfinished_rollout
@@ -37,6 +37,7 @@ from registry.features.appconfig.store.rights import (
     shown_revision,
     validate_reader,
 )
+from registry.http.schemas.objects import ApiObject
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query
 from registry.state.catalog.records import fold
@@ -44,26 +45,35 @@ from registry.state.topics import Topic
 from registry.storage.store import Reader
 
 
-class Unfinished(msgspec.Struct, frozen=True):
+class UnfinishedObject(ApiObject, frozen=True):
+    """A release that is `waiting` for approval, or `running`."""
+
     release: int
     state: State
     paused: bool
     may_approve: bool
 
 
-class Application(msgspec.Struct, frozen=True):
+class ApplicationObject(ApiObject, frozen=True):
+    """Without `HasDefault`, it can only be read with one of its `Profiles`.
+
+    `Release` is the one that it is served, with its `Time` and `Message`. `Behind`: its repository
+    has newer files for it. `Unclaimed`: its repository no longer has it. `Overrides` counts those
+    that are no secrets.
+    """
+
     name: str
     profiles: list[str]
     has_default: bool
     known: bool
-    repository: str = ""
-    release: int = 0
-    time_ms: int = 0  # of that release, if it is still stored
-    message: str = ""
-    behind: bool = False
-    unclaimed: bool = False
-    overrides: int = 0
-    rollout: Unfinished | None = None
+    repository: str
+    release: int
+    time: str
+    message: str
+    behind: bool
+    unclaimed: bool
+    overrides: int
+    rollout: UnfinishedObject | None
 
 
 class ListApplications(Listing, tag="config-release-applications", frozen=True, kw_only=True):
@@ -82,7 +92,7 @@ class ListApplications(Listing, tag="config-release-applications", frozen=True, 
 
     def rows_as(
         self, permissions: Permissions, reader: Reader
-    ) -> Generator[Application, None, int]:
+    ) -> Generator[ApplicationObject, None, int]:
         rows = [current_of(reader, self.app)] if self.app else list(known_applications(reader))
         if self.service:
             rows = [each for each in rows if fold(self.service) in member_services(reader, each)]
@@ -90,7 +100,9 @@ class ListApplications(Listing, tag="config-release-applications", frozen=True, 
         return 0
 
 
-def _application(permissions: Permissions, reader: Reader, current: Current) -> Application | None:
+def _application(
+    permissions: Permissions, reader: Reader, current: Current
+) -> ApplicationObject | None:
     """A token sees the profiles that it may read, and the releases if it may list them."""
     app, is_listed = current.app, may_list(permissions, current.app)
     if not is_listed and permissions.hides_all("key", folder_of(app)):
@@ -101,20 +113,22 @@ def _application(permissions: Permissions, reader: Reader, current: Current) -> 
     has_default = revision.select(()) or not revision.profiles
     names = ["", *revision.profiles] if has_default else revision.profiles
     readable = [name for name in names if may_read(permissions, prefix_of(app, name))]
-    found = Application(app, list(filter(None, readable)), "" in readable, current.is_known)
-    if not is_listed:
-        return found if readable else None
-    release = get_release(reader, current.number)
-    return replace(
-        found,
-        repository=current.repository,
-        release=current.number,
-        time_ms=release.time_ms if release else 0,
+    if not (is_listed or readable):
+        return None
+    release = get_release(reader, current.number) if is_listed else None
+    return ApplicationObject(
+        name=app,
+        profiles=list(filter(None, readable)),
+        has_default="" in readable,
+        known=current.is_known,
+        repository=current.repository if is_listed else "",
+        release=current.number if is_listed else 0,
+        time=shown_time(release.time_ms) if release else "",
         message=release.message if release else "",
-        behind=stays_behind(reader, current),
-        unclaimed=claimant_of(reader, app) != current.repository,
-        overrides=sum(not each.secret for each in revision.overrides),
-        rollout=_unfinished(permissions, reader, app),
+        behind=is_listed and stays_behind(reader, current),
+        unclaimed=is_listed and claimant_of(reader, app) != current.repository,
+        overrides=sum(not each.secret for each in revision.overrides) if is_listed else 0,
+        rollout=_unfinished(permissions, reader, app) if is_listed else None,
     )
 
 
@@ -126,19 +140,21 @@ def stays_behind(reader: Reader, current: Current) -> bool:
     return is_behind(reader, after, get_revision(reader, rollout.revision))
 
 
-def _unfinished(permissions: Permissions, reader: Reader, app: str) -> Unfinished | None:
+def _unfinished(permissions: Permissions, reader: Reader, app: str) -> UnfinishedObject | None:
     rollout = unfinished_rollout(reader, app)
     if rollout is None or (release := get_release(reader, rollout.number)) is None:
         return None
     may_approve = is_approvable(permissions, reader, rollout, release)
-    return Unfinished(rollout.number, rollout.state, rollout.is_paused, may_approve)
+    return UnfinishedObject(rollout.number, rollout.state, rollout.is_paused, may_approve)
 
 
-class ShownRepository(msgspec.Struct, frozen=True):
+class RepositoryObject(ApiObject, frozen=True):
+    """`Head` is its last release of all files, with its `Time`, `Message` and `Commit`."""
+
     name: str
     claims: list[str]
     head: int
-    time_ms: int  # of that release, if it is still stored
+    time: str
     message: str
     commit: str
 
@@ -155,14 +171,16 @@ class ListRepositories(Listing, tag="config-repositories", frozen=True, kw_only=
 
     def rows_as(
         self, permissions: Permissions, reader: Reader
-    ) -> Generator[ShownRepository, None, int]:
+    ) -> Generator[RepositoryObject, None, int]:
         for each in list(REPOSITORIES.scan(reader)):
             held = held_claims(reader, each)
             claims = [claim for claim in held if may_read_claims(permissions, [claim])]
             if claims or (not held and may_read_claims(permissions, each.claims)):
                 head = get_release(reader, each.head)
-                about = (head.time_ms, head.message, head.commit) if head else (0, "", "")
-                yield ShownRepository(each.name, claims, each.head, *about)
+                about = (
+                    (shown_time(head.time_ms), head.message, head.commit) if head else ("", "", "")
+                )
+                yield RepositoryObject(each.name, claims, each.head, *about)
         return 0
 
 

@@ -17,7 +17,12 @@ from registry.errors import InvalidInput
 from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.releases.applying import Prepared
 from registry.features.appconfig.releases.comparing import Case, needed_objects
-from registry.features.appconfig.releases.proposals import Drift, DriftAction, FileChange
+from registry.features.appconfig.releases.proposals import (
+    Drift,
+    DriftAction,
+    FileAction,
+    ReleaseFileObject,
+)
 from registry.features.appconfig.releases.uploads import too_large, validate_packed_size
 from registry.features.appconfig.rollouts.records import Rollout, State
 from registry.features.appconfig.rollouts.storage import unfinished_rollout
@@ -212,13 +217,15 @@ def drift(app: str, old: Revision, new: Revision, ending: DriftAction) -> Iterat
 
 def file_changes(
     pairs: Iterable[tuple[Mapping[str, str], Mapping[str, str]]], meanings: Mapping[str, str]
-) -> list[FileChange]:
+) -> list[ReleaseFileObject]:
     """The files whose old and new digests differ, and those with a meaning, by path."""
-    actions = dict.fromkeys(meanings, "")
+    actions: dict[str, FileAction] = dict.fromkeys(meanings, "")
     for old, new in pairs:
         for path, _ in old.items() ^ new.items():
             actions[path] = "added" if path not in old else "changed" if path in new else "removed"
-    return [FileChange(path, actions[path], meanings.get(path, "")) for path in sorted(actions)]
+    return [
+        ReleaseFileObject(path, actions[path], meanings.get(path, "")) for path in sorted(actions)
+    ]
 
 
 def digests_of(tree: Tree) -> dict[str, str]:

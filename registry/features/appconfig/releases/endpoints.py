@@ -13,9 +13,11 @@ from msgspec.structs import replace
 from registry.errors import OverLimit
 from registry.features.appconfig.releases import differences
 from registry.features.appconfig.releases.applications import (
+    ApplicationObject,
     GetOverrides,
     ListApplications,
     ListRepositories,
+    RepositoryObject,
 )
 from registry.features.appconfig.releases.applying import ApplyRelease, Outcome
 from registry.features.appconfig.releases.comparing import (
@@ -37,7 +39,6 @@ from registry.features.appconfig.releases.queries import (
 )
 from registry.features.appconfig.releases.retention import PurgeRelease
 from registry.features.appconfig.releases.schemas import (
-    ApplicationObject,
     InitBody,
     ManifestObject,
     OverrideObject,
@@ -47,14 +48,11 @@ from registry.features.appconfig.releases.schemas import (
     ReleaseObject,
     ReleaseOutcomeObject,
     ReleasePlanObject,
-    RepositoryObject,
-    application_object,
     content_object,
     outcome_object,
     override_object,
     plan_object,
     release_object,
-    repository_object,
 )
 from registry.features.appconfig.releases.uploads import BYTES_MAX, proposed_manifest
 from registry.features.appconfig.rollouts.commands import ApproveRelease
@@ -111,8 +109,8 @@ def _names_in(summary: Summary) -> tuple[str, ...]:
 async def _listed(
     request: ApiRequest,
     query: Query,
-    show: Callable[[Any], T],
     names_of: Callable[[Any], Iterable[str]],
+    show: Callable[[Any], T] = lambda row: row,
 ) -> ReadResponse[list[T]]:
     """Answer with the rows whose applications the request may reach."""
     meta, paths = await ask(request, query), request.subjects
@@ -211,7 +209,7 @@ async def list_(request: ApiRequest) -> ReadResponse[list[ReleaseObject]]:
     """
     query = ListReleases(app=_ONLY.of(request))
     request.declare(subjects_of([query.app] if query.app else []))
-    return await _listed(request, query, release_object, _names_in)
+    return await _listed(request, query, _names_in, release_object)
 
 
 @routes.get("/v1/release/state/", _NUMBER, *READ, NO_NUMBER, UNKNOWN)
@@ -356,14 +354,14 @@ async def applications(request: ApiRequest) -> ReadResponse[list[ApplicationObje
     """
     query = ListApplications(app=_ONLY.of(request), service=_SERVICE.of(request))
     request.declare(subjects_of([query.app] if query.app else []))
-    return await _listed(request, query, application_object, lambda each: [each.name])
+    return await _listed(request, query, lambda each: [each.name])
 
 
 @routes.get("/v1/release/repositories", *READ)
 async def repositories(request: ApiRequest) -> ReadResponse[list[RepositoryObject]]:
     """List the repositories, with those of their claims that the token may read."""
     request.declare([])
-    return await _listed(request, ListRepositories(), repository_object, lambda each: each.claims)
+    return await _listed(request, ListRepositories(), lambda each: each.claims)
 
 
 @routes.get("/v1/release/overrides/", APPLICATION, *READ, INVALID)

@@ -18,9 +18,9 @@ from registry.features.appconfig.releases.proposals import (
     Action,
     DriftAction,
     PlannedApplication,
-    PlannedStep,
-    Stop,
+    ReleaseStepObject,
     StopKind,
+    StoppedObject,
 )
 from registry.features.appconfig.rollouts.fleet import reported_profiles
 from registry.features.appconfig.rollouts.planning import Planned, plan_rollout
@@ -132,7 +132,9 @@ class Judge:
     def _stop(self, draft: AppDraft, kind: StopKind, errors: list[str]) -> None:
         if not self.attempt.proposal.upload:
             raise InvalidInput(f"{draft.app}: {errors[0]}")
-        self.attempt.plan.stopped.append(Stop(draft.app, kind, "; ".join(errors[:_ERRORS_MAX])))
+        self.attempt.plan.stopped.append(
+            StoppedObject(draft.app, kind, "; ".join(errors[:_ERRORS_MAX]))
+        )
 
     async def _plan(self, draft: AppDraft, case: Case, found: Comparison) -> Planned:
         attempt, proposal = self.attempt, self.attempt.proposal
@@ -215,7 +217,7 @@ class Judge:
             return [f"{each.id} ({each.node})" for each in shown]
 
         steps = [
-            PlannedStep(step.position + 1, step.name, step.count, names(taken))
+            ReleaseStepObject(step.position + 1, step.name, step.count, names(taken))
             for step, taken in zip(rollout.planned_steps, instances, strict=True)
         ]
         self.attempt.plan.applications.append(

@@ -8,6 +8,7 @@ import msgspec
 
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.records import Gap, State
+from registry.http.schemas.objects import ApiObject
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -53,10 +54,15 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     new: bytes | None
 
 
-class FileChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
+FileAction = Literal["", "added", "changed", "removed"]
+
+
+class ReleaseFileObject(ApiObject, frozen=True):
+    """`Meaning` says how a plan has understood the file."""
+
     path: str
-    action: str  # "added", "changed", "removed", or "" for none
-    meaning: str = ""  # how it was understood
+    action: FileAction
+    meaning: str
 
 
 #: "hides": it stays, and hides a change of the files. "contained": the files now have its value.
@@ -77,19 +83,23 @@ class Drift(msgspec.Struct, frozen=True, array_like=True, gc=False):
 StopKind = Literal["broken", "invalid", "withdrawn", "empty"]
 
 
-class Stop(msgspec.Struct, frozen=True):
-    """An application that stays on its release."""
+class StoppedObject(ApiObject, frozen=True):
+    """An application that stays on its release. It could select a `broken` file, its result is
+    `invalid` or would become `empty`, or the changes were rolled back and are `withdrawn`.
+    """
 
     application: str
     kind: StopKind
     reason: str
 
 
-class PlannedStep(msgspec.Struct, frozen=True):
-    step: int  # from 1
-    name: str  # such as "25%"
-    count: int  # of the instances that it adds
-    instances: list[str]  # the first few
+class ReleaseStepObject(ApiObject, frozen=True):
+    """The step adds `Count` instances. `Instances` are the first few."""
+
+    step: int
+    name: str
+    count: int
+    instances: list[str]
 
 
 #: "continues": an unfinished rollout already has what is wanted. "ends": that rollout is aborted.
@@ -105,7 +115,7 @@ class PlannedApplication(msgspec.Struct, frozen=True, kw_only=True):
     after_approval: State | None = None
     replaces: int = 0  # an unfinished rollout
     rollback_of: int = 0
-    steps: list[PlannedStep] = []
+    steps: list[ReleaseStepObject] = []
     bake_ms: int = 0
     gaps: list[Gap] = []
 
@@ -120,13 +130,13 @@ class Plan(msgspec.Struct, kw_only=True):
     base: str = ""
     has_changes: bool = False  # whether anything is written
     applications: list[PlannedApplication] = []
-    stopped: list[Stop] = []
+    stopped: list[StoppedObject] = []
     behind: list[str] = []  # afterwards
     unclaimed: list[str] = []  # they are served, but the directory no longer has them
     foreign: list[str] = []  # the directory has them, but they belong to another repository
     taken_over: list[str] = []
     warnings: list[str] = []
-    files: list[FileChange] = []
+    files: list[ReleaseFileObject] = []
     overrides: list[Drift] = []
     changes: list[Change] = []
     has_more: bool = False  # whether changes are left out: too many, or hidden from the token

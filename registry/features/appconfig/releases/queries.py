@@ -35,20 +35,30 @@ from registry.features.appconfig.store.rights import (
     shown_revision,
     validate_reader,
 )
+from registry.http.schemas.objects import ApiObject
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.authors import shown_author
 from registry.state.base import Listing, Query, Refused
 from registry.state.topics import Topic
 from registry.storage.store import Reader
+from registry.values.times import time_text
 
 
-class Standing(msgspec.Struct, frozen=True):
-    """What became of a release for one application."""
+def shown_time(time_ms: int) -> str:
+    return time_text(time_ms, digits_min=3) if time_ms else ""
+
+
+class ReleaseStandingObject(ApiObject, frozen=True):
+    """What became of a release for one application. It has had its `State` since `Time`.
+
+    `Withdrawn`: it was taken back, in its rollout or later. `Removed`: it removes the application.
+    `MayApprove`: it waits for an approval that this token can give.
+    """
 
     application: str
     state: State
     reason: str
-    time_ms: int  # since which it has that state
+    time: str
     paused: bool
     withdrawn: bool
     removed: bool
@@ -61,7 +71,7 @@ class Summary(msgspec.Struct, frozen=True):
 
     release: Release  # without the id of its tree, which would confirm a guess of its files
     is_head: bool
-    applications: list[Standing]
+    applications: list[ReleaseStandingObject]
 
 
 def summary_of(
@@ -72,12 +82,12 @@ def summary_of(
     )
     is_second = is_second_person(permissions, reader, release)
 
-    def standing(it: Rollout) -> Standing:
-        return Standing(
+    def standing(it: Rollout) -> ReleaseStandingObject:
+        return ReleaseStandingObject(
             application=it.app,
             state=it.state,
             reason=it.reason,
-            time_ms=it.state_ms,
+            time=shown_time(it.state_ms),
             paused=it.is_paused and it.state is State.RUNNING,
             withdrawn=it.is_withdrawn,
             removed=it.is_removal,

@@ -9,7 +9,6 @@ import msgspec
 from msgspec import UNSET, Meta, field
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.releases.applications import Application, ShownRepository
 from registry.features.appconfig.releases.drafts import digests_of
 from registry.features.appconfig.releases.proposals import (
     Action,
@@ -19,9 +18,16 @@ from registry.features.appconfig.releases.proposals import (
     Plan,
     PlannedApplication,
     Proposal,
-    StopKind,
+    ReleaseFileObject,
+    ReleaseStepObject,
+    StoppedObject,
 )
-from registry.features.appconfig.releases.queries import StoredRelease, Summary
+from registry.features.appconfig.releases.queries import (
+    ReleaseStandingObject,
+    StoredRelease,
+    Summary,
+    shown_time,
+)
 from registry.features.appconfig.releases.uploads import Upload, pack
 from registry.features.appconfig.rollouts.deciding import duration_text
 from registry.features.appconfig.rollouts.endpoints import (
@@ -36,7 +42,6 @@ from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.objects import ApiObject
 from registry.runtime.background import Throttle
 from registry.state.authors import Author
-from registry.values.times import time_text
 
 _Name = Annotated[str, Meta(max_length=512)]
 
@@ -162,14 +167,6 @@ class ReleaseChangeObject(ApiObject, frozen=True):
     new: Any = UNSET
 
 
-class ReleaseFileObject(ApiObject, frozen=True):
-    """`Meaning` says how a plan has understood the file."""
-
-    path: str
-    action: Literal["", "added", "changed", "removed"]
-    meaning: str
-
-
 class ReleaseDriftObject(ApiObject, frozen=True):
     """An override is `contained` if the files now have its value. It `hides` a change if the files
     now have another `FileValue`, or none. A secret has no `Value`.
@@ -197,15 +194,6 @@ class ReleaseComparisonObject(ApiObject, frozen=True):
     warnings: list[str]
 
 
-class ReleaseStepObject(ApiObject, frozen=True):
-    """The step adds `Count` instances. `Instances` are the first few."""
-
-    step: int
-    name: str
-    count: int
-    instances: list[str]
-
-
 class PlannedApplicationObject(ApiObject, frozen=True):
     """A release `releases` to an application, or `removes` it. It `Replaces` an unfinished rollout.
     If that rollout already has what is wanted, it `continues`; if the current release has, it
@@ -226,16 +214,6 @@ class PlannedApplicationObject(ApiObject, frozen=True):
     steps: list[ReleaseStepObject]
     bake: str
     gaps: list[RolloutGapObject]
-
-
-class StoppedObject(ApiObject, frozen=True):
-    """An application that stays on its release. It could select a `broken` file, its result is
-    `invalid` or would become `empty`, or the changes were rolled back and are `withdrawn`.
-    """
-
-    application: str
-    kind: StopKind
-    reason: str
 
 
 class ReleaseOutcomeObject(ApiObject, frozen=True):
@@ -279,7 +257,6 @@ def outcome_object(plan: Plan, number: int, throttle: Throttle) -> ReleaseOutcom
         number=number,
         changed=plan.has_changes,
         applications=[_planned_object(it, number) for it in throttle.through(plan.applications)],
-        stopped=[StoppedObject.of(each) for each in throttle.through(plan.stopped)],
     )
 
 
@@ -287,7 +264,6 @@ def _planned_object(planned: PlannedApplication, number: int) -> PlannedApplicat
     return PlannedApplicationObject.of(
         planned,
         release=planned.release or number,
-        steps=[ReleaseStepObject.of(each) for each in planned.steps],
         bake=duration_text(planned.bake_ms) if planned.steps else "",
         gaps=gap_objects(planned.gaps),
     )
@@ -298,7 +274,7 @@ def plan_object(plan: Plan, throttle: Throttle) -> ReleasePlanObject:
         outcome_object(plan, 0, throttle),
         missing=plan.missing,
         base=plan.base,
-        files=[ReleaseFileObject.of(each) for each in throttle.through(plan.files)],
+        files=plan.files,
         changes=list(map(_change_object, throttle.through(plan.changes))),
         overrides=[
             ReleaseDriftObject.of(each, value=_raw(each.value), file_value=_raw(each.file_value))
@@ -314,24 +290,6 @@ def _change_object(change: Change) -> ReleaseChangeObject:
 
 
 # Stored releases
-
-
-class ReleaseStandingObject(ApiObject, frozen=True):
-    """What became of a release for one application. It has had its `State` since `Time`.
-
-    `Withdrawn`: it was taken back, in its rollout or later. `Removed`: it removes the application.
-    `MayApprove`: it waits for an approval that this token can give.
-    """
-
-    application: str
-    state: State
-    reason: str
-    time: str
-    paused: bool
-    withdrawn: bool
-    removed: bool
-    rollback_of: int
-    may_approve: bool
 
 
 class ReleaseObject(ApiObject, frozen=True):
@@ -356,14 +314,11 @@ def release_object(summary: Summary) -> ReleaseObject:
     return ReleaseObject.of(
         release,
         index=release.create_index,
-        time=_time(release.time_ms),
+        time=shown_time(release.time_ms),
         author=AuthorObject.of(release.author) if release.author else None,
         head=summary.is_head,
         purged=release.is_purged,
-        applications=[
-            ReleaseStandingObject.of(each, time=_time(each.time_ms))
-            for each in summary.applications
-        ],
+        applications=summary.applications,
     )
 
 
@@ -389,7 +344,7 @@ def override_object(app: str, override: Override, file_value: bytes | None) -> O
         override,
         application=app,
         secret=bool(override.secret),
-        time=_time(override.time_ms),
+        time=shown_time(override.time_ms),
         author=AuthorObject.of(Author(*override.author)) if override.author else None,
         value=_raw(override.value),
         file_value=_raw(file_value),
@@ -425,64 +380,6 @@ def content_object(stored: StoredRelease, throttle: Throttle) -> ReleaseContentO
         except UnicodeDecodeError:
             found.binary[path] = data
     return found
-
-
-# Applications and repositories
-
-
-class UnfinishedObject(ApiObject, frozen=True):
-    """A release that is `waiting` for approval, or `running`."""
-
-    release: int
-    state: State
-    paused: bool
-    may_approve: bool
-
-
-class ApplicationObject(ApiObject, frozen=True):
-    """Without `HasDefault`, it can only be read with one of its `Profiles`.
-
-    `Release` is the one that it is served, with its `Time` and `Message`. `Behind`: its repository
-    has newer files for it. `Unclaimed`: its repository no longer has it. `Overrides` counts those
-    that are no secrets.
-    """
-
-    name: str
-    profiles: list[str]
-    has_default: bool
-    known: bool
-    repository: str
-    release: int
-    time: str
-    message: str
-    behind: bool
-    unclaimed: bool
-    overrides: int
-    rollout: UnfinishedObject | None
-
-
-def application_object(app: Application) -> ApplicationObject:
-    rollout = UnfinishedObject.of(app.rollout) if app.rollout else None
-    return ApplicationObject.of(app, time=_time(app.time_ms), rollout=rollout)
-
-
-class RepositoryObject(ApiObject, frozen=True):
-    """`Head` is its last release of all files, with its `Time`, `Message` and `Commit`."""
-
-    name: str
-    claims: list[str]
-    head: int
-    time: str
-    message: str
-    commit: str
-
-
-def repository_object(repository: ShownRepository) -> RepositoryObject:
-    return RepositoryObject.of(repository, time=_time(repository.time_ms))
-
-
-def _time(time_ms: int) -> str:
-    return time_text(time_ms, digits_min=3) if time_ms else ""
 
 
 def _raw(json: str | bytes | None) -> Any:
