@@ -256,7 +256,8 @@ class Fleet(NamedTuple):
     def roll_out(self, change: dict[str, str], serving_min: int, **terms: str) -> Any:
         """Return the rollout after its end."""
         body = {"Files": FILES | change, "Rollout": {"Timeout": "1h", **terms}}
-        line = f"GET release/rollout/{self.site.agent.ok('PUT release/apply', body=body)['Number']}"
+        number = self.site.agent.ok("PUT release/apply", body=body)["Number"]
+        line = f"GET release/rollout/shop?release={number}"
 
         def has_ended() -> bool:
             assert len(self.pools()) >= serving_min
@@ -269,7 +270,7 @@ class Fleet(NamedTuple):
         bad = self.roll_out(
             {"shop-eu.yml": f"db: {{pool: {pool}}}"}, self.size - 1, Bake="1h", Grace=grace
         )
-        assert (bad["State"], len(bad["Instances"])) == ("aborted", 1)
+        assert (bad["State"], len(bad["Instances"])) == ("failed", 1)
         assert reason in bad["Reason"]
         self.wait(lambda: self.has(5), "the former release")
 
