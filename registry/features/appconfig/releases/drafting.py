@@ -28,7 +28,7 @@ from registry.features.appconfig.store.objects import (
     get_tree,
     packed_object,
 )
-from registry.features.appconfig.store.repositories import get_repository, held_claims
+from registry.features.appconfig.store.repositories import get_repository, head_of, held_claims
 from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, label_of
 from registry.features.appconfig.store.rights import (
     claim_prefix,
@@ -147,10 +147,11 @@ def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
         validate_name(app)
     attempt.validate_right(only)
     added = [app for app in only if current_of(reader, app).repository != name]
-    for app in only:
-        is_pruned = attempt.proposal.prunes and app not in added
-        if not (tree.content_of(app).files or is_pruned):
+    for app in (each for each in only if not tree.content_of(each).files):
+        if app in added or not attempt.proposal.prunes:
             raise InvalidInput(f"the directory has no application {app}")
+        if head_of(reader, name).content_of(app).files:  # which it would read without its row
+            raise InvalidInput(f"the repository still has {app}: to remove it, leave out -app")
     if added:
         _claim(attempt, sorted({*get_repository(reader, name).claims, *added}), added, reader)
     attempt.plan.claims = sorted({*attempt.plan.claims, *only})
@@ -290,6 +291,8 @@ async def draft_assignments(attempt: Attempt, stamp: Override, encrypt: Encrypt)
                 if each.value is not None:
                     overrides[target] = await make(each, value)
         draft.new = replace(base, overrides=tuple(overrides.values()))
+        # No repository could prune a name that has only had secrets.
+        draft.is_removal = draft.new == EMPTY and not draft.current.repository
         for name in sorted({each.profile for each in own} - {"", *base.profiles}):
             attempt.plan.warnings.append(f"{app} has no file for the profile {name}")
 

@@ -53,6 +53,23 @@ async def test_the_shared_schema_counts_beside_that_of_an_application(agent: Gua
     assert (await read(agent, "web"))["version"] == "1.10"
 
 
+async def test_one_application_is_pruned_only_after_the_head_has_lost_it(agent: Guarded) -> None:
+    await apply(agent, FOLDERS)
+    files = without(FOLDERS, "job/default.yaml")
+    body = {"Files": files, "Only": ["job"], "Prune": True}
+    assert await agent.status(APPLY, body=body) == 400  # it would go on reading the head
+    await apply(agent, files)
+    await agent.ok(APPLY, body=body)
+    assert await agent.status("GET appconfig/job") == 404
+
+
+async def test_a_mistyped_name_is_gone_with_its_only_secret(agent: Guarded) -> None:
+    await agent.ok(APPLY, body=setting("key", "k", "wbe", Secret=True))
+    assert await listed(agent, "Known") == {"wbe": True}
+    await agent.ok(APPLY, body={"Unset": [{"Application": "wbe", "Name": "key"}]})
+    assert await listed(agent, "Known") == {}
+
+
 async def test_a_new_file_does_not_change_the_meaning_of_another(agent: Guarded) -> None:
     await agent.register("n1", "user-sync")
     files = {"user-sync.yml": "a: 1", "mail-sync.yml": "a: 2"}
