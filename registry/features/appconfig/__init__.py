@@ -1,5 +1,4 @@
-"""The config server: the configuration of applications, kept in ordinary keys.
+"""The config server: it stores directories of files as releases, and serves them to applications.
 
-`versions` keeps the earlier values of keys, `layers` merges keys into the configuration of an
-application, and `releases` changes many of them at once.
+`DESIGN.md` has the map of the folders, and the reasons. `plugin.py` connects them to the agent.
 """

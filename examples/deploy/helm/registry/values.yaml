@@ -102,6 +102,7 @@ server:
   # How long a terminating server waits until the others can do without it.
   stopWaitSeconds: 120
   # Keep a memory limit: the processes that parse configuration files get at most half of it.
+  # Raise it if you enlarge the caches (see "Memory" in performance.md).
   resources:
     requests: {cpu: 250m, memory: 256Mi}
     limits: {memory: 1Gi}
