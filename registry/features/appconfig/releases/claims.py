@@ -84,11 +84,11 @@ class Ownership:
         """The applications of the repository that are known with this release."""
         with_file = {*named_in(old), *named_in(new)}
         known = {app for app, row in self.rows.items() if row.is_known}.union(new.applications)
-        known.update(app for app in with_file if _has_service(reader, app))
+        known.update(app for app in with_file if has_service(reader, app))
         known = set(filter(self.owns, known))
         reporting = (app for app in reported_applications(reader) if app not in known)
         found = [
-            it for it in reporting if is_name(it) and self.owns(it) and _has_service(reader, it)
+            it for it in reporting if is_name(it) and self.owns(it) and has_service(reader, it)
         ]
         room = max(0, WITHOUT_FILE_MAX - len(known - with_file))
         return sorted(known.union(found[:room]))
@@ -105,5 +105,5 @@ def _claimant(holders: dict[str, str], app: str) -> str:
     return holders.get(best_claim(holders, app), "")
 
 
-def _has_service(reader: Reader, name: str) -> bool:
+def has_service(reader: Reader, name: str) -> bool:
     return next(instances_of(reader, name), None) is not None

@@ -15,7 +15,7 @@ from registry.errors import InvalidInput, NotFound, PermissionDenied
 from registry.features.appconfig.files.content import MANIFEST, Content, is_name, validate_name
 from registry.features.appconfig.files.tree import ANY, Tree
 from registry.features.appconfig.releases import comparing, uploads
-from registry.features.appconfig.releases.claims import Ownership, named_in
+from registry.features.appconfig.releases.claims import Ownership, has_service, named_in
 from registry.features.appconfig.releases.drafts import AppDraft, Draft
 from registry.features.appconfig.releases.history import rollback_target, served_before
 from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
@@ -132,8 +132,13 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
     draft.tree = None if tree == draft.old_tree else tree
     plan.foreign = [app for app in named_in(tree) if not ownership.owns(app)]
     known = ownership.known_names(draft.old_tree, tree, reader)
+    named = set(named_in(tree))
     for app in known:
-        _take_content(attempt, attempt.load(app, reader), tree)
+        _take_content(attempt, own := attempt.load(app, reader), tree)
+        is_used = app in named or own.base.overrides or has_service(reader, app)
+        if attempt.proposal.prunes and own.current.is_known and not is_used:
+            attempt.validate_right([app])
+            own.new, own.is_removal = EMPTY, True  # the name reads the head again
     broken = (app for app in tree.stopped_names if is_name(app) and tree.is_claimed(app))
     held = (app for app, row in ownership.rows.items() if row.is_held)
     for app in sorted(filter(ownership.owns, {*broken, *held}.difference(known))):

@@ -70,6 +70,19 @@ async def test_a_mistyped_name_is_gone_with_its_only_secret(agent: Guarded) -> N
     assert await listed(agent, "Known") == {}
 
 
+async def test_pruning_forgets_a_retired_application_of_spring(agent: Guarded) -> None:
+    await agent.register("n1", "live")
+    named = {"registry.yaml": "applications: ['*', web, mail, live, tuned]"}
+    await apply(agent, SPRING | named)
+    await agent.ok(APPLY, body=setting("a", "1", "tuned"))
+    files = without(SPRING, "mail.yml")
+    await apply(agent, files)
+    assert "mail" in await listed(agent, "Known")
+    await apply(agent, files, Prune=True)
+    assert list(await listed(agent, "Known")) == ["live", "tuned", "web"]
+    assert await read(agent, "mail") == {"db": "old"}
+
+
 async def test_a_new_file_does_not_change_the_meaning_of_another(agent: Guarded) -> None:
     await agent.register("n1", "user-sync")
     files = {"user-sync.yml": "a: 1", "mail-sync.yml": "a: 2"}
