@@ -212,7 +212,7 @@ def start_rollout(shop: Shop, command: str, cluster: AgentCluster, kills: bool) 
     instance.suspend()
     try:
         shop.reader.type(command)
-        shop.reader.wait_for(["Step 1 of 2: adding instances … (now on 1 instance)"])
+        shop.reader.wait_for(["pricing, step 1 of 2: waiting for … (now on 1 instance)"])
         cluster.leader().kill()
     finally:
         instance.resume()
@@ -246,7 +246,7 @@ def test_a_bad_release_rolls_itself_back(shop: Shop, cluster: AgentCluster, kill
     assert shop.status()["Release"] == current
 
     shop.reader.run(*timeline)
-    assert_story(story(shop), "aborted", kills)
+    assert_story(story(shop), "failed", kills)
 
     # An instance gets its configurations in order. With a later one, its record is complete.
     shop.sell_in("USD")
@@ -261,7 +261,7 @@ def test_a_good_release_is_promoted(shop: Shop, cluster: AgentCluster, kills: bo
     shop.reader.run(*edit)
     # Within the grace, a failure by a stall counts as a restart.
     start_rollout(shop, f"{apply.command} -bake=1s -grace=1h", cluster, kills)
-    shop.reader.expect([line.replace("for 5s", "for 1s") for line in apply.shown])
+    shop.reader.expect(apply.shown)
     shop.settle()
     shop.reader.run(*visit)
     assert shop.record_since(before) == {each: ["USD"] for each in INSTANCES}
