@@ -48,8 +48,8 @@ _OF_RELEASES = {
     "held": "is held",
     "waiting": "waits for approval",
     "untried": "was served untried",
-    "failed": "failed and was rolled back",
-    "unconfirmed": "was not confirmed and was rolled back",
+    "failed": "failed and was taken back",
+    "unconfirmed": "was not confirmed and was taken back",
     "aborted": "was rolled back",
 }
 

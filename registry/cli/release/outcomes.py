@@ -143,13 +143,18 @@ class Follower:
     def _wait_for(self, app: str, is_awaited: Callable[[Any], bool]) -> None:
         path = key_path("/v1/release/rollout", app)
         rollout, index = self._read(path, release=self._number)
+        logged = None
         while is_awaited(rollout):
             text, wait_s = progress_text(rollout), _WAIT_S
             if self._is_live and rollout["Until"]:
                 left = datetime.fromisoformat(rollout["Until"]) - datetime.now(UTC)
                 text, wait_s = f"{text}, {screen.span(round(left.total_seconds()))} left", 1
-            if rollout["Taken"] or state_of(rollout) != "running" or self._is_live:
+            # A log gets a line for each phase, not for each instance.
+            news = [rollout[each] for each in ("State", "Steps", "Phase", "Paused", "Held")]
+            has_begun = rollout["Taken"] or state_of(rollout) != "running"
+            if self._is_live or (has_begun and news != logged):
                 self._show(text)
+                logged = news
             rollout, index = self._read(path, index, wait_s, release=self._number)
 
     def _show(self, text: str) -> None:

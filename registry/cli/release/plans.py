@@ -99,7 +99,9 @@ def print_stopped(outcome: Any) -> None:
     """Print the applications that do not get a release, or that stay behind after it."""
     stopped = {each["Application"]: each["Reason"] for each in outcome["Stopped"]}
     if behind := [app for app in outcome["Behind"] if app not in stopped]:
-        warn(f"the repository has newer files than {names_text(behind)}: revert or apply them")
+        warn(
+            f"behind the repository, until its files are reverted or applied: {names_text(behind)}"
+        )
     sys.stdout.flush()
     for line in _grouped(stopped.items()):
         print(f"Error! Stopped for {screen.plain(line)}", file=sys.stderr)

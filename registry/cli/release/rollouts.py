@@ -10,7 +10,6 @@ from registry.cli.output import print_json
 from registry.cli.release.outcomes import Follower, statuses_of
 from registry.cli.release.plans import names_text
 from registry.client import ApiError, key_path
-from registry.errors import InvalidInput
 from registry.values.goflags import Flag
 
 REASON = Flag("m", "The reason, for the list of releases and the timeline.", default="")
@@ -41,7 +40,7 @@ def put(call: Invocation, failure: str, path: str, *parameters: Any, **options: 
             return call.client.put(path, *parameters, **options)
         except ApiError as error:
             if error.status in (400, 404, 409):
-                raise InvalidInput(screen.plain(error.text)) from error
+                raise CommandError(f"Error! {screen.plain(error.text)}") from error
             raise
 
 

@@ -156,7 +156,7 @@ def test_init_proposes_a_manifest_that_works(registry: RunCommand) -> None:
 def standing(app: str, state: str, **fields: Any) -> dict[str, Any]:
     """It serves as a standing and as a rollout."""
     found = {"Application": app, "Release": 7, "State": state, "Reason": "why", "Paused": False}
-    return found | {"Instances": [], "Gaps": [], "Taken": 0, "Until": ""} | fields
+    return found | {"Instances": [], "Gaps": [], "Taken": 0, "Until": "", "Phase": ""} | fields
 
 
 @pytest.mark.parametrize(
