@@ -126,7 +126,8 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     try:
         site.start("a")
         assert site.run("init", "-create-tokens") == 0
-        site.admin().put("/v1/release/apply", json_body=with_secrets("shop", pw="hunter2"))
+        for body in with_secrets("shop", pw="hunter2"):
+            site.admin().put("/v1/release/apply", json_body=body)
         yield site
     finally:
         site.stop()

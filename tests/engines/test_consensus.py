@@ -95,7 +95,7 @@ async def test_the_largest_release_is_one_entry(cluster: LocalCluster) -> None:
     assert command.prepared is not None
     assert command.prepared.size_bytes > PACKED_BYTES_MAX * 0.98
     leader = await cluster.leader()
-    assert (await leader.driver.submit(encode_command(command))).release.number == 1
+    assert (await leader.driver.submit(encode_command(command))).number == 1
     await all_apply(cluster)
     for member in cluster.alive:
         assert values_of(ReadSources(app="web").run(member.server.machine.reader)[1]) == values

@@ -145,7 +145,8 @@ class Contents:
 
     def __init__(self, cluster: AgentCluster) -> None:
         client = admin(cluster.servers[0])
-        client.put("/v1/release/apply", json_body=with_secrets("app", password=SECRET))
+        for body in with_secrets("app", password=SECRET):
+            client.put("/v1/release/apply", json_body=body)
         rules = 'key_prefix "config/" { policy = "read" secrets = "read" }'
         client.put("/v1/acl/policy", json_body={"Name": "app", "Rules": rules})
         token = client.put("/v1/acl/token", json_body={"Policies": [{"Name": "app"}]}).json()

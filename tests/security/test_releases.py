@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-from base64 import b64decode
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -15,29 +13,27 @@ from registry.calls.base import with_token
 from registry.calls.state import CommandCall
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.releases import drafts
+from registry.features.appconfig.releases import applying
 from registry.features.appconfig.releases.applying import ApplyRelease
 from registry.features.appconfig.releases.proposals import Proposal
-from registry.features.appconfig.store.releases import RELEASES, STORED_BYTES_MAX
+from registry.features.appconfig.releases.retention import STORED_BYTES_MAX
+from registry.features.appconfig.store.releases import RELEASES
 from registry.state.base import WriteOrigin
-from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.access.guarded import Guarded, guarded_agent
 from support.agents.state import Replica, newest_replica
+from support.inputs.release_api import APPLY, PLAN, apply, read, rollback, setting, states
 from support.inputs.releases import release_of
 from support.leaks.cluster import new_key, write_keys
 
-APPLY, PLAN = "PUT release/apply", "PUT release/plan"
-POLICY = {"registry.yaml": "rollout: {approval: [prod]}"}
+APPROVAL = "rollout: {approval: [prod]}"
 WEB = {"web/default.yaml": "a: 1", "web/dev.yaml": "a: 2", "web/prod.yaml": "a: 3"}
-DEVELOPER = "config/:read config/web/profile/dev/:write"
+GUARDED = WEB | {"registry.yaml": APPROVAL}
+EVIL = GUARDED | {"web/prod.yaml": "a: evil"}
 GROUPS = {
     "application.yml": "spring.profiles.group.prod: db",
     "web.yml": "a: base",
     "web-db.yml": "a: old",
 }
-
-
-def setting(profile: str, value: str, **more: Any) -> dict[str, Any]:
-    return {"Set": [{"Application": "web", "Profile": profile, "Name": "a", "Value": value} | more]}
 
 
 @pytest.fixture
@@ -47,107 +43,155 @@ async def agent(tmp_path: Path) -> AsyncIterator[Guarded]:
         yield running
 
 
-async def state_of(agent: Guarded, token: str = ROOT, **body: Any) -> str:
-    return str((await agent.ok(APPLY, token, body))["State"])
+async def state_of(agent: Guarded, **body: Any) -> str:
+    return states(await agent.ok(APPLY, body=body))["web"]
 
 
-async def test_a_reader_of_shared_cannot_test_hidden_values_with_a_schema(agent: Guarded) -> None:
-    await state_of(agent, Files={"db/default.yaml": "word: hunter2"})
-
-    async def errors(token: str, guess: str) -> Any:
-        schema = json.dumps({"properties": {"word": {"pattern": f"^{guess}"}}})
-        files = {"_shared/default.yaml": "a: 1", "_shared/schema.json": schema}
-        return (await agent.ok(PLAN, token, {"Files": files}))["Errors"]
-
-    reader = await agent.token(key="config/_shared/:read")
-    assert await errors(reader, "hu") == await errors(reader, "hi") == []
-    assert await errors(await agent.token(key="config/_shared/:write"), "hi")
+async def approved(agent: Guarded, **body: Any) -> None:
+    number = (await agent.ok(APPLY, body=body))["Number"]
+    await agent.ok(f"PUT release/approve/{number}", await agent.token(key="approvals/:write"))
 
 
-async def test_a_document_for_two_profiles_needs_the_approval_of_each(agent: Guarded) -> None:
-    files = POLICY | {"application.yml": "b: 1", "web.yml": "a: 1", "web-prod.yml": "c: 1"}
-    await state_of(agent, Files=files)
-    for profiles, state in (("eu & dev", "applied"), ("eu & prod", "running")):
+async def in_production(agent: Guarded) -> str:
+    return (await agent.send("GET appconfig/web?profile=prod")).text
+
+
+# Approval
+
+
+async def test_a_policy_for_all_applications_needs_their_names(agent: Guarded) -> None:
+    def files(manifest: str) -> dict[str, str]:
+        return {"registry.yaml": manifest, "application.yml": "a: 1"}
+
+    for claims in "", "applications: [web, 'pay-*']":
+        refused = await agent.send(APPLY, body={"Files": files(f"{APPROVAL}\n{claims}")})
+        assert (refused.status_code, "applications:" in refused.text) == (400, True)
+    for manifest in (
+        f"{APPROVAL}\napplications: [web]",
+        "rollout: {applications: {web: {approval: true}}}",
+    ):
+        assert await state_of(agent, Files=files(manifest)) == "waiting"
+
+
+WAYS_AROUND = {
+    "-app": [{"Files": EVIL, "Only": ["web"]}],
+    "-now without the policy": [{"Files": EVIL | {"registry.yaml": ""}, "Now": True}],
+    "-take-over": [{"Files": {"web/prod.yaml": "a: evil"}, "Repository": "b", "TakeOver": True}],
+    "a wider claim": [{"Files": {"application.yml": "a: evil"}, "Repository": "b"}],
+    "-prune, then anew": [{"Files": {"db/default.yaml": "a: 1"}, "Prune": True}, {"Files": EVIL}],
+    "remove, then anew": [{"Remove": "default"}, {"Files": {"web/prod.yaml": "a: evil"}}],
+    "on top of a waiting one": [{"Files": EVIL}, setting("a", "9", Profile="dev")],
+    "back to a waiting one": [{"Files": EVIL}, rollback(), rollback(to=2), rollback()],
+    "back to a replaced one": [{"Files": EVIL}, setting("b", "9", Profile="dev"), rollback()],
+    "a secret below an override": [
+        setting("a", "evil", Secret=True),
+        setting("b", "9", Profile="dev"),
+        rollback(),
+        rollback(),
+        rollback(),
+    ],
+}
+
+
+@pytest.mark.parametrize("way", WAYS_AROUND)
+async def test_no_way_leads_around_approval(agent: Guarded, way: str) -> None:
+    await approved(agent, Files=GUARDED)
+    if "override" in way:
+        await approved(agent, **setting("a", "4", Profile="prod"))
+    for body in WAYS_AROUND[way]:
+        assert await agent.status(APPLY, body=body) < 500
+        assert await agent.status("PUT release/promote/web") == 409
+        assert (await read(agent, "web", "prod"))["a"] in (3, 4)
+
+
+async def test_the_head_serves_nothing_that_needs_approval(agent: Guarded) -> None:
+    """An application reads the head if its first release is stopped, and after its removal."""
+    await apply(agent, EVIL | {"web/dev.yaml": "a: ["})
+    assert "evil" not in await in_production(agent)
+    await approved(agent, Files=GUARDED)
+    assert await state_of(agent, Files=EVIL) == "waiting"
+    await approved(agent, Files={"db/default.yaml": "a: 1"}, Only=["web"], Prune=True)
+    assert "evil" not in await in_production(agent)
+
+
+async def test_a_document_for_two_profiles_needs_approval_if_they_are_listed(
+    agent: Guarded,
+) -> None:
+    manifest = "applications: [web]\nrollout: {approval: ['prod,eu']}"
+    files = {"registry.yaml": manifest, "web.yml": "a: 1"}
+    await approved(agent, Files=files)
+    for profiles, state in (("eu & dev", "applied"), ("eu & prod", "waiting")):
         files["web.yml"] += f"\n---\nspring.config.activate.on-profile: {profiles}\na: 2"
         assert await state_of(agent, Files=files) == state
 
 
-async def test_a_covered_secret_needs_approval_since_a_rollback_uncovers_it(agent: Guarded) -> None:
-    await state_of(agent, Files=POLICY | WEB)
-    same = {"Application": "web", "Profile": "prod", "Name": "a", "Value": "3"}
-    assert await state_of(agent, Set=[same]) == "running"
-    await agent.ok("PUT release/approve/2", await agent.token(key="config/:write"))
-    for profile, state in (("dev", "applied"), ("", "running")):
-        assert await state_of(agent, Set=[{**same, "Profile": profile, "Secret": True}]) == state
-
-
-async def test_the_right_for_a_profile_changes_no_byte_of_other_files(agent: Guarded) -> None:
-    await state_of(agent, Files=WEB)
-    token, files = await agent.token(key=DEVELOPER), WEB | {"web/dev.yaml": "a: 4"}
-    commented = files | {"web/default.yaml": "a: 1 # changed"}
-    assert await agent.status(APPLY, token, {"Files": commented}) == 403
-    assert await state_of(agent, token, Files=files) == "applied"
-
-
-async def test_only_who_may_roll_back_aborts_a_rollout_that_is_in_the_way(agent: Guarded) -> None:
-    await state_of(agent, Files=POLICY | WEB)
-    assert await state_of(agent, Files={"_shared/default.yaml": "b: 1"}) == "running"
-    body = {"Files": POLICY | WEB | {"web/dev.yaml": "a: 4"}, "Now": True}
-    assert await agent.status(APPLY, await agent.token(key=DEVELOPER), body) == 409
-    await agent.ok(APPLY, await agent.token(key=f"{DEVELOPER} =config/web/rollback:write"), body)
-    assert (await agent.ok("GET release/rollout/2"))["State"] == "aborted"
-
-
-async def test_a_refusal_names_the_release_that_waits_for_approval(agent: Guarded) -> None:
-    await state_of(agent, Files=POLICY | WEB)
-    await state_of(agent, **setting("prod", "4"))
-    token, files = await agent.token(key=DEVELOPER), POLICY | WEB | {"web/dev.yaml": "a: 4"}
-    for body in setting("dev", "4"), {"Files": files, "Now": True}:
-        assert "release 2 waits for approval" in (await agent.send(APPLY, token, body)).text
-
-
-@pytest.mark.parametrize("urgent", [{"Rollback": 2}, setting("prod", "4") | {"Now": True}])
-async def test_only_an_emergency_aborts_the_waiting_release_of_others(
-    agent: Guarded, urgent: dict[str, Any]
+async def test_an_author_whose_token_ends_during_the_release_is_still_its_author(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for files in POLICY | {"pay/prod.yaml": "a: 1"}, WEB, WEB | {"web/prod.yaml": "a: 0"}:
-        await state_of(agent, Files=files)
-    await state_of(agent, Files={"_shared/default.yaml": "b: 1"})
-    team = await agent.token(key="config/:read config/web/:write")
-    assert await agent.status("PUT release/abort/4", team) == 403
-    for body in {"Files": WEB, "Now": True}, {"Remove": ["web"]}, setting("dev", "4"):
-        assert "release 4 waits for approval" in (await agent.send(APPLY, team, body)).text
-    assert await state_of(agent, team, **urgent) == "applied"
+    monkeypatch.setattr(applying, "person_of", lambda *_: "logged out", raising=False)
+    await apply(agent, GUARDED)
+    assert await agent.status("PUT release/approve/1") == 403
 
 
-async def test_an_override_follows_the_files_of_its_profile_into_a_group(agent: Guarded) -> None:
-    await state_of(agent, Files=GROUPS)
-    member = await agent.token(key="config/:read config/web/profile/db/:write")
-    assert await agent.status(APPLY, member, setting("db", "new")) == 403
-    await state_of(agent, **setting("db", "new"))
-    assert b"+a: new" in b64decode((await agent.ok("GET release/patch/web"))["Patch"])
-    await state_of(agent, **setting("prod", "lower"))
-    reader = await agent.token(key="config/web/default/:read config/web/profile/prod/:read")
-    assert (await agent.ok("GET appconfig/web?profile=prod", reader))["a"] == "new"
-    await agent.register("n", "web")
-    report = {"Instance": "web", "Node": "n", "Profiles": ["prod"], "Release": 3}
-    await agent.ok("PUT appconfig/web/running", body=report)
-    await agent.until("release/status/web", lambda it: it["Instances"][0].get("Profiles"))
-    assert await state_of(agent, **setting("db", "newer")) == "running"
+# The files and secrets of others
 
 
-async def test_an_override_stays_while_a_group_needs_it(agent: Guarded) -> None:
-    files = GROUPS | {"application.yml": "spring.profiles.group.prod: db,eu", "web-eu.yml": "a: eu"}
-    await state_of(agent, Files=files, **setting("db", "new"))
-    await state_of(agent, Files=files | {"web-db.yml": "a: new"})
-    assert (await agent.ok("GET appconfig/web?profile=prod"))["a"] == "new"
+async def test_a_repository_shows_nothing_of_a_former_one_with_its_name(agent: Guarded) -> None:
+    await apply(agent, WEB, Repository="config", Message="private")
+    await agent.ok(APPLY, body={"Remove": "config"})
+    loud = await agent.token(key="config/loud:write")
+    files = {"registry.yaml": "applications: ['loud*']", "application.yml": "a: 1"}
+    await apply(agent, files, loud, Repository="config")
+    assert [it["Number"] for it in await agent.ok("GET release/list?app=loud", loud)] == [3]
+    for path in "info/1?app=loud", "diff/3?app=loud&from=1":
+        assert await agent.status(f"GET release/{path}", loud) == 404
+    assert "web" not in (await agent.send("GET release/diff/3?lines", loud)).text
+
+
+async def test_a_rollback_does_not_reach_the_former_heads_of_a_new_repository(
+    agent: Guarded,
+) -> None:
+    own = {"registry.yaml": "applications: ['we*']", "web.yml": "a: 1"}
+    await apply(agent, own, Repository="a")
+    await apply(agent, {"application.yml": "a: never served"}, Repository="b")
+    await apply(agent, own | {"web.yml": "a: 2"}, Repository="a")
+    await apply(agent, WEB, Repository="b", TakeOver=True)
+    await agent.send(APPLY, body=rollback())
+    assert "never served" not in await in_production(agent)
+
+
+@pytest.mark.parametrize("line", [PLAN, APPLY])
+async def test_a_refusal_names_no_application_of_another_team(agent: Guarded, line: str) -> None:
+    await apply(agent, WEB | {"db/default.yaml": "a: 1"}, Repository="quiet")
+    loud = await agent.token(key="config/loud/:write")
+    own = {"Files": {"loud/default.yaml": "a: 1"}, "Repository": "quiet"}
+    for body in own, own | {"Only": ["loud"]}, {"Remove": "quiet"}:
+        answer = await agent.send(line, loud, body)
+        assert (answer.status_code, "config/db" in answer.text) == (403, False)
+    # The repository is left with an application that it no longer claims.
+    for repository in "quiet", "other":
+        await apply(agent, {"db/default.yaml": "a: 1"}, Repository=repository, TakeOver=True)
+    for body in own | {"Prune": True}, {"Remove": "quiet"}:
+        answer = await agent.send(line, loud, body)
+        assert (answer.status_code, "web" in answer.text) == (403, False)
+
+
+@pytest.mark.parametrize("first", [{"web.yml": "a: 1"}, {"web/default.yaml": "a: 1"}])
+async def test_a_second_directory_without_a_name_does_not_replace_the_first(
+    agent: Guarded, first: dict[str, str]
+) -> None:
+    second = {"application.yml": "b: 2", "pay.yml": "a: 2"}
+    await apply(agent, first)
+    refused = await agent.send(APPLY, body={"Files": second})
+    assert (refused.status_code, "-repository" in refused.text) == (409, True)
+    assert await read(agent, "web") == {"a": 1}
+    await apply(agent, second, TakeOver=True)
+    assert await read(agent, "pay") == {"a": 2, "b": 2}
 
 
 async def test_a_group_gives_no_right_to_the_secrets_of_its_members(agent: Guarded) -> None:
-    await state_of(agent, Files=GROUPS)
-    body = setting("db", "hunter2", Secret=True)
-    assert "secrets of db" in str((await agent.ok(PLAN, body=body))["Warnings"])
-    await state_of(agent, **body)
+    await apply(agent, GROUPS)
+    await agent.ok(APPLY, body=setting("a", "hunter2", Profile="db", Secret=True))
     rule = 'key_prefix "config/web/%s/" { policy = "read" secrets = "%s" }'
     own = rule % ("default", "read"), rule % ("profile/prod", "read")
     plain = 'key_prefix "config/web/profile/db/" { policy = "read" }'
@@ -157,27 +201,34 @@ async def test_a_group_gives_no_right_to_the_secrets_of_its_members(agent: Guard
         assert (answer.status_code, "hunter2" in answer.text) == (status, status == 200)
 
 
-async def test_the_server_port_shows_no_digests_and_takes_no_invalid_terms(agent: Guarded) -> None:
-    await state_of(agent, Files=WEB)
-    await state_of(agent, Files=WEB | {"web/dev.yaml": "a: 4"})
+async def test_a_schema_cannot_test_a_guess_of_a_secret(agent: Guarded) -> None:
+    await apply(agent, WEB)
+    await agent.ok(APPLY, body=setting("word", "hunter2", Secret=True))
+    writer = await agent.token(key="config/web/:write")
+
+    async def verdict(guess: str) -> Any:
+        schema = f'{{"properties": {{"word": {{"pattern": "^{guess}"}}}}}}'
+        plan = await agent.ok(PLAN, writer, {"Files": WEB | {"web/schema.json": schema}})
+        return plan["Stopped"], plan["Warnings"], plan["Overrides"], states(plan)
+
+    assert await verdict("hu") == await verdict("hi")
+
+
+async def test_the_server_port_takes_no_invalid_terms_and_no_prepared_release(
+    agent: Guarded,
+) -> None:
+    await apply(agent, WEB)
+    await apply(agent, WEB | {"web/dev.yaml": "a: 4"})
     token = await agent.token(key="=config/web/rollback:write")
+    invalid = Terms(steps=("junk",)), Terms(steps=("1",)), Terms(services=("a" * 999,))
+    commands = [ApplyRelease(proposal=Proposal(rollback="web", terms=each)) for each in invalid]
     async with agent.rpc() as rpc:
-
-        async def roll_back(terms: Terms | None) -> Any:
-            command = ApplyRelease(proposal=Proposal(rollback=1, terms=terms))
-            return await CommandCall(hop=1, command=command).send(with_token(rpc, token))
-
-        for terms in (Terms(steps=("junk",)), Terms(steps=("1",)), Terms(services=("a" * 999,))):
+        for command in (*commands, release_of({"web": {"a": "evil"}})):
             with pytest.raises(InvalidInput):
-                await roll_back(terms)
-        release = (await roll_back(None)).release
-    assert (release.revisions, release.changes) == ({"web": ""}, {"web": ()})
+                await CommandCall(hop=1, command=command).send(with_token(rpc, token))
 
 
-async def test_replaced_files_count_too(agent: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:
-    await state_of(agent, Files=WEB)
-    monkeypatch.setattr(drafts, "PARTS_MAX", 5)
-    assert "at most 5 files" in (await agent.send(APPLY, ROOT, {"Remove": ["web"]})).text
+# Room
 
 
 def store(replica: Replica, team: str, **prepared: Any) -> list[int]:
@@ -198,5 +249,5 @@ def test_one_huge_release_removes_none_of_another_team() -> None:
 
 
 def test_the_applications_that_a_release_names_take_room() -> None:
-    replica, changes = newest_replica(), {f"a{at}": (1,) for at in range(30_000)}
-    assert [store(replica, "loud", changes=changes) for _ in range(3)] == [[1], [1, 2], [2, 3]]
+    replica, claims = newest_replica(), tuple(f"a{at}" for at in range(30_000))
+    assert [store(replica, "loud", held_claims=claims) for _ in range(3)] == [[1], [1, 2], [2, 3]]

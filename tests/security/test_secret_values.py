@@ -71,15 +71,16 @@ def inflated(content: bytes) -> bytes:
 
 
 def release(agent: GuardedThread, app: str = "pay", **secrets: str) -> None:
-    agent.ok("PUT /v1/release/apply", body=with_secrets(app, **secrets))
+    for body in with_secrets(app, **secrets):
+        agent.ok("PUT /v1/release/apply", body=body)
 
 
 def is_released(agent: GuardedThread, app: str) -> bool:
-    return agent.send(f"GET /v1/appconfig/{app}?stale").status == 200
+    return "password" in agent.send(f"GET /v1/appconfig/{app}?stale&masked").text
 
 
 def test_appconfig_needs_read_secret(world: World) -> None:
-    world.agents[1].ok("PUT /v1/release/apply", body=with_secrets("shop", password="a${b}$${"))
+    release(world.agents[1], "shop", password="a${b}$${")
     for agent in world.agents:
         wait_until(partial(is_released, agent, "shop"), "the release")
         for mode in ("consistent", "stale", "cached") * 2:  # the second round could hit a cache
@@ -103,13 +104,14 @@ def test_the_secret_of_a_release_is_in_no_file_log_or_snapshot(
     caplog.set_level(logging.DEBUG, "registry")
     secret, plain, answers = os.urandom(12).hex(), os.urandom(12).hex(), []
     for agent in world.agents:
-        body = with_secrets("pay", f"url: {plain}/${{password}}", password=secret)
-        schema = {"pay/schema.json": '{"additionalProperties": {"maxLength": 1}}'}
-        refused = agent.send("PUT /v1/release/apply", body=body | {"Files": body["Files"] | schema})
+        release_files, body = with_secrets("pay", f"url: {plain}", password=secret)
+        release_files["Files"]["pay/schema.json"] = '{"properties": {"pin": {"maxLength": 1}}}'
+        agent.ok("PUT /v1/release/apply", body=release_files)
+        refused = agent.send("PUT /v1/release/apply", body=with_secrets("pay", pin=secret)[1])
         assert refused.status == 400
         answers += [refused.text, agent.ok("PUT /v1/release/plan", body=body)]
         number = agent.ok("PUT /v1/release/apply", body=body)["Number"]
-        assert agent.ok("GET /v1/appconfig/pay", world.reader)["url"] == f"{plain}/{secret}"
+        assert agent.ok("GET /v1/appconfig/pay", world.reader) == {"url": plain, "password": secret}
         for path in (f"info/{number}", f"diff/{number}", "list", "overrides/pay", "status/pay"):
             answers.append(agent.ok(f"GET /v1/release/{path}"))
         answers.append(agent.ok("GET /v1/timeline?kind=release"))
@@ -133,23 +135,18 @@ def test_after_reencrypt_no_release_needs_the_old_key(tmp_path: Path) -> None:
 
         wait_until(lambda: agent.send("GET /v1/release/list").status == 200, "a leader")
         for secrets in (first, {"s0": "second"}):
-            agent.ok("PUT /v1/release/apply", body=with_secrets("pay", **secrets))
+            release(agent, "pay", **secrets)
         use(new)
         for line in ("GET /v1/appconfig/pay", "PUT /v1/operator/reencrypt"):
             assert "lacks the key whose SHA-256" in agent.send(line).text
-        for body in ({"Files": {"pay/default.yaml": "a: 1"}}, {"Rollback": 1, "Secrets": True}):
-            assert (
-                "cannot decrypt the secret" in agent.send("PUT /v1/release/apply", body=body).text
-            )
+        body = {"Files": {"pay/default.yaml": "a: 1"}, "Repository": "pay"}
+        assert "cannot decrypt the secret" in agent.send("PUT /v1/release/plan", body=body).text
         use(new, old)
         flags = ["-reencrypt", f"-http-addr={agent.address}", f"-token={ROOT}"]
         assert main(["rotate", "secrets", *flags]) == 0
         use(new)
         assert agent.ok("GET /v1/appconfig/pay") == first | {"s0": "second"}
-        assert (
-            agent.ok("PUT /v1/release/apply", body={"Rollback": 1, "Secrets": True})["Number"] == 3
-        )
-        assert agent.ok("GET /v1/appconfig/pay") == first
+        assert agent.ok("GET /v1/appconfig/pay?release=2") == first
     assert TEXT.encode() not in inflated(files(tmp_path))
 
 
@@ -169,7 +166,7 @@ def test_a_release_that_a_rotation_overtakes_gets_the_new_key(
     settings = {"key_file": write_keys(path, new_key())}
     with guarded_thread(tmp_path, "a", *SERVER, secrets=settings) as agent:
         wait_until(lambda: agent.send("GET /v1/release/list").status == 200, "a leader")
-        agent.ok("PUT /v1/release/apply", body=with_secrets("pay", password=TEXT))
+        release(agent, password=TEXT)
         assert agent.ok("GET /v1/appconfig/pay") == {"password": TEXT}
 
 
@@ -204,7 +201,7 @@ def test_rotation_and_a_missing_key(tmp_path: Path) -> None:
         agent.ok("PUT /v1/agent/reload")
         assert agent.ok("GET /v1/appconfig/new") == {"password": TEXT}
         assert "lacks the key whose SHA-256" in agent.send("GET /v1/appconfig/old").text
-    body = with_secrets("other", password=TEXT)
+    body = with_secrets("other", password=TEXT)[1]
     with guarded_thread(tmp_path, "a", *SERVER) as agent:
         assert "set secrets.key_file" in agent.send("GET /v1/appconfig/new").text
         assert "set secrets.key_file" in agent.send("PUT /v1/release/apply", body=body).text
@@ -232,7 +229,7 @@ class ReversingKeys:
 def test_registry_key_services(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     keys, settings = ReversingKeys(), {"key_service": "reverse"}
     with guarded_thread(tmp_path, "a", *SERVER, plugins={"keys": keys}, secrets=settings) as agent:
-        reply = agent.send("PUT /v1/release/apply", body=with_secrets("pay", password=TEXT))
+        reply = agent.send("PUT /v1/release/apply", body=with_secrets("pay", password=TEXT)[1])
         assert "cannot encrypt" in reply.text
         assert not re.search("cannot wrap [0-9a-f]", reply.text + caplog.text)
         keys.is_broken = False

@@ -39,7 +39,8 @@ def run(agent: GuardedThread, name: str, *words: str) -> int:
 
 
 def release(agent: GuardedThread, app: str, password: str = "text") -> None:
-    agent.ok("PUT release/apply", body=with_secrets(app, password=password))
+    for body in with_secrets(app, password=password):
+        agent.ok("PUT release/apply", body=body)
 
 
 def needed(agent: GuardedThread) -> dict[str, Any]:
@@ -109,8 +110,8 @@ def test_the_finding_follows_the_last_secret_of_a_lost_key(tmp_path: Path) -> No
         write_keys(tmp_path / "a.keys", OLD)  # reads work until the next reload
         assert findings(agent) == [("a", "critical")]
         assert run(agent, "release unset", "web", "password") == 0
-        assert findings(agent) == [("a", "critical")]  # a rollback could return to it
-        agent.ok("PUT release/purge/1")
+        assert findings(agent) == [("a", "critical")]  # the earlier release still has it
+        agent.ok("PUT release/purge/2")
         assert findings(agent) == []
 
 

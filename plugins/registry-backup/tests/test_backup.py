@@ -298,7 +298,8 @@ async def test_verify_and_the_findings_notice_a_missing_key_and_a_damaged_file(
         agent.http.headers.update(AS_ROOT)
         await until(Guarded(agent).is_ready)
         first = await next_backup(agent)
-        await Guarded(agent).ok("PUT release/apply", body=with_secrets("web", password="text"))
+        for body in with_secrets("web", password="text"):
+            await Guarded(agent).ok("PUT release/apply", body=body)
         file = await back_up(agent, first)
         assert (await run("verify", agent, f"-token={ROOT}"), await findings(agent)) == (0, "")
         for harm, reason in (

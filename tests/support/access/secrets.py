@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 
-def with_secrets(app: str, default: str = "{}", **secrets: str) -> dict[str, Any]:
-    """The body for `PUT /v1/release/apply`. `GET /v1/appconfig/APP` then returns the secrets."""
-    return {
-        "Files": {"registry.yaml": "references: true", f"{app}/default.yaml": default},
-        "Set": [
-            {"Application": app, "Name": name, "Value": value, "Secret": True}
-            for name, value in secrets.items()
-        ],
-    }
+def with_secrets(app: str, default: str = "{}", **secrets: str) -> list[dict[str, Any]]:
+    """The bodies for `PUT /v1/release/apply`: the files, then the secrets.
+
+    `GET /v1/appconfig/APP` then returns the secrets.
+    """
+    settings = [
+        {"Application": app, "Name": name, "Value": value, "Secret": True}
+        for name, value in secrets.items()
+    ]
+    return [{"Files": {f"{app}/default.yaml": default}, "Repository": app}, {"Set": settings}]

@@ -86,8 +86,14 @@ PASSWORD = {
     "Value": "<password>",
     "Secret": True,
 }
-RELEASE = {"Files": FILES, "Set": [OVERRIDE, PASSWORD], "Message": "<setting>", "Retry": True}
-_TRIAL = {**RELEASE, "Rollout": {"Steps": ["all"], "Services": ["<service>"]}}
+RELEASE = {"Files": FILES, "Repository": "<app>", "Message": "<setting>"}
+_FIRST = {**RELEASE, "Files": {"<app>/default.yaml": "a: 0"}}
+_TRIAL = {
+    "Set": [{**OVERRIDE, "Name": "c", "Value": "<setting>"}],
+    "Rollout": {"Steps": ["all"], "Services": ["<service>"]},
+}
+ROLLBACK = {"Rollback": {"Application": "<app>"}}
+REPORT = {"Instance": "<instance>", "Node": "<node>"}
 ON_NODE = {"Node": "<node>", "SkipNodeUpdate": True}
 
 _REGISTRATION = {
@@ -160,17 +166,29 @@ def fill(template: Any, site: Site) -> str:
 def plant(site: Site, agents: Sequence[GuardedThread]) -> Site:
     """Create the objects of a site. Ids that the servers choose replace those in `site`."""
     agents[0].ok("PUT /v1/catalog/register", body=fill({**_REGISTRATION, "Checks": []}, site))
-    site["trial"] = str(agents[0].ok("PUT /v1/release/apply", body=fill(_TRIAL, site))["Number"])
-    rollout = fill("GET /v1/release/rollout/<trial>", site)
-    wait_until(lambda: agents[0].ok(rollout)["Taken"], "the first step")
-    agents[0].ok(fill("PUT /v1/release/abort/<trial>", site))
+    _plant_releases(site, agents[0])
     for line, body, name in _PLANTING:
         answer = agents[0].ok(fill(line, site), body=fill(body, site))
         if name:
             site[name] = answer["ID"]
-    site["release"] = str(agents[0].ok("PUT /v1/release/apply", body=fill(RELEASE, site))["Number"])
     legacy = agents[0].ok("GET /v1/acl/token/self", site["legacy"])
     site["legacy_accessor"] = legacy["AccessorID"]
     for agent in agents:
         agent.ok("PUT /v1/agent/service/register", body=fill(LOCAL, site))
     return site
+
+
+def _plant_releases(site: Site, agent: GuardedThread) -> None:
+    """`<trial>` was rolled back after its first step, and `<release>` has the present files."""
+
+    def release(body: dict[str, Any]) -> str:
+        return str(agent.ok("PUT /v1/release/apply", body=fill(body, site))["Number"])
+
+    release(_FIRST)
+    agent.ok(fill("PUT /v1/appconfig/<app>/running", site), body=fill(REPORT, site))
+    site["trial"] = release(_TRIAL)
+    rollout = fill("GET /v1/release/rollout/<app>", site)
+    wait_until(lambda: agent.ok(rollout)["Taken"], "the first step")
+    release(ROLLBACK)
+    release({"Set": [OVERRIDE, PASSWORD]})
+    site["release"] = release(RELEASE)

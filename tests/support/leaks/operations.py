@@ -244,11 +244,9 @@ _PLUGINS = [
 
 _FOLDER, _DEFAULTS = "key:config/<app>/:read", "key:config/<app>/default/:read"
 _OWNER, _ROLLBACK = "key:config/<app>/:write-tree", "key:config/<app>/rollback:write"
-_APPROVE = "key:config/<app>/approve:write"
+_APPROVE = "key:approvals/<app>:write"
 _PROD = f"{_DEFAULTS} key:config/<app>/profile/prod/:read"
 _PASSWORD = f"{_PROD} {canaries.SHOWN_BY['password']}"
-_LAYERS = "key:config/<app>/default/:write-tree key:config/<app>/profile/prod/:write-tree"
-_RELEASER = f"{_FOLDER} {_LAYERS} | {_APPROVE} {_LAYERS}"  # it must also see the release
 _VIEW, _APPLY = "kv/_appconfig/<app>", "PUT /v1/release/apply"
 _CONFIGURATIONS = [
     *_gets(_DEFAULTS, "appconfig/<app> appconfig/<app>?masked&origins", shows="<setting>"),
@@ -276,7 +274,7 @@ _CONFIGURATIONS = [
     AccessRow(
         "PUT /v1/appconfig/<app>/running",
         f"{_DEFAULTS} {SERVICE_W}",
-        {"Instance": "<instance>", "Node": "<node>"},
+        canaries.REPORT,
     ),
 ]
 _RELEASES = [
@@ -290,42 +288,45 @@ _RELEASES = [
     *_gets(_DEFAULTS, "release/status/<app>"),
     *_gets(
         f"{_FOLDER} {INSTANCE} | {_ROLLBACK} {INSTANCE} | {_APPROVE} {INSTANCE}",
-        "release/rollout/<trial>",
+        "release/rollout/<app>?release=<trial>",
         shows="<instance>",
     ),
+    *_gets(f"{_FOLDER} | {_ROLLBACK} | {_APPROVE}", "release/state/<release>", shows="<setting>"),
     # It has ended.
     *(
-        AccessRow(f"PUT /v1/release/{path}", needs, refused=(403, 404), allowed=409)
-        for path, needs in (
-            ("promote/<trial>", f"{_ROLLBACK} {_LAYERS} | {_RELEASER}"),
-            ("abort/<trial>", f"{_ROLLBACK} | {_RELEASER}"),
-            ("pause/<trial>", f"{_ROLLBACK} | {_RELEASER}"),
-            ("resume/<trial>", f"{_ROLLBACK} | {_RELEASER}"),
-            ("approve/<trial>?app=<app>", _APPROVE),
+        AccessRow(f"PUT /v1/release/{path}", needs, refused=refused, allowed=409)
+        for path, needs, refused in (
+            ("promote/<app>", _OWNER, (403,)),
+            ("pause/<app>", _ROLLBACK, (403,)),
+            ("resume/<app>", _ROLLBACK, (403,)),
+            ("approve/<trial>?app=<app>", f"{_FOLDER} | {_ROLLBACK} | {_APPROVE}", (404,)),
         )
     ),
     *_gets(_FOLDER, "release/applications release/applications?app=<app>", shows="<setting>"),
-    *_gets(_FOLDER, "release/patch/<app>"),
+    *_gets(_FOLDER, "release/repositories", shows="<setting>"),
     AccessRow("PUT /v1/release/purge/<trial>", _OWNER, refused=(403, 404)),
     AccessRow("PUT /v1/release/plan", _FOLDER, canaries.RELEASE),
     *(
         AccessRow("PUT /v1/release/plan", _FOLDER, body, "<setting>")
         for body in (
-            {"Files": {"<app>/default.yaml": "a: 1"}},
-            {"Digests": {"<app>/other.yaml": "<digest>"}},
-            {"Remove": ["<app>"]},
+            {"Files": {"<app>/default.yaml": "a: 1"}, "Repository": "<app>"},
+            {"Files": {"<app>/default.yaml": "a: 1"}, "TakeOver": True},
+            {"Digests": {"<app>/other.yaml": "<digest>"}, "Repository": "<app>"},
+            {"Remove": "<app>"},
         )
     ),
     AccessRow("PUT /v1/release/init", "", {"Files": canaries.FILES}, allowed=403),  # no rule at all
-    AccessRow(_APPLY, _OWNER, {"Files": {**canaries.FILES, "<app>/schema.json": "{}"}}),
-    AccessRow(
-        _APPLY, f"{_FOLDER} key:config/<app>/default/:write-tree", {"Set": [canaries.OVERRIDE]}
+    *(
+        AccessRow(_APPLY, _OWNER, body)
+        for body in (
+            {**canaries.RELEASE, "Files": {**canaries.FILES, "<app>/schema.json": "{}"}},
+            {**canaries.RELEASE, "Only": ["<app>"]},
+            {"Set": [canaries.OVERRIDE]},
+            {"Set": [canaries.PASSWORD]},
+        )
     ),
-    AccessRow(
-        _APPLY, f"{_FOLDER} key:config/<app>/profile/prod/:write-tree", {"Set": [canaries.PASSWORD]}
-    ),
-    AccessRow(_APPLY, _OWNER, {"Remove": ["<app>"]}),
-    AccessRow(_APPLY, _ROLLBACK, '{"Rollback": <release>}', refused=(403, 404)),
+    AccessRow(_APPLY, _ROLLBACK, canaries.ROLLBACK),
+    AccessRow(_APPLY, _OWNER, {"Remove": "<app>"}, consumes=True),
 ]
 
 _KEYRING = "/v1/operator/keyring"

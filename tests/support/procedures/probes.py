@@ -41,8 +41,8 @@ def add_values(site: Site) -> None:
     """Write a value and a secret that must stay."""
     number = site.next_number()
     site.run(f"kv put {_PLAIN}{number} value-{number}")
-    release = with_secrets("vault", **{f"s{number}": f"value-{number}"})
-    site.client(site.any_server()).put("/v1/release/apply", json_body=release)
+    for body in with_secrets("vault", **{f"s{number}": f"value-{number}"}):
+        site.client(site.any_server()).put("/v1/release/apply", json_body=body)
     site.written |= {number}
 
 

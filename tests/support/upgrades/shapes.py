@@ -23,6 +23,7 @@ from registry.builtins import register_state
 from registry.calls.base import Call, TokenEnvelope, _answer_type
 from registry.calls.dumps import DumpCall, DumpHandle, DumpOpened
 from registry.calls.state import CommandCall, QueryCall, ReadAnswer, ReadCall, ReadOnCall, WriteCall
+from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.store.revisions import Revision
 from registry.features.console.state.times import Last
 from registry.features.kv.versions.storage import Head, TreeDeletion, Version
@@ -61,6 +62,7 @@ OTHER_ROOTS: dict[str, Any] = {
     "row of restored indexes": Indexes,
     "options of a read": ReadOptions,
     "bytes of a revision": Revision,
+    "bytes of a tree": Tree,
     "bytes of a secret": envelope.Envelope,
     "bytes of a frame": AnyFrame,
     "bytes of consensus": AnyMessage,

@@ -33,7 +33,7 @@ from support.plugins.packages import REPOSITORY
 
 DIRECTORY = REPOSITORY / "tests/upgrades/testdata"
 
-RUNNING_ROLLOUT = "release/rollout/3"
+RUNNING_ROLLOUT = "release/rollout/cart"
 
 _MASTER = "00000000-0000-4000-8000-000000000001"
 _READER = "00000000-0000-4000-8000-000000000002"
@@ -159,17 +159,19 @@ def _fill_releases(client: Client, put: Callable[..., Any]) -> list[str]:
     files = {"shop/default.yaml": "pool: 5 # few\nrate: 1.10", "shop/log.xml": "<log/>"}
     override = {"Application": "shop", "Name": "pool", "Value": "6"}
     secret = {"Application": "shop", "Name": "password", "Value": "example", "Secret": True}
-    put("release/apply", Files=files, Set=[override, secret], Message="a test")
+    put("release/apply", Files=files, Repository="shop", Message="a test")
+    put("release/apply", Set=[override, secret])
     put("catalog/register", Node="other", Address="192.0.2.2", Service={"Service": "cart"})
     put("appconfig/shop/running", Instance="cart", Node="other", Release=1)
+    put("release/apply", Files={"cart/default.yaml": "pool: 0"})
     put("appconfig/cart/running", Instance="cart", Node="other")
     terms = {"Timeout": "24h"}
     put("release/apply", Files={"cart/default.yaml": "pool: 1"}, Rollout=terms)
-    put("release/promote/2")
+    put("release/promote/cart")
     put("release/apply", Files={"cart/default.yaml": "pool: 2"}, Rollout=terms)
     wait_until(lambda: client.get(f"/v1/{RUNNING_ROLLOUT}").json()["Taken"], "the first instance")
-    paths = ["release/info/1", "release/status/shop", "appconfig/shop"]
-    return [*paths, "release/rollout/2", "appconfig/cart", RUNNING_ROLLOUT]
+    paths = ["release/info/1", "release/repositories", "release/status/shop", "appconfig/shop"]
+    return [*paths, "release/rollout/cart?release=4", "appconfig/cart", RUNNING_ROLLOUT]
 
 
 def answers_now(client: Client, recorded: dict[str, Any]) -> dict[str, Any]:

@@ -79,7 +79,8 @@ async def test_observe_mode_opens_no_secret_and_runs_no_program(tmp_path: Path) 
     async with guarded_agent(
         acl=ACL | OBSERVE, enable_script_checks=True, secrets=secrets
     ) as agent:
-        await agent.ok("PUT release/apply", body=with_secrets("web", password="hunter2"))
+        for body in with_secrets("web", password="hunter2"):
+            await agent.ok("PUT release/apply", body=body)
         assert "lacks read-secret" in (await agent.http.get("/v1/appconfig/web")).text
         for request, body in CLOSED:
             for headers in ({}, AS_ROOT):
