@@ -13,13 +13,14 @@ from registry.calls.base import with_token
 from registry.calls.state import CommandCall
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.releases import applying
 from registry.features.appconfig.releases.applying import ApplyRelease
 from registry.features.appconfig.releases.proposals import Proposal
 from registry.features.appconfig.releases.retention import STORED_BYTES_MAX
 from registry.features.appconfig.store.releases import RELEASES
-from registry.state.base import WriteOrigin
-from support.access.guarded import Guarded, guarded_agent
+from registry.state.acl.tables import TOKENS
+from registry.state.base import Transaction, WriteOrigin
+from support.access.guarded import Guarded, guarded_agent, rules
+from support.access.issuer import Issuer
 from support.agents.state import Replica, newest_replica
 from support.inputs.release_api import APPLY, PLAN, apply, read, rollback, setting, states
 from support.inputs.releases import release_of
@@ -125,12 +126,25 @@ async def test_a_document_for_two_profiles_needs_approval_if_they_are_listed(
         assert await state_of(agent, Files=files) == state
 
 
-async def test_an_author_whose_token_ends_during_the_release_is_still_its_author(
+async def test_an_author_who_logs_out_during_the_release_cannot_approve_it(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(applying, "person_of", lambda *_: "logged out", raising=False)
-    await apply(agent, GUARDED)
-    assert await agent.status("PUT release/approve/1") == 403
+    issuer, policy = Issuer(), await agent.issue(rules(key=":write"))
+    method = {"Name": "sso", "Type": "jwt", "Config": issuer.config}
+    await agent.ok("PUT acl/auth-method", body=method)
+    rule = {"AuthMethod": "sso", "BindType": "policy", "BindName": policy.policy_name}
+    await agent.ok("PUT acl/binding-rule", body=rule)
+    login = {"AuthMethod": "sso", "BearerToken": issuer.token("ann")}
+    first, second = [await agent.ok("POST acl/login", "", login) for _ in range(2)]
+    store_release = ApplyRelease.apply
+
+    def after_logout(command: ApplyRelease, tx: Transaction) -> Any:
+        TOKENS.delete(tx, first["AccessorID"])
+        return store_release(command, tx)
+
+    monkeypatch.setattr(ApplyRelease, "apply", after_logout)
+    await apply(agent, GUARDED, first["SecretID"])
+    assert await agent.status("PUT release/approve/1", second["SecretID"]) == 403
 
 
 # The files and secrets of others
@@ -167,7 +181,7 @@ async def test_a_refusal_names_no_application_of_another_team(agent: Guarded, li
     own = {"Files": {"loud/default.yaml": "a: 1"}, "Repository": "quiet"}
     for body in own, own | {"Only": ["loud"]}, {"Remove": "quiet"}:
         answer = await agent.send(line, loud, body)
-        assert (answer.status_code, "config/db" in answer.text) == (403, False)
+        assert (answer.status_code, "config/db" in f"{answer.text}{answer.headers}") == (403, False)
     # The repository is left with an application that it no longer claims.
     for repository in "quiet", "other":
         await apply(agent, {"db/default.yaml": "a: 1"}, Repository=repository, TakeOver=True)

@@ -168,6 +168,11 @@ def _validate_claims(tree: Tree) -> None:
         raise InvalidInput(f"{tree.places[0].path} names no application: {advice}")
     if len(tree.applications) > APPLICATIONS_MAX:
         raise InvalidInput(f"over {APPLICATIONS_MAX} applications: divide the repository")
+    if tree.policies[""][1] and any(each.endswith(ANY) for each in tree.claims):
+        raise InvalidInput(
+            f"{MANIFEST}: `approval` can guard only applications that are named. List each "
+            "of them under `applications:`, without *"
+        )
     for name in tree.policies:
         if name and not tree.is_claimed(name):
             raise InvalidInput(f"{MANIFEST}: rollout names {name!r}, which has no files")

@@ -40,7 +40,7 @@ from registry.features.appconfig.store.repositories import (
     put_claim,
     put_repository,
 )
-from registry.features.appconfig.store.rights import person_of, validate_any
+from registry.features.appconfig.store.rights import validate_any
 from registry.state.authors import author_of
 from registry.state.base import Command, NeededStep, Refused, Transaction
 from registry.storage.store import Reader
@@ -60,6 +60,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     expected_repository: int = 0
     makes_release: bool = True  # False if it only ends rollouts
     is_rollback: bool = False
+    person: str = ""  # of the author, whose token may be gone by the time of `apply`
 
     name: str = ""  # of the repository
     repository: Repository | None = None  # with its new claims
@@ -127,7 +128,7 @@ class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
             create_index=tx.index,
             time_ms=tx.now_ms,
             author=author_of(tx),
-            person=person_of(tx, tx.origin.accessor) if tx.origin else "",
+            person=prepared.person,
             message=self.message,
             commit=self.commit,
             repository=prepared.name,
@@ -174,6 +175,7 @@ def _used_objects(prepared: Prepared) -> list[str]:
 
 def _move_names(tx: Transaction, prepared: Prepared, number: int) -> None:
     """Store the claims, the head, and the rows that change beside any rollout."""
+    moved = {it.app for it in prepared.rows if current_of(tx, it.app).repository != it.repository}
     for claim, (_, holder) in prepared.claims.items():
         put_claim(tx, claim, holder)
     if (repository := prepared.repository) is not None:
@@ -182,6 +184,8 @@ def _move_names(tx: Transaction, prepared: Prepared, number: int) -> None:
         put_repository(tx, repository)
     for row in prepared.rows:
         old = CURRENT.get(tx, row.app) or row  # this command may have ended its rollout
+        if row.app in moved:  # it has read no head of its new repository
+            old = replace(old, last_head=0)
         put_current(tx, replace(old, repository=row.repository, is_held=row.is_held))
     for app in prepared.freed:
         delete_current(tx, app)

@@ -296,10 +296,14 @@ def needs_approval(case: Case) -> bool:
     if set(policy) != set(case.old.content.approval) or EACH_PROFILE in policy:
         return True
     listed = (tuple(name for name in each.split(",") if name != DEFAULT) for each in policy)
-    return any(
-        merger.result(case.old, each).identity != merger.result(case.new, each).identity
-        for each in listed
-    )
+
+    def guarded(revision: Revision, profiles: Profiles) -> object:
+        # A secret counts also below another override, because a rollback can uncover it.
+        active = revision.content.positions(profiles)
+        secrets = {it.secret for it in revision.overrides if it.secret and it.profile in active}
+        return merger.result(revision, profiles).identity, secrets
+
+    return any(guarded(case.old, each) != guarded(case.new, each) for each in listed)
 
 
 def without_contained(case: Case) -> Revision:

@@ -6,6 +6,7 @@ import uuid
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import PurePosixPath
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
@@ -38,10 +39,10 @@ from registry.features.appconfig.store.rights import (
     secret_key,
     validate_reader,
     validate_rollback,
-    validate_writer,
 )
 from registry.runtime.background import in_background
 from registry.runtime.sandbox import in_sandbox
+from registry.state.acl.declarations import validate_stored
 from registry.storage.store import Reader, Snapshot
 from registry.storage.throttled import ThrottledReader
 
@@ -50,6 +51,8 @@ T = TypeVar("T")
 #: The limit for the JSON of an override or a secret.
 VALUE_BYTES_MAX: Final = 32 << 10
 REPOSITORY_CHARACTERS_MAX: Final = 256
+#: The repository of a directory that has neither a name nor a remote of git.
+UNNAMED: Final = "default"
 
 
 class Conflict(Exception):
@@ -74,10 +77,16 @@ class Attempt:
 
     def validate_right(self, claims: Collection[str]) -> None:
         """Raise `PermissionDenied` unless the token may release these applications or claims."""
-        if not self.is_dry_run:
-            validate_writer(self.permissions, claims)
+        for prefix in map(claim_prefix, claims):
+            if not self.is_dry_run:
+                self.permissions.validate("key", prefix, "write-tree")
+            validate_reader(self.permissions, prefix)
+
+    def validate_stored_right(self, claims: Collection[str]) -> None:
+        """Likewise for names from the state. The error has none that the token may not read."""
         for each in claims:
-            validate_reader(self.permissions, claim_prefix(each))
+            validate_stored(self.permissions, "key", claim_prefix(each).decode(), "read")
+        self.validate_right(claims)
 
     def load(self, app: str, reader: Reader) -> AppDraft:
         is_immediate = self.proposal.is_immediate or bool(self.proposal.rollback)
@@ -126,6 +135,8 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
     old = get_repository(reader, attempt.proposal.repository)
     asserted = set(tree.claims).difference(() if attempt.proposal.takes_over else old.claims)
     ownership = _claim(attempt, tree.claims, asserted, reader)
+    if old.name == UNNAMED and not attempt.proposal.takes_over:
+        _validate_same_directory(draft.old_tree, tree)
     if ANY in tree.stopped_names:
         errors = tree.selectable("").errors or [each.error for each in tree.files if each.error]
         raise InvalidInput(f"nothing is released, because each application reads {errors[0]}")
@@ -143,6 +154,22 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
     held = (app for app, row in ownership.rows.items() if row.is_held)
     for app in sorted(filter(ownership.owns, {*broken, *held}.difference(known))):
         _hold_or_free(attempt, attempt.load(app, reader), tree.content_of(app))
+
+
+def _validate_same_directory(old: Tree, new: Tree) -> None:
+    """All directories without a name are one repository. Raises `Conflict` for a second one.
+
+    In other layouts than Spring's it does no harm: the first one's applications stay as they are.
+    """
+    first, second = (
+        {PurePosixPath(it.path).stem: it.path for it in tree.places if set(it.owners) - {ANY}}
+        for tree in (old, new)
+    )
+    if first and first.keys().isdisjoint(second) and (old.is_spring or new.is_spring):
+        raise Conflict(
+            f"the repository {UNNAMED} has other files, such as {min(first.values())}. If this is "
+            "a second directory, name it with -repository. To replace them, use -take-over"
+        )
 
 
 def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
@@ -172,12 +199,18 @@ def _claim(
     old = get_repository(reader, attempt.proposal.repository)
     ownership = Ownership.of(old, claims, asserted, reader)
     advised = (
-        (ownership.held, f"list the directory's applications under `applications:` in {MANIFEST}"),
-        (held_claims(reader, old), "if this is another directory, name it with -repository"),
+        (
+            partial(attempt.validate_stored_right, held_claims(reader, old)),
+            "if this is another directory, name it with -repository",
+        ),
+        (
+            partial(attempt.validate_right, ownership.held),
+            f"list the directory's applications under `applications:` in {MANIFEST}",
+        ),
     )
-    for needed, advice in advised:
+    for validate, advice in advised:
         try:
-            attempt.validate_right(needed)
+            validate()
         except PermissionDenied as error:
             text = f"{error}. A release needs the right to all that its repository claims: {advice}"
             raise PermissionDenied(text, error.decision) from error
@@ -207,7 +240,7 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree) -> None:
         if content.errors and not draft.current.has_row and draft.old == EMPTY:
             draft.row = None  # its reads get the error from the head
     if draft.new is not None:  # its row may be all that ties it to the repository
-        attempt.validate_right([draft.app])
+        attempt.validate_stored_right([draft.app])
 
 
 def _hold_or_free(attempt: Attempt, draft: AppDraft, content: Content) -> None:
@@ -226,7 +259,7 @@ def draft_removal(attempt: Attempt, reader: Reader) -> None:
     own = [app for app, row in ownership.rows.items() if row.repository == name]
     if not (own or get_repository(reader, name).claims):
         raise NotFound(f"there is no repository {name}: see the list of repositories")
-    validate_writer(attempt.permissions, () if attempt.is_dry_run else own)
+    attempt.validate_stored_right(own)
     for app in own:
         draft = attempt.load(app, reader)
         if draft.current.is_held:

@@ -12,6 +12,7 @@ from registry.features.appconfig.rollouts.storage import get_rollout, rollouts_o
 from registry.features.appconfig.store.current import Current, revision_of
 from registry.features.appconfig.store.objects import get_revision, get_tree
 from registry.features.appconfig.store.releases import RELEASES, Release, get_release
+from registry.features.appconfig.store.repositories import best_claim
 from registry.features.appconfig.store.revisions import EMPTY, Revision
 from registry.storage.store import Reader
 
@@ -26,8 +27,9 @@ class Earlier(NamedTuple):
 
 def was_head_for(current: Current, release: Release) -> bool:
     """Whether the application read this release as the head of its repository."""
-    is_head = bool(release.tree) and release.repository == current.repository
-    return is_head and release.number <= current.last_head
+    if release.repository != current.repository or release.number > current.last_head:
+        return False
+    return bool(best_claim(release.claims, current.app))  # only a head has claims
 
 
 def _history(reader: Reader, current: Current, until: int) -> Iterator[Earlier]:
@@ -41,7 +43,7 @@ def _history(reader: Reader, current: Current, until: int) -> Iterator[Earlier]:
     heads = [it for it in RELEASES.scan(reader) if it.number <= until and was_head_for(current, it)]
     for head in reversed(heads):
         content = get_tree(reader, "" if head.is_purged else head.tree).content_of(current.app)
-        if not content.errors:
+        if not (content.errors or content.approval):
             yield Earlier(head.number, Revision(content), head.number)
 
 

@@ -27,7 +27,7 @@ from registry.features.appconfig.rollouts.fleet import attesting_nodes
 from registry.features.appconfig.store.current import is_behind
 from registry.features.appconfig.store.objects import OBJECTS
 from registry.features.appconfig.store.revisions import Override
-from registry.features.appconfig.store.rights import may_read_claims, may_read_folder
+from registry.features.appconfig.store.rights import may_read_claims, may_read_folder, person_of
 from registry.runtime.sandbox import in_sandbox
 from registry.runtime.wall_clock import now_ms
 from registry.server.extensions import ServerParts
@@ -113,7 +113,12 @@ async def _prepare(
         await _describe_file_values(attempt, judge.room_bytes)
     if attempt.is_dry_run or not plan.has_changes:
         return Outcome(plan=plan)
-    prepared = replace(prepared, name=plan.repository, is_rollback=bool(proposal.rollback))
+    prepared = replace(
+        prepared,
+        name=plan.repository,
+        is_rollback=bool(proposal.rollback),
+        person=person_of(attempt.snapshot, attempt.permissions.accessor),
+    )
     return replace(command, proposal=None, prepared=prepared)
 
 

@@ -22,7 +22,7 @@ from registry.features.appconfig.store.repositories import (
     head_of,
     head_topic,
 )
-from registry.features.appconfig.store.revisions import Revision
+from registry.features.appconfig.store.revisions import EMPTY, Revision
 from registry.state.base import Transaction
 from registry.state.catalog.records import fold
 from registry.state.subjects import topic_index
@@ -77,7 +77,8 @@ def revision_of(reader: Reader, current: Current) -> Revision:
     """What the readers of an application get, unless they try the release of a rollout."""
     if current.has_row:
         return get_revision(reader, current.revision)
-    return Revision(head_of(reader, current.repository).content_of(current.app))
+    content = head_of(reader, current.repository).content_of(current.app)
+    return EMPTY if content.approval else Revision(content)  # nobody has approved a head
 
 
 def member_services(reader: Reader, current: Current) -> set[str]:

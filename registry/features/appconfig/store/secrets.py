@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from registry.acl.permissions import Permissions
 from registry.features.appconfig.store.objects import OBJECTS, SECRET
-from registry.state.acl.declarations import any_token
+from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.secret_rows import SecretsQuery, SecretValue
 from registry.storage.store import Reader
 
@@ -25,11 +24,9 @@ class ReadSecrets(SecretsQuery, tag="config-secrets", frozen=True, kw_only=True)
     ids: tuple[str, ...]
 
     authorize = any_token
+    visible = unfiltered  # an id is random, and comes with the name of its secret
 
     def run(self, reader: Reader) -> tuple[int, _Secrets]:
         wanted = (each for each in self.ids[:SECRETS_MAX] if each.startswith(SECRET))
         found = ((each, OBJECTS.get(reader, each)) for each in wanted)
         return 0, {each: (it.key, SecretValue(sealed=it.packed)) for each, it in found if it}
-
-    def visible(self, permissions: Permissions, value: _Secrets) -> _Secrets:
-        return {each: it for each, it in value.items() if permissions.allows("key", it[0], "read")}

@@ -188,7 +188,7 @@ async def test_an_override_blocks_nothing_and_ends_with_its_commit(agent: Guarde
     files = SPRING | {"web.yml": "port: 2", "application.yml": "db: new"}
     (row,) = (await agent.ok(PLAN, body={"Files": files}))["Overrides"]
     assert (row["Action"], row["Value"], row["FileValue"]) == ("hides", 9, 2)
-    assert stops(await apply(agent, files)) == {}
+    assert stops(await apply(agent, files, Repository="git")) == {}
     assert await read(agent, "web") == {"db": "new", "port": 9}
     (row,) = await agent.ok("GET release/overrides/web")
     assert (row["Value"], row["FileValue"]) == (9, 2)
@@ -329,10 +329,10 @@ async def test_a_replayed_history_ends_with_its_last_commit(agent: Guarded, seed
         if number % 10 == 1:
             await agent.register("n1", rng.choice(NAMES))
         files = next_commit(rng, files, number)
-        assert await agent.status(APPLY, body={"Files": files}) in (200, 400)
+        assert await agent.status(APPLY, body={"Files": files, "Repository": "git"}) in (200, 400)
         if rng.random() < 0.5 or number == 30:
             files = {it: f"c: {number}" if text == BROKEN else text for it, text in files.items()}
-    assert stops(await apply(agent, files)) == {}
+    assert stops(await apply(agent, files, Repository="git")) == {}
     for name in (*NAMES, "other"):
         for profile, suffixes in (("", [""]), ("prod", ["", "-prod"])):
             paths = [f"{stem}{it}.yml" for it in suffixes for stem in ("application", name)]
