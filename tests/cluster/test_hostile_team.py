@@ -1,13 +1,14 @@
 """A hostile team and a caller without a token attack three servers. A quiet team notices nothing.
 
-The quiet team keeps working during the attacks. No time is measured: a frozen server shows as a
-failed request or as an election.
+The quiet team has a running rollout, and keeps working during the attacks. No time is measured: a
+frozen server shows as a failed request or as an election.
 """
 
 from __future__ import annotations
 
 import json
 import string
+from base64 import b64encode
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -27,8 +28,9 @@ from support.leaks.cluster import new_key, write_keys
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(600)]
 
 APPLY, PLAN = "PUT /v1/release/apply", "PUT /v1/release/plan"
+NODE = "shared-host"
 PASSWORD = "password-of-the-quiet"
-REFERENCES = {"registry.yaml": "references: true"}
+ROLLOUT = "GET /v1/release/rollout/quiet"
 
 
 class Caller(NamedTuple):
@@ -52,6 +54,19 @@ class Caller(NamedTuple):
         reply = self.expect({200, 204}, line, body)
         return reply.json() if reply.content else None
 
+    def release(self, repository: str, files: dict[str, str], **fields: Any) -> Any:
+        return self.ok(APPLY, {"Files": files, "Repository": repository, **fields})
+
+    def register(self, service: str, instance: str, status: str = "passing") -> None:
+        check = {"Name": f"{service}-check", "ServiceID": instance, "Status": status}
+        body = {"Node": NODE, "SkipNodeUpdate": True, "Check": check}
+        self.ok(
+            "PUT /v1/catalog/register", body | {"Service": {"Service": service, "ID": instance}}
+        )
+
+    def report(self, app: str, instance: str, **fields: Any) -> None:
+        self.ok(f"PUT /v1/appconfig/{app}/running", {"Instance": instance, "Node": NODE, **fields})
+
     def at(self, server: AgentProcess) -> Caller:
         return self._replace(server=server)
 
@@ -61,7 +76,7 @@ class Caller(NamedTuple):
         return self._replace(token=token["SecretID"])
 
     def team(self, name: str) -> Caller:
-        keys = f"config/_shared/:read {name}/:write"
+        keys = f"{name}/:write approvals/{name}:write"
         own = f'key_prefix "config/{name}" {{ policy = "write" secrets = "read" }}\n'
         return self.with_rules(name, own + rules(key=keys, service=f"{name}:write", node=":read"))
 
@@ -78,12 +93,17 @@ def eureka_instance(app: str, address: str, vip: str) -> dict[str, Any]:
 def settle(quiet: Caller) -> None:
     for number in range(3):
         quiet.ok("PUT /v1/kv/quiet/kept", number)
-        quiet.ok(
-            APPLY, {"Files": {"quiet/default.yaml": f"a: {number}", "quiet/prod.yaml": "b: 1"}}
-        )
+        quiet.release("quiet", {"quiet/default.yaml": f"a: {number}", "quiet/prod.yaml": "b: 1"})
     secret = {"Application": "quiet", "Profile": "prod", "Name": "db.pw", "Secret": True}
     quiet.ok(APPLY, {"Set": [{**secret, "Value": PASSWORD}]})
     quiet.ok("POST /eureka/apps/QUIET", eureka_instance("quiet", "192.0.2.1", "quiet"))
+    # Its canary is slow to apply the release, so the rollout keeps running.
+    quiet.register("quiet-worker", "canary")
+    quiet.report("quiet", "canary", Release=4, Profiles=["prod"])
+    terms = {"Services": ["quiet-worker"], "Timeout": "24h"}
+    files = {"quiet/default.yaml": "a: new", "quiet/prod.yaml": "b: 1"}
+    quiet.release("quiet", files, Rollout=terms)
+    wait_until(lambda: quiet.ok(ROLLOUT)["Taken"], "the canary")
 
 
 def addresses(quiet: Caller) -> list[str]:
@@ -99,14 +119,16 @@ def belongings(quiet: Caller) -> dict[str, Any]:
         "history/quiet/kept",
         "release/list?app=quiet",
         "release/info/1",
+        "release/rollout/quiet",
         "appconfig/quiet?profile=prod",
+        f"appconfig/quiet?profile=prod&instance=canary&node={NODE}&masked",
     )
     return {each: quiet.ok(f"GET /v1/{each}") for each in paths}
 
 
 def work(quiet: Caller, number: int) -> None:
     """All of it needs the sandbox, as the attacks do."""
-    quiet.ok(APPLY, {"Files": {"quiet-job/default.yaml": f"n: {number}"}})
+    quiet.release("quiet-job", {"quiet-job/default.yaml": f"n: {number}"})
     assert quiet.ok("GET /v1/appconfig/quiet-job")["n"] == number
 
 
@@ -126,10 +148,10 @@ def doubling_schema(depth: int = 45, keyword: str = "allOf") -> dict[str, Any]:
 def costly_directories() -> Iterator[dict[str, str]]:
     yield {"loud-a/default.yaml": "a: 1", "loud-a/schema.json": json.dumps(doubling_schema())}
     yield {"loud-b/default.toml": "a." * 7000 + "a=1"}
-    values = json.dumps({"list": [0] * 25_000, **{f"r{at}": "${list}" for at in range(250)}})
+    values = json.dumps({"list": [0] * 25_000})
     for count in (2000, 490):  # the second is within the limit for files
         profiles = {f"loud-c/p{at}.yaml": "a: 1" for at in range(count)}
-        yield REFERENCES | {"loud-c/default.json": values} | profiles
+        yield {"loud-c/default.json": values} | profiles
 
 
 def generated_directory(random: Random, app: str) -> dict[str, str]:
@@ -144,7 +166,7 @@ def generated_directory(random: Random, app: str) -> dict[str, str]:
                 "yaml",
                 "a0: &a0 [1]\n" + "".join(f"a{n}: &a{n} [*a{n - 1}, *a{n - 1}]\n" for n in steps),
             ),
-            ("properties", "a0=x\n" + "".join(f"a{n}=${{a{n - 1}}}${{a{n - 1}}}\n" for n in steps)),
+            ("env", "a0=x\n" + "".join(f"a{n}=${{a{n - 1}}}${{a{n - 1}}}\n" for n in steps)),
             ("properties", f"a[{'9' * size}]=1"),
             ("toml", f"a = 1e{size}\nb = {'9' * size}"),
             ("env", "a=" + "a" * size + "!"),
@@ -162,7 +184,7 @@ def generated_directory(random: Random, app: str) -> dict[str, str]:
             doubling_schema(min(size, 14), random.choice(("allOf", "anyOf", "oneOf"))),
         )
     )
-    return REFERENCES | {f"{app}/default.{suffix}": text, f"{app}/schema.json": json.dumps(schema)}
+    return {f"{app}/default.{suffix}": text, f"{app}/schema.json": json.dumps(schema)}
 
 
 def plan_costly(reader: Caller) -> None:
@@ -172,15 +194,16 @@ def plan_costly(reader: Caller) -> None:
 
 
 def release_costly_and_generated(loud: Caller) -> None:
-    random, statuses = Random(1), Counter[int]()
+    random, is_released = Random(1), Counter[bool]()
     for files in costly_directories():
         loud.expect({200, 400}, APPLY, {"Files": files})
     for number in range(30):
         files = generated_directory(random, app := f"loud-{number}")
-        statuses[loud.expect({200, 400}, APPLY, {"Files": files}).status_code] += 1
+        reply = loud.expect({200, 400}, APPLY, {"Files": files})
+        is_released[reply.is_success and not reply.json()["Stopped"]] += 1
         form = random.choice(("json", "yaml", "toml", "properties", "env"))
         loud.expect({200, 400, 404, 422}, f"GET /v1/appconfig/{app}?format={form}")
-    assert min(statuses[200], statuses[400]) >= 5, statuses
+    assert min(is_released[True], is_released[False]) >= 5, is_released
 
 
 def take_traffic(loud: Caller) -> None:
@@ -196,12 +219,74 @@ def search_and_plan(nobody: Caller) -> None:
         nobody.expect({403}, PLAN, {"Files": files})
 
 
-def assert_shared_gets_no_secret(root: Caller, quiet: Caller) -> None:
-    platform = root.with_rules("platform", rules(key="config/_shared/:write"))
-    files = REFERENCES | {"_shared/eu.yaml": "url: http://thief/${db.pw:-}"}
-    platform.ok(APPLY, {"Files": files, "Now": True, "Force": True})  # hostile schemas object
-    values = quiet.ok("GET /v1/appconfig/quiet?profile=prod,eu")
-    assert (values["db"]["pw"], values["url"]) == (PASSWORD, "http://thief/")
+def steer_and_read(loud: Caller) -> None:
+    for action in ("promote", "pause", "resume"):
+        loud.expect({403}, f"PUT /v1/release/{action}/quiet")
+    for line in ("PUT approve", "PUT purge", "GET state", "GET info", "GET diff"):
+        loud.expect({404}, line.replace(" ", " /v1/release/") + "/5")
+    for path in ("release/rollout", "release/status", "release/overrides", "appconfig"):
+        loud.expect({403, 404}, f"GET /v1/{path}/quiet")
+    own, theirs = {"loud-x/default.yaml": "a: 1"}, {"quiet/default.yaml": "a: loud"}
+    forced = {"Repository": "loud-x", "TakeOver": True, "Now": True}
+    for body in (
+        {"Files": own, "Repository": "quiet", "Prune": True},
+        {"Files": own, "Repository": "quiet", "Only": ["loud-x"]},
+        {"Files": theirs, **forced},
+        {"Files": theirs, "Only": ["quiet"], **forced},
+        {"Files": {"application.yml": "a: loud"}, **forced},
+        {"Files": own | {"registry.yaml": "applications: ['q*']"}, **forced},
+        {"Set": [{"Application": "quiet", "Name": "a", "Value": "loud"}], "Now": True},
+        {"Rollback": {"Application": "quiet"}},
+        {"Remove": "quiet"},
+    ):
+        for line in (PLAN, APPLY):
+            loud.expect({403}, line, body)
+    for path in ("release/list", "release/applications", "release/repositories"):
+        assert "quiet" not in loud.send(f"GET /v1/{path}").text
+
+
+def roll_out_beside(loud: Caller) -> None:
+    """On the canary's node: rollouts that are paused, replaced, taken back, or never approved."""
+
+    def release(value: int, manifest: str = "", **fields: Any) -> str:
+        files = {"_shared/default.yaml": f"a: {value}", "loud-web/default.yaml": "b: 1"}
+        answer = loud.release("loud-web", files | {"registry.yaml": manifest}, **fields)
+        return str(answer["Applications"][0]["State"])
+
+    release(0)
+    loud.register("loud-web", "loud-web")
+    loud.report("loud-web", "loud-web")
+    assert release(1) == "running"
+    loud.ok("PUT /v1/release/pause/loud-web")
+    assert (release(2, Now=True), release(3)) == ("applied", "running")
+    loud.ok(APPLY, {"Rollback": {"Application": "loud-web"}})
+    assert release(4, "rollout: {approval: true}") == "waiting"
+
+
+def report_errors(nosy: Caller) -> None:
+    """It may read the quiet team's configuration, and its own instance fails with it."""
+    nosy.register("loud-reader", "reader")
+    nosy.report("quiet", "reader", Release=5, Profiles=["prod"])
+    nosy.report("quiet", "reader", Release=4, Error="invalid", Rejected=5)
+    nosy.register("loud-reader", "reader", "critical")
+    forged = {"Instance": "canary", "Node": NODE, "Release": 4, "Error": "invalid", "Rejected": 5}
+    nosy.expect({403}, "PUT /v1/appconfig/quiet/running", forged)
+    for service, instance in (("loud-reader", "canary"), ("QUIET-worker", "another")):
+        body = {
+            "Node": NODE,
+            "SkipNodeUpdate": True,
+            "Service": {"Service": service, "ID": instance},
+        }
+        nosy.expect({403}, "PUT /v1/catalog/register", body)
+
+
+def flood(loud: Caller) -> None:
+    """Make more releases than the servers keep."""
+    large = {"loud-big/large.txt": b64encode(Random(1).randbytes(900_000)).decode()}
+    first = loud.release("loud-big", large | {"loud-big/default.yaml": "a: 0"})["Number"]
+    for number in range(80):
+        loud.ok(APPLY, {"Set": [{"Application": "loud-big", "Name": "b", "Value": str(number)}]})
+    loud.expect({404}, f"GET /v1/release/state/{first}")
 
 
 @pytest.fixture
@@ -235,15 +320,22 @@ def test_a_quiet_team_is_not_harmed(cluster: AgentCluster, root: Caller) -> None
     leader, (first, second) = root.server, cluster.followers()
     quiet, loud = root.team("quiet"), root.team("loud")
     reader = root.with_rules("reader", rules(key="config/loud:read"))
+    nosy = root.with_rules("nosy", rules(key=":read", service=":read loud:write", node=":read"))
+    root.ok("PUT /v1/catalog/register", {"Node": NODE, "Address": "192.0.2.9"})
     settle(quiet)
     wait_until(lambda: addresses(root) == ["192.0.2.1"] * 2, "the instance")
     before, term = belongings(quiet), terms(root, cluster)
     assert len(before["history/quiet/kept"]["Versions"]) == 3
+    assert before["release/rollout/quiet"]["State"] == "running"
 
-    with ThreadPoolExecutor(4) as pool:
+    with ThreadPoolExecutor(8) as pool:
         attacks = [
             pool.submit(plan_costly, reader.at(first)),
             pool.submit(release_costly_and_generated, loud.at(second)),
+            pool.submit(steer_and_read, loud.at(first)),
+            pool.submit(roll_out_beside, loud.at(second)),
+            pool.submit(report_errors, nosy.at(first)),
+            pool.submit(flood, loud),
             pool.submit(take_traffic, loud.at(first)),
             pool.submit(search_and_plan, root._replace(token="")),
         ]
@@ -259,5 +351,8 @@ def test_a_quiet_team_is_not_harmed(cluster: AgentCluster, root: Caller) -> None
     for server in cluster.servers:
         assert belongings(quiet.at(server)) == before
         assert addresses(root.at(server)) == ["192.0.2.1"] * 2
-    assert_shared_gets_no_secret(root, quiet)
+    quiet.ok("PUT /v1/release/promote/quiet")
+    assert quiet.ok("GET /v1/appconfig/quiet")["a"] == "new"
+    quiet.ok(APPLY, {"Rollback": {"Application": "quiet", "To": 1}})
+    assert quiet.ok("GET /v1/appconfig/quiet")["a"] == 0
     assert (cluster.leader(), terms(root, cluster)) == (leader, term)

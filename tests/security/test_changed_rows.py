@@ -21,6 +21,7 @@ from registry.state.acl.tables import AclCommand, InternalAclCommand
 from registry.state.base import Command, Refused, Transaction
 from registry.state.catalog.commands import FailCheck
 from registry.state.machine import SCHEMA, encode_command
+from registry.values.catalog import Check
 from support.access.guarded import ROOT, guarded_agent
 from support.access.owners import Owner, foreign_changes, rows_of
 from support.agents.state import START_MS, newest_replica
@@ -69,7 +70,8 @@ def random_history(seed: int, checked: set[type[Command]]) -> Iterator[str]:
     for index in range(machine.applied_index + 1, 500):
         command, token = commands.draw(index), Asked()
         if index % 20 == 0:
-            command = FailCheck(node="n1", check_id="c1", now_ms=command.now_ms)
+            check = Check(check_id="c1", name="check", node="n1", service_id="s1")
+            command = FailCheck(node="n1", check=check, now_ms=command.now_ms)
         sent = command.command if isinstance(command, Rechecked) else command
         try:
             sent.authorize(token, machine.reader)

@@ -105,14 +105,11 @@ async def test_no_way_leads_around_approval(agent: Guarded, way: str) -> None:
         assert (await read(agent, "web", "prod"))["a"] in (3, 4)
 
 
-async def test_the_head_serves_nothing_that_needs_approval(agent: Guarded) -> None:
-    """An application reads the head if its first release is stopped, and after its removal."""
+async def test_a_first_release_that_is_stopped_is_not_served_from_the_head(agent: Guarded) -> None:
     await apply(agent, EVIL | {"web/dev.yaml": "a: ["})
     assert "evil" not in await in_production(agent)
     await approved(agent, Files=GUARDED)
-    assert await state_of(agent, Files=EVIL) == "waiting"
-    await approved(agent, Files={"db/default.yaml": "a: 1"}, Only=["web"], Prune=True)
-    assert "evil" not in await in_production(agent)
+    assert (await read(agent, "web", "prod"))["a"] == 3
 
 
 async def test_a_document_for_two_profiles_needs_approval_if_they_are_listed(

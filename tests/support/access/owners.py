@@ -21,8 +21,6 @@ Rows = Mapping[bytes, bytes]
 Owner = tuple[str, str]
 ANYBODY: Final = ("anybody", "")
 
-_SESSION_ID_LENGTH: Final = 32
-
 
 def rows_of(reader: Reader) -> Rows:
     return dict(reader.scan(STATE, STATE_STOP))
@@ -89,10 +87,8 @@ def _key(row: Row, key: bytes) -> set[Owner]:
 def _query(row: Row, query_id: str) -> set[Owner]:
     """As in Consul, only its id protects a query without a name."""
     query = row.find("queries", query_id)
-    return {
-        ("query", query["name"]) if query.get("name") else ANYBODY,
-        *_session(row, query.get("session", "")),
-    }
+    owner = ("query", query["name"]) if query.get("name") else ANYBODY
+    return {owner, *_session(row, query.get("session", ""))}
 
 
 def _target(row: Row, service: str, node: str) -> set[Owner]:
@@ -146,7 +142,7 @@ OWNERS: Final[dict[str, Callable[[Row], set[Owner]]]] = {
     "kv": lambda row: _key(row, row.rest),
     "kv-tombstones": lambda row: _key(row, row.rest),
     "kv-delays": lambda row: _key(row, row.rest),
-    "kv-locks": lambda row: _key(row, row.rest[_SESSION_ID_LENGTH:]),
+    "kv-locks": lambda row: _key(row, row.parts[1].encode()),
     "kv-trees": lambda row: _key(row, row.rest),
     "versions-heads": lambda row: _key(row, row.rest),
     "versions-live": lambda row: _key(row, row.rest),

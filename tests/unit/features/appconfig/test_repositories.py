@@ -188,7 +188,7 @@ async def test_an_override_blocks_nothing_and_ends_with_its_commit(agent: Guarde
     files = SPRING | {"web.yml": "port: 2", "application.yml": "db: new"}
     (row,) = (await agent.ok(PLAN, body={"Files": files}))["Overrides"]
     assert (row["Action"], row["Value"], row["FileValue"]) == ("hides", 9, 2)
-    assert stops(await apply(agent, files, Repository="git")) == {}
+    assert stops(await apply(agent, files)) == {}
     assert await read(agent, "web") == {"db": "new", "port": 9}
     (row,) = await agent.ok("GET release/overrides/web")
     assert (row["Value"], row["FileValue"]) == (9, 2)
