@@ -124,9 +124,8 @@ class Registry:
         """A rollout would take the deregistration for scaling down, and try another instance."""
         kind = error.args[0] if isinstance(error, BlockFailed) else type(error)
         if issubclass(kind, Exception) and not self._connection.is_inherited:
-            reason = f"the program failed with {kind.__name__}"  # its text may have a secret
             for follower in list(self._followers.values()):
-                await follower.reject_canary(service.id, reason)
+                await follower.reject_canary(service.id, kind.__name__)
 
     def _check_services(self) -> list[asyncio.Event]:
         return [each.check_now() for each in self._checked]

@@ -47,6 +47,16 @@ class Status(NamedTuple):
     error: str = ""
     digest: str = ""  # of the configuration in use
     rejected: int | None = None  # the release that `error` is about
+    kind: str = ""  # the type of the error. The agent gets it and `setting`, never `error`
+    setting: str = ""
+
+    def with_problem(self, problem: RegistryError | None, offered: int | None = None) -> Status:
+        if problem is None:
+            return self
+        status = self._replace(error=str(problem), rejected=offered, kind="other")
+        if isinstance(problem, ConfigRejected):
+            return status._replace(kind=problem.kind, setting=problem.setting)
+        return status
 
 
 class Config(Generic[T]):
@@ -111,7 +121,8 @@ class Source(Generic[T]):
             value = convert(document.body, self._into)
         except ConfigRejected as error:
             which = f"release {document.release}" if document.release else "the configuration"
-            raise ConfigRejected(f"{which} of {self.wanted.app} {error}") from None
+            text = f"{which} of {self.wanted.app} {error}"
+            raise ConfigRejected(text, error.kind, error.setting) from None
         self.save(document)
         return value
 
@@ -133,8 +144,9 @@ class Source(Generic[T]):
         """Tell the agent what an instance runs. Raises `Unavailable` and `Refused`."""
         if instance:
             profiles = [name for each in self.wanted.profiles for name in each.split(",") if name]
-            body = {"Instance": instance, "Release": status.release or 0, "Error": status.error}
+            body = {"Instance": instance, "Release": status.release or 0, "Error": status.kind}
             body |= {"Profiles": profiles, "Digest": status.digest}
+            body |= {"Setting": status.setting} if status.setting else {}
             body |= {"Rejected": status.rejected} if status.rejected else {}
             body |= {} if self._follows else {"Follows": False}
             await self.connection.send("PUT", f"{self.path}/running", body=body)
@@ -180,7 +192,7 @@ async def start_following(
         if not stored:
             if isinstance(error, ConfigRejected):
                 with suppress(RegistryError):
-                    await source.report(instance, Status(None, str(error)))
+                    await source.report(instance, Status(None).with_problem(error))
             raise
         logger.warning("starting %s with its configuration on disk: %s", source.wanted.app, error)
         (document, value), problem = stored, error
@@ -206,7 +218,9 @@ class Follower(Generic[T]):
         self._document, self._instance = document, source.wanted.instance
         self._value = Latest(value)
         self._sending = asyncio.Lock()  # no earlier report may overtake a rejection
-        self._status = Latest(Status(document.release, str(problem or ""), document.digest))
+        self._status = Latest(
+            Status(document.release, digest=document.digest).with_problem(problem)
+        )
         #: What the agent should know; None while it does not answer, to report again afterwards.
         self._reportable = Latest[Status | None](
             None if isinstance(problem, Unavailable) else self._status.value
@@ -232,10 +246,10 @@ class Follower(Generic[T]):
         self._running = self._start(watch, "" if self._instance in unreported else self._instance)
         return first_read
 
-    async def reject_canary(self, instance: str, reason: str) -> None:
+    async def reject_canary(self, instance: str, kind: str) -> None:
         """Report a rejection, if this instance runs a release that is being rolled out."""
         if instance == self._instance and (used := self._document).is_canary:
-            status = Status(used.release, reason, used.digest, rejected=used.release)
+            status = Status(used.release, digest=used.digest, rejected=used.release, kind=kind)
             with suppress(RegistryError, TimeoutError):
                 await asyncio.wait_for(self._send(instance, status), LAST_REPORT_S)
 
@@ -255,8 +269,7 @@ class Follower(Generic[T]):
             except RegistryError as error:
                 problem = error
             status = Status(self._document.release, digest=self._document.digest)
-            if problem:
-                status = status._replace(error=str(problem), rejected=offered)
+            status = status.with_problem(problem, offered)
             if isinstance(problem, ConfigRejected) and status != self._status.value:
                 logger.error("keeping the last good configuration: %s", problem)
             self._status.set(status)

@@ -14,6 +14,8 @@ T = TypeVar("T")
 REASON_CHARACTERS_MAX = 400
 
 _QUOTED = re.compile(r"""(?<!\w)(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")""")
+#: The end of msgspec's text: a missing field, and the path of the object or the value.
+_PLACE = re.compile(r"(?:missing required field `([^`]*)`)?(?: - at `\$\.?([^`]*)`)?\Z")
 
 
 def validate_type(into: type[Any]) -> None:
@@ -39,12 +41,25 @@ def convert(body: bytes, into: type[T]) -> T:
         return msgspec.convert(document, into, strict=False)
     except Exception as error:  # the application's validators may raise anything
         reason = _QUOTED.sub("'…'", _describe(error))[:REASON_CHARACTERS_MAX]
+        kind, setting = _classify(error)
     # Raised outside the handler: the original error may show a secret in a traceback.
-    raise ConfigRejected(f"does not fit {name_of(into)}: {reason}")
+    raise ConfigRejected(f"does not fit {name_of(into)}: {reason}", kind, setting)
 
 
 def name_of(into: type[Any]) -> str:
     return getattr(into, "__name__", str(into))
+
+
+def _classify(error: Exception) -> tuple[str, str]:
+    """Return the type of the error, and the name of the setting or ""."""
+    if isinstance(error, ValueError) and callable(errors := getattr(error, "errors", None)):
+        first = errors()[0]
+        kind = "missing" if first["type"] == "missing" else "invalid"
+        return kind, ".".join(map(str, first["loc"]))
+    if isinstance(error, msgspec.ValidationError) and (place := _PLACE.search(str(error))):
+        missing, path = place.groups()
+        return "missing" if missing else "invalid", ".".join(filter(None, (path, missing)))
+    return type(error).__name__, ""
 
 
 def _describe(error: Exception) -> str:

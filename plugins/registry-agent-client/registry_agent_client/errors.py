@@ -28,7 +28,14 @@ class Refused(RegistryError):
 
 
 class ConfigRejected(RegistryError):
-    """The configuration does not fit the application's type, and no earlier one is on disk."""
+    """The configuration does not fit the application's type, and no earlier one is on disk.
+
+    The agent learns only `kind` and `setting`, because the text may quote a secret.
+    """
+
+    def __init__(self, text: str, kind: str = "invalid", setting: str = "") -> None:
+        super().__init__(text)
+        self.kind, self.setting = kind, setting
 
 
 class NoInstance(RegistryError):

@@ -37,16 +37,12 @@ def set_port(agent: Client, app: str, port: object, prod: object = None, **more:
     """Release a default port, and perhaps one for the profile prod. Returns the number."""
     files = {f"{app}/default.yaml": f"port: {port}"}
     files |= {f"{app}/prod.yaml": f"port: {prod}"} if prod else {}
-    return apply(agent, Files=files, **more)
+    return apply(agent, Repository=app, Files=files, **more)
 
 
 def apply(agent: Client, **body: Any) -> int:
     body["Now"] = "Rollout" not in body
     return agent.put("/v1/release/apply", json_body=body).json()["Number"]
-
-
-def port_of_one(app: str, **more: str) -> list[dict[str, str]]:
-    return [{"Application": app, "Instance": "one", "Name": "port", **more}]
 
 
 def reported_releases(agent: Client, app: str) -> list[int | None]:
@@ -97,7 +93,7 @@ async def test_it_starts_from_a_private_file(
     rejecting = await start()
     assert (rejecting.value, "does not fit" in rejecting.error) == (Settings(1), True)
 
-    apply(agent, Remove=[name], AllowDeletes=True)
+    apply(agent, Remove=name)
     with pytest.raises(Refused, match="404"):
         await start()
 
@@ -127,10 +123,11 @@ async def test_a_later_service_becomes_its_instance(
     registry: Registry, agent: Client, name: str
 ) -> None:
     set_port(agent, name, "1")
-    apply(agent, Set=port_of_one(name, Value="2"))
     settings = await registry.config(name, into=Settings)
-    assert settings.value == Settings(1)
-    async with registry.service(name, id="one"):
+    async with registry.service(name, id="one", ttl="1h"):
+        await until(lambda: agent.get(f"/v1/health/service/{name}", {"passing": True}).json())
+        await until(lambda: reported_releases(agent, name) == [settings.release])
+        set_port(agent, name, 2, Rollout={"Bake": "1h", "Timeout": "1h"})
         await until(lambda: settings.value == Settings(2))
 
 
@@ -146,11 +143,12 @@ async def test_it_keeps_its_value_while_the_application_is_unknown(
     registry: Registry, agent: Client, name: str
 ) -> None:
     set_port(agent, name, "1")
-    apply(agent, Set=port_of_one(name, Value="2"))
+    port = {"Application": name, "Name": "port"}
+    apply(agent, Set=[port | {"Value": "2"}])
     settings = await registry.config(name, into=Settings, instance="one")
-    apply(agent, Unset=port_of_one(name))
+    apply(agent, Unset=[port])
     await until(lambda: settings.value == Settings(1))
-    apply(agent, Remove=[name], AllowDeletes=True)
+    apply(agent, Remove=name)
     await until(lambda: "404" in settings.error)
     assert settings.value == Settings(1)
     set_port(agent, name, "3")
@@ -168,7 +166,7 @@ async def test_it_reports_its_release_and_a_rejection(
             return [(each.get("Release"), each.get("Error") or "") for each in instances]
 
         await until(lambda: reports() == [(number, error)])
-        assert (settings.release, settings.error) == (number, error)
+        assert (settings.release, bool(settings.error)) == (number, bool(error))
         (report,) = agent.get(f"/v1/release/status/{name}").json()["Instances"]
         served = agent.get(f"/v1/appconfig/{name}").headers["x-registry-digest"]
         assert report["Profiles"] == ["a", "b"]
@@ -180,8 +178,9 @@ async def test_it_reports_its_release_and_a_rejection(
     await until(lambda: b"/running" in cable.sent, "a report before the registration")
     async with registry.service(name, id=name, ttl="60ms"):
         await reported(first)
-        reason = "does not fit Settings: Expected `int`, got `str` - at `$.port`"
-        await reported(first, f"release {release('http')} of {name} {reason}")
+        bad = release("http")
+        await reported(first, "invalid: port")
+        assert settings.error.startswith(f"release {bad} of {name} does not fit Settings")
         last = release(2)
         await reported(last)
         agent.put(f"/v1/agent/service/deregister/{name}")  # and its report with it
@@ -248,13 +247,13 @@ async def test_a_canary_is_saved_only_after_its_promotion(
         bad = release(2, Rollout=canary)
         await until(lambda: settings.release == bad)
         assert on_disk() == first
-        agent.put(f"/v1/release/abort/{bad}")
+        apply(agent, Rollback={"Application": name})
         await until(lambda: settings.value == Settings(1))
 
         good = release(3, Rollout=canary)
         await until(lambda: settings.release == good)
         assert agent.put(f"/v1/release/purge/{good}", accept=(409,)).status == 409
-        agent.put(f"/v1/release/promote/{good}")
+        agent.put(f"/v1/release/promote/{name}")
         await until(lambda: on_disk() == good)
 
 
@@ -263,8 +262,14 @@ async def test_rollouts_try_a_registered_reader(
 ) -> None:
     async def outcome(port: str, page: str) -> Any:
         files = {f"{name}/default.yaml": f"port: {port}", f"{name}/page.html": page}
-        number = apply(agent, Files=files, Retry=True, Rollout={"Bake": "1ms", "Timeout": "1h"})
-        path = f"/v1/release/rollout/{number}"
+        number = apply(
+            agent,
+            Repository=name,
+            Files=files,
+            Retry=True,
+            Rollout={"Bake": "1ms", "Timeout": "1h"},
+        )
+        path = f"/v1/release/rollout/{name}?release={number}"
         await until(lambda: agent.get(path).json()["State"] != "running")
         rollout = agent.get(path).json()
         return rollout["State"], [each["Running"] for each in rollout["Instances"]]
@@ -275,7 +280,7 @@ async def test_rollouts_try_a_registered_reader(
         await registry.config(name, into=Settings)
         await until(lambda: reported_releases(agent, name) == [first])
         for _ in range(2):
-            assert await outcome("none", "") == ("aborted", [False])
+            assert await outcome("none", "") == ("failed", [False])
         assert await outcome("1", "a file that it does not read") == ("promoted", [True])
 
 
@@ -321,6 +326,43 @@ def test_a_rejection_shows_no_value(into: type, reason: str) -> None:
     assert raised.value.__context__ is None
 
 
+@dataclass
+class Database:
+    url: str
+
+    def __post_init__(self) -> None:
+        if "s3cr3t" in self.url:
+            raise ValueError(f"cannot connect to {self.url}")
+
+
+@dataclass
+class WithDatabase:
+    db: Database
+
+
+class ModelWithDatabase(pydantic.BaseModel):
+    db: Database
+
+
+@pytest.mark.parametrize("into", [WithDatabase, ModelWithDatabase])
+@pytest.mark.parametrize(
+    ("db", "error"), [("{url: 'pg://u:s3cr3t@db'}", "invalid: db"), ("{a: 1}", "missing: db")]
+)
+async def test_the_text_of_a_rejection_stays_in_the_program(
+    registry: Registry, agent: Client, cable: Cable, name: str, into: type, db: str, error: str
+) -> None:
+    apply(agent, Repository=name, Files={f"{name}/default.yaml": "db: {url: good}"})
+    async with registry.service(name, id=name, ttl="1h"):
+        settings = await registry.config(name, into=into)
+        apply(agent, Repository=name, Files={f"{name}/default.yaml": f"db: {db}"})
+        status = f"/v1/release/status/{name}"
+        await until(
+            lambda: [it.get("Error") for it in agent.get(status).json()["Instances"]] == [error]
+        )
+        assert ("s3cr3t" in settings.error) == ("s3cr3t" in db)
+        assert b"s3cr3t" not in cable.sent
+
+
 async def test_a_plain_class_is_refused_by_name(registry: Registry) -> None:
     with pytest.raises(ValueError, match="to Event: make it a dataclass"):
         await registry.config("web", into=asyncio.Event)
@@ -342,11 +384,11 @@ async def test_a_crash_rejects_a_canary(
         number = set_port(agent, name, 2, Rollout={"Bake": "1h", "Timeout": "1h", "Grace": "1h"})
         await until(lambda: settings.release == number)
         raise kind("a secret")
-    path = f"/v1/release/rollout/{number}"
+    path = f"/v1/release/rollout/{name}?release={number}"
     if kind is ValueError:
-        await until(lambda: agent.get(path).json()["State"] == "aborted")
+        await until(lambda: agent.get(path).json()["State"] == "failed")
         (tried,) = agent.get(path).json()["Instances"]
-        assert tried["Error"] == "the program failed with ValueError"
+        assert tried["Error"] == "ValueError"
     else:
         assert not any(each["Error"] for each in agent.get(path).json()["Instances"])
-        agent.put(f"/v1/release/abort/{number}", accept=(200, 409))
+        apply(agent, Remove=name)

@@ -158,7 +158,10 @@ async def test_an_unchanged_configuration_is_not_sent_again(
     agent: Client, cable: Cable, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("registry_agent_client.connection.WAIT_S", 0.01)
-    agent.put("/v1/release/apply", json_body={"Files": {f"{name}/default.yaml": "port: 1"}})
+    agent.put(
+        "/v1/release/apply",
+        json_body={"Repository": name, "Files": {f"{name}/default.yaml": "port: 1"}},
+    )
     connection = Connection(cable.address, "", 10)
     try:
         watch = Watch(connection, f"/v1/appconfig/{name}", {})

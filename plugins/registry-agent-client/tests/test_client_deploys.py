@@ -149,7 +149,10 @@ def test_a_rolling_deploy_fails_no_request(name: str) -> None:
     ],
 )
 def test_an_instance_leaves_before_its_port_closes(agent: Client, name: str, command: str) -> None:
-    agent.put("/v1/release/apply", json_body={"Files": {f"{name}/default.yaml": "a: 1"}})
+    agent.put(
+        "/v1/release/apply",
+        json_body={"Repository": name, "Files": {f"{name}/default.yaml": "a: 1"}},
+    )
     with serving(command, name, "1h") as (server, port):
         wait_for_ports(agent, name, port)
         assert answers(port)
@@ -170,7 +173,10 @@ def test_a_server_stops_without_its_agent(name: str, monkeypatch: pytest.MonkeyP
 
 
 def test_a_sidecar_leaves_its_successor_registered(agent: Client, name: str) -> None:
-    agent.put("/v1/release/apply", json_body={"Files": {f"{name}/default.yaml": "a: 1"}})
+    agent.put(
+        "/v1/release/apply",
+        json_body={"Repository": name, "Files": {f"{name}/default.yaml": "a: 1"}},
+    )
     command = f"{SIDECAR} -instance=NAME -- {sys.executable} -m http.server -b 127.0.0.1 PORT"
     with serving(command, name, "0s") as (old, old_port):
         wait_for_ports(agent, name, old_port)

@@ -27,7 +27,7 @@ agent, name, raises = Client(), sys.argv[1], unittest.TestCase().assertRaisesReg
 
 def release(port):
     files = {f"{name}/default.yaml": f"port: {port}"}
-    agent.put("/v1/release/apply", json_body={"Files": files, "Now": True})
+    agent.put("/v1/release/apply", json_body={"Repository": name, "Files": files, "Now": True})
 
 def in_child(function):
     child = multiprocessing.get_context("fork").Process(target=function)
@@ -169,7 +169,8 @@ def app(environ, start_response):
 def test_the_workers_of_gunicorn_follow(agent: Client, tmp_path: Path) -> None:
     def release(port: int) -> None:
         files = {"preloaded/default.yaml": f"port: {port}"}
-        agent.put("/v1/release/apply", json_body={"Files": files, "Now": True})
+        body = {"Repository": "preloaded", "Files": files, "Now": True}
+        agent.put("/v1/release/apply", json_body=body)
 
     def answer() -> list[int]:
         return httpx.get(url, timeout=60, trust_env=False).json()

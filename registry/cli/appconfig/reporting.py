@@ -21,7 +21,7 @@ NOTES_PREFIX = "Registration "
 
 
 class Report(NamedTuple):
-    """What the program runs, and why not the newest configuration; "" if it does."""
+    """What the program runs, and the type of the error in the newest configuration, if any."""
 
     release: int = 0
     digest: str = ""

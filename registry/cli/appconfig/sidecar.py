@@ -89,7 +89,7 @@ class Sidecar:
         try:
             change = self._target.apply(result)
         except Unusable as error:
-            raise Unusable(f"release {result.release} is rejected: {error}") from error
+            raise Unusable(f"release {result.release} is rejected: {error}", error.kind) from error
         if self._last_good:
             self._last_good.save(result)
         self._applied, self._failures, self._said = result, 0, ""
@@ -107,7 +107,7 @@ class Sidecar:
     def _note(self, error: RegistryError) -> None:
         self._failures += 1
         if isinstance(error, Unusable):
-            self.reporter.rejects(str(error), self._source.release)
+            self.reporter.rejects(error.kind, self._source.release)
         elif isinstance(error, ApiError) and error.status in (401, 403) and self._last_good:
             self._last_good.delete()  # or a later outage would undo the revocation
 

@@ -31,7 +31,11 @@ class Result(Struct, frozen=True):
 
 
 class Unusable(RegistryError):
-    """The newest configuration cannot be used. The text is reported, so it contains no values."""
+    """The newest configuration cannot be used. Only `kind` is reported, never the text."""
+
+    def __init__(self, text: str, kind: str = "invalid") -> None:
+        super().__init__(text)
+        self.kind = kind
 
 
 class Missing(Unusable):
@@ -88,8 +92,10 @@ class Source:
         if at == 0:  # a lower index means that the state was replaced: start without an index
             self._index = response.index if response.index >= self._index else 0
         self.release = _release_of(response)
-        if response.status in (404, 422):
-            raise (Missing if response.status == 404 else Unusable)(response.text)
+        if response.status == 404:
+            raise Missing(response.text, "missing")
+        if response.status == 422:
+            raise Unusable(response.text)
         if response.status == 200:
             self._known[at] = response.headers.get("etag", ""), response.body
         return response

@@ -72,7 +72,7 @@ class Supervisor:
     """Keeps one program running. `say` receives a line for each restart, with the reason.
 
     `on_running` receives a change once the program runs with it. With a `reload_signal`, only new
-    variables restart the program. `on_failure` receives the reason and the release if the program
+    variables restart the program. `on_failure` receives "exited" and the release if the program
     fails during a rollout, and ("", 0) once it has another configuration. `drain` runs in a thread
     before SIGTERM is forwarded.
     """
@@ -147,7 +147,7 @@ class Supervisor:
         release, deadline = self._newest.release, time.monotonic() + ROLL_BACK_S
         reason = f"release {release} is rejected: the program has exited with status {status}"
         self._say(f"{reason}; waiting for it to be rolled back")
-        self._on_failure(reason, release)
+        self._on_failure("exited", release)
         with suppress(Empty):
             while True:
                 event = self._events.get(timeout=max(0.0, deadline - time.monotonic()))

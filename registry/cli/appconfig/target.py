@@ -85,7 +85,7 @@ class Target:
         try:
             is_new = self._install(files, variables)
         except OSError as error:
-            raise Unusable(f"cannot write the files: {error}") from error
+            raise Unusable(f"cannot write the files: {error}", "write-failed") from error
         self._files, self._variables = files, variables
         return Changed(variables, result.release, result.digest, is_new and not self.reload)
 
@@ -134,9 +134,10 @@ class Target:
         ) as program:
             status = program.wait()
         if program.has_expired:
-            raise Unusable(f"the {kind} command did not end within {self.command_timeout_s:g} s")
+            text = f"the {kind} command did not end within {self.command_timeout_s:g} s"
+            raise Unusable(text, f"{kind}-failed")
         if status:
-            raise Unusable(f"the {kind} command failed with status {status}")
+            raise Unusable(f"the {kind} command failed with status {status}", f"{kind}-failed")
 
     def _choose_variables(self, body: bytes) -> Mapping[str, str]:
         if not self.rules:

@@ -286,7 +286,7 @@ def test_follow_reports_stable_changes(
         (None, "d"),
         (["3"], "d"),
     ]
-    assert "which does not exist" in reports.rejects.call_args.args[0]
+    assert reports.rejects.call_args.args[0] == "invalid"
     said = capsys.readouterr().out
     assert "Remote end" in said
     assert said.count("which does not exist") == 1

@@ -23,9 +23,9 @@ from registry.features.appconfig.serving.reading import (
 from registry.features.appconfig.serving.recording import (
     APPLICATIONS_MAX,
     DIGEST_CHARACTERS_MAX,
-    ERROR_CHARACTERS_MAX,
     Outcome,
 )
+from registry.features.appconfig.serving.rejections import describe_rejection
 from registry.features.appconfig.serving.rendering import VARIABLES, as_document
 from registry.features.appconfig.serving.reporting import Outbox
 from registry.features.appconfig.serving.status import ReleaseStatus, Status
@@ -86,7 +86,7 @@ _PROFILE: Final = Parameter(
 _INSTANCE: Final = Parameter(
     "instance",
     "The id of the service instance that reads. A rollout may then try a release on it. If the "
-    "token may write its service, the read is also its report.",
+    "token may write its service, and that belongs to the application, the read is its report.",
 )
 _NODE: Final = Parameter("node", "The node of the instance, if several nodes have its id.")
 _BAD_REPORT: Final = ErrorResponse(400, "report must be true or false")
@@ -248,9 +248,13 @@ _REFUSALS: Final = {
 class RunningBody(ApiObject, frozen=True):
     """`Release` and `Digest` are those that the instance runs, or null without any.
 
-    `Error` says why the release `Rejected` is not used. `Follows` is false for a program that reads
-    only at its start. `Node` is needed if several nodes have the id, and the agent does not hold
-    the instance.
+    With an `Error`, the instance does not use the release `Rejected`. It is the type of the error:
+    invalid, missing, exited, check-failed, reload-failed, write-failed, or the name of a class such
+    as ValueError. Any other text is stored as "other". `Setting` is stored only as far as it is a
+    name in the configuration.
+
+    `Follows` is false for a program that reads only at its start. `Node` is needed if several nodes
+    have the id, and the agent does not hold the instance.
     """
 
     instance: Annotated[str, Meta(min_length=1)]
@@ -259,6 +263,7 @@ class RunningBody(ApiObject, frozen=True):
     release: Annotated[int, Meta(ge=0, le=1 << 53)] | None = None
     digest: Annotated[str, Meta(max_length=DIGEST_CHARACTERS_MAX)] | None = None
     error: str | None = None
+    setting: str | None = None
     rejected: Annotated[int, Meta(ge=0, le=1 << 53)] | None = None
     follows: bool = True
 
@@ -274,8 +279,8 @@ async def running(request: ApiRequest) -> ApiResponse:
     """Report that a service instance has applied a configuration, or has rejected one.
 
     It needs write on the instance's service, and read on `config/APP/default/`. The report stays
-    until the next one, or until the instance is deregistered. If the instance is not registered,
-    the agent keeps the report for 15 minutes.
+    until the next one, or until the instance is deregistered. If the application has no such
+    instance, the agent only keeps the report for 15 minutes.
     """
     try:
         body = msgspec.convert(await read_json(request), RunningBody)
@@ -285,7 +290,9 @@ async def running(request: ApiRequest) -> ApiResponse:
     if rest != "running" or not app:
         raise _NO_REPORT.error()
     selection = Selection.parse(app, body.profiles or (), body.instance, body.node or "")
-    reason = (body.error or "")[:ERROR_CHARACTERS_MAX]
+    reason = ""
+    if body.error:
+        reason = await describe_rejection(request, selection, body.error, body.setting or "")
     outcome = await request.agent.part(Outbox).confirmed(
         request,
         selection,
@@ -344,8 +351,8 @@ class ReleaseStatusObject(ApiObject, frozen=True, omit_defaults=True):
 async def status(request: ApiRequest) -> ReadResponse[ReleaseStatusObject]:
     """Return the release of an application, and what each instance reports.
 
-    Instances of the service with the application's name are listed also without a report. `Error`
-    and `Digest` need read on all of `config/APP/`.
+    Instances are listed also without a report. `Error` and `Digest` need read on all of
+    `config/APP/`.
     """
     query = ReleaseStatus(app=_APP.of(request))
     request.declare([*of_key(folder_of(query.app), is_prefix=True), *of_service(query.app)])

@@ -73,10 +73,9 @@ def is_on_other_host(reader: Reader, service: Service, node: str) -> bool:
     return get_check(reader, service.node, SERF_CHECK_ID) is not None
 
 
-def with_ids(reader: Reader, ids: Iterable[str], service: str = "") -> Iterator[Service]:
-    """Yield the instances with these ids, of one service or of all. It decodes no other rows."""
+def with_ids(reader: Reader, ids: Iterable[str], service: str) -> Iterator[Service]:
+    """Yield the instances with these ids, of one service. It decodes no other rows."""
     if wanted := {encode_part(fold(each)) for each in ids}:
-        table = INSTANCES.key(fold(service)) if service else SERVICES.prefix
-        for key, raw in rows_under(reader, table):
+        for key, raw in rows_under(reader, INSTANCES.key(fold(service))):
             if key.partition(SEPARATOR)[2] in wanted:
                 yield SERVICES.decode(raw)

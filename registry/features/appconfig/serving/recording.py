@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from collections import defaultdict
 from itertools import islice
 from typing import Annotated, Final
 
@@ -17,6 +18,7 @@ from registry.features.appconfig.serving.instances import (
     with_ids,
 )
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX
+from registry.features.appconfig.store.current import current_of, member_services
 from registry.features.appconfig.store.reports import (
     APPLIED,
     FETCHED,
@@ -61,7 +63,7 @@ class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
     is_loopback: bool = False  # whether the client is on the host of its agent
     #: If an agent sends it again: its age. It does not replace a younger report.
     age_ms: TimeMs = 0
-    #: A fetch can only show that a program follows: its first read looks like any other.
+    #: A fetch without it is a plain read, which never replaces the report of a follower.
     follows: bool = True
     follows_meta: _Name = ""  # it also follows if its service has this key in its metadata
     rejected: Unsigned = 0
@@ -69,6 +71,9 @@ class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
     def after(self, old: Report | None, service: Service) -> Report | None:
         """The report that follows `old`, still with its time; None if nothing changes."""
         old = old or Report(service.node, service.id, service.name)
+        follows = self.follows or self.follows_meta in (service.meta or ())
+        if self.is_fetch and (old.state == REJECTED or (old.follows and not follows)):
+            return None
         profiles = tuple(self.profiles.split(",")) if self.profiles else ()
         digest, is_same_release = self.digest, self.release == old.release
         if not (digest or profiles or self.is_fetch):  # both are optional in a report
@@ -77,12 +82,9 @@ class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
             digest = old.digest
         if not self.is_fetch:
             state = REJECTED if self.error else APPLIED
-        elif old.state == REJECTED:
-            return None
         else:
             is_applied = old.state == APPLIED and is_same_release and old.digest in ("", digest)
             state = APPLIED if is_applied else FETCHED
-        follows = self.follows or (self.is_fetch and old.follows)
         rejected = self.rejected or (old.rejected if self.error == old.error else 0)
         new = replace(
             old,
@@ -92,7 +94,7 @@ class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
             state=state,
             error=self.error,
             confirms=old.confirms if self.is_fetch else self.follows,
-            follows=follows or self.follows_meta in (service.meta or ()),
+            follows=follows,
             rejected=rejected if self.error else 0,
         )
         return None if new == old else new
@@ -127,15 +129,16 @@ class StoreReports(Command, tag="config-report", frozen=True, kw_only=True):
             validate_stored(permissions, "service", name, "write")
 
     def apply(self, tx: Transaction) -> Refused | None:
+        members = member_services(tx, current_of(tx, self.app))
         for notice in self.all_notices:
-            if refused := self._store(tx, notice):
+            if refused := self._store(tx, notice, members):
                 return refused
         return None
 
-    def _store(self, tx: Transaction, notice: Notice) -> Refused | None:
+    def _store(self, tx: Transaction, notice: Notice, members: set[str]) -> Refused | None:
         key = fold(notice.node), fold(notice.instance)
-        if (service := get_service(tx, *key)) is None:
-            return Refused(f"node {notice.node} has no instance {notice.instance}", "not-found")
+        if (service := _member_at(tx, members, *key)) is None:
+            return Refused(f"{self.app} has no such instance: {notice.instance}", "not-found")
         old, time_ms = REPORTS.get(tx, self.app, *key), max(0, tx.now_ms - notice.age_ms)
         is_overtaken = old and notice.age_ms and old.time_ms > time_ms
         if is_overtaken or (new := notice.after(old, service)) is None:
@@ -153,6 +156,11 @@ class StoreReports(Command, tag="config-report", frozen=True, kw_only=True):
         return None
 
 
+def _member_at(reader: Reader, members: set[str], node: str, instance: str) -> Service | None:
+    service = get_service(reader, node, instance)
+    return service if service and fold(service.name) in members else None
+
+
 def _applications(reader: Reader, key: tuple[str, str]) -> tuple[str, ...]:
     return (REPORTERS.get(reader, *key) or Reporter()).applications
 
@@ -160,7 +168,7 @@ def _applications(reader: Reader, key: tuple[str, str]) -> tuple[str, ...]:
 class Outcome(enum.Enum):
     NEW = "new"  # it has to be written
     STORED = "stored"
-    WAITING = "waiting"  # for its instance
+    WAITING = "waiting"  # until the application has such an instance
     DENIED = "denied"
     AMBIGUOUS = "ambiguous"
     FULL = "too many applications"
@@ -169,9 +177,8 @@ class Outcome(enum.Enum):
 class CheckReports(Query, tag="config-check-reports", frozen=True, kw_only=True):
     """The outcome of each notice, and the node of its instance. The index is that of their buckets.
 
-    A notice without a node means the instance on the agent's `node`; else the only one in the
-    service of the application; else the only one at all. Services that the token may not write do
-    not count, so another team cannot take an id away.
+    Only the instances of the application count. A notice without a node means the one on the
+    agent's `node`, else the only one with that id that the token may write.
     """
 
     app: _Name
@@ -189,9 +196,17 @@ class CheckReports(Query, tag="config-check-reports", frozen=True, kw_only=True)
         index = max(bucket_indexes(reader, {bucket_of(it.instance) for it in self.notices}) or [0])
         if not _writes_any_service(permissions):
             return index, [(Outcome.DENIED, "")] * len(self.notices)
-        near = [(it, get_service(reader, it.node or self.node, it.instance)) for it in self.notices]
+        members = member_services(reader, current_of(reader, self.app))
+        near = [
+            (it, _member_at(reader, members, it.node or self.node, it.instance))
+            for it in self.notices
+        ]
         lost = {fold(it.instance) for it, at in near if not (it.node or _owns(permissions, at))}
-        far = self._search(permissions, reader, lost)
+        far = defaultdict[str, list[Service]](list)
+        for name in sorted(members):
+            if permissions.would_allow("service", name, "write"):
+                for each in with_ids(reader, lost, name):
+                    far[fold(each.id)].append(each)
 
         def is_possible(service: Service) -> bool:
             return not is_on_other_host(reader, service, self.node)
@@ -206,16 +221,6 @@ class CheckReports(Query, tag="config-check-reports", frozen=True, kw_only=True)
             else:
                 outcomes.append(self._judge(permissions, reader, notice, [*found, service][0]))
         return index, outcomes
-
-    def _search(
-        self, permissions: Permissions, reader: Reader, ids: set[str]
-    ) -> dict[str, list[Service]]:
-        found: dict[str, list[Service]] = {}
-        for service in (self.app, ""):
-            for each in with_ids(reader, ids - found.keys(), service):
-                if _owns(permissions, each):
-                    found.setdefault(fold(each.id), []).append(each)
-        return found
 
     def _judge(
         self, permissions: Permissions, reader: Reader, notice: Notice, service: Service | None
@@ -236,7 +241,7 @@ def _owns(permissions: Permissions, service: Service | None) -> bool:
 
 
 def _writes_any_service(permissions: Permissions) -> bool:
-    """Without that, a token must not cause a search of the catalog."""
+    """Without that, a token must not learn which instances exist."""
     return permissions.would_allow("service", "\0", "write") or any(
         each.resource == "service" and each.access == "write" for each in permissions.rules
     )

@@ -161,14 +161,14 @@ class Outbox:
         if not digest and old and old.notice.release == release:
             digest = old.notice.digest
         place = _place(request, selection)
-        follows = bool(
-            request.options.min_index
-            or request.headers.get("if-none-match")
-            or (old and old.notice.follows)
-        )
+        listed = ",".join(profiles)
+        is_poll = old and old.polls >= POLLS_MIN and old.notice.profiles == listed
+        follows = bool(request.options.min_index or request.headers.get("if-none-match") or is_poll)
+        if old and old.notice.follows and not follows:
+            return
         notice = Notice(
             instance,
-            ",".join(profiles),
+            listed,
             release,
             digest,
             True,
@@ -235,7 +235,9 @@ class Outbox:
         """Return the entry with this notice, or None if the caller's share is used up."""
         if entry := self._entries.get(key):
             self._entries.move_to_end(key)
-            if notice.node != entry.notice.node:
+            # Another release may list the instance's service in its manifest.
+            may_belong = entry.outcome is Outcome.WAITING and notice.release != entry.notice.release
+            if may_belong or notice.node != entry.notice.node:
                 entry.outcome, entry.found_node = None, ""
             if notice != entry.notice:
                 entry.notice, entry.fetched_index = notice, 0

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Final
 
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.rollouts.fleet import health_of
-from registry.features.appconfig.store.current import Current, known_applications
+from registry.features.appconfig.store.current import Current, known_applications, member_services
 from registry.features.appconfig.store.reports import REPORTS, Report
 from registry.runtime.wall_clock import now_ms
 from registry.state.acl.declarations import needs
 from registry.state.base import Query, ReadOptions
-from registry.state.catalog.records import checks_of_instance, get_service, node_level_checks
+from registry.state.catalog.records import checks_of_instance, fold, get_service, node_level_checks
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING
 from registry.values.findings import Finding
@@ -47,7 +47,8 @@ class OutdatedServices(Query, tag="config-outdated", frozen=True, kw_only=True):
         found, examined = set[str](), Counter[str]()
         for own in list(known_applications(reader)):
             lowest, highest = self._expected_releases(own)
-            for each in REPORTS.scan(reader, own.app):
+            members = member_services(reader, own)
+            for each in (it for it in REPORTS.scan(reader, own.app) if fold(it.service) in members):
                 if not each.confirms or lowest <= each.release <= highest or each.service in found:
                     continue
                 examined[each.service] += 1

@@ -11,7 +11,7 @@ from registry.features.appconfig.rollouts.fleet import health_by_place
 from registry.features.appconfig.rollouts.queries import Progress, progress_of
 from registry.features.appconfig.rollouts.records import GONE
 from registry.features.appconfig.rollouts.storage import TRIALS, rollout_topic, unfinished_rollout
-from registry.features.appconfig.store.current import current_of, served_topics
+from registry.features.appconfig.store.current import current_of, member_services, served_topics
 from registry.features.appconfig.store.reports import REPORTS, Report, reports_topic
 from registry.features.appconfig.store.repositories import head_topic
 from registry.features.appconfig.store.rights import folder_of, prefix_of
@@ -34,7 +34,7 @@ class Status(msgspec.Struct, frozen=True):
 
 
 class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
-    """The reports about an application, and empty ones for other instances of its service."""
+    """The report of each instance of an application. It is empty if the instance has made none."""
 
     app: str
 
@@ -46,28 +46,24 @@ class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
         permissions.validate("key", prefix_of(self.app), "read")
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Status]:
-        silent = (Report(each.node, each.id, each.name) for each in instances_of(reader, self.app))
+        served = current_of(reader, self.app)
+        services = sorted(member_services(reader, served))
         found = {
-            (fold(each.node), fold(each.instance)): each
-            for reports in (silent, REPORTS.scan(reader, self.app))
-            for each in reports
-            if permissions.allows("service", each.service, "read")
+            (fold(each.node), fold(each.id)): each
+            for name in services
+            for each in instances_of(reader, name)
+            if permissions.allows("service", each.name, "read")
             and permissions.allows("node", each.node, "read")
         }
-        # An error may quote a value of any layer, and a digest confirms a guess of one.
-        is_hidden = permissions.hides_some("key", folder_of(self.app))
         reports = [
-            replace(
-                each,
-                error=HIDDEN if each.error and is_hidden else each.error,
-                digest="" if is_hidden else each.digest,
-            )
-            for _, each in sorted(found.items())
+            REPORTS.get(reader, self.app, *place) or Report(each.node, each.id, each.name)
+            for place, each in sorted(found.items())
         ]
-        services = sorted({fold(each.service) for each in reports})
+        if permissions.hides_some("key", folder_of(self.app)):
+            # An error may name a setting of any profile, and a digest confirms a guess of a value.
+            reports = [replace(each, error=each.error and HIDDEN, digest="") for each in reports]
         known = {at: it for name in services for at, it in health_by_place(reader, name).items()}
         health = [known.get(place, GONE) for place in sorted(found)]
-        served = current_of(reader, self.app)
         rollout = unfinished_rollout(reader, self.app)
         progress = None if rollout is None else progress_of(permissions, reader, rollout)
         trials = (rollout and TRIALS.get(reader, *place, self.app) for place in sorted(found))
@@ -78,8 +74,7 @@ class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
         )
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        services = {self.app, *(each.service for each in REPORTS.scan(reader, self.app))}
         current = current_of(reader, self.app)
         served = *served_topics(current), head_topic(current.repository)
-        health = map(service_topic, sorted(services))
+        health = map(service_topic, sorted(member_services(reader, current)))
         return (reports_topic(self.app), rollout_topic(self.app), *health, *served)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -20,12 +21,17 @@ from support.access.guarded import AS_ROOT, ROOT, Guarded, guarded_agent
 from support.timing.waiting import until
 
 
+def files(pool: int, services: str = "front") -> dict[str, str]:
+    manifest = f"rollout: {{applications: {{web: {{services: [{services}]}}}}}}"
+    return {"web/default.yaml": f"pool: {pool}", "registry.yaml": manifest}
+
+
 @pytest.fixture
 async def agent(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Guarded]:
     monkeypatch.setattr(reporting, "LINGER_S", 0)
     monkeypatch.setattr(reporting, "KEPT_MAX", 48)
     async with guarded_agent() as started:
-        await release(started, {"web/default.yaml": "pool: 1"})
+        await release(started, files(1))
         yield started
 
 
@@ -83,9 +89,8 @@ async def canary(agent: Guarded, instance: str, pool: int = 2) -> None:
         "Steps": [f"id:{instance}", "all"],
         "Bake": "1h",
         "Timeout": "1h",
-        "Services": ["front"],
     }
-    made = await release(agent, {"web/default.yaml": f"pool: {pool}"}, Rollout=terms)
+    made = await release(agent, files(pool), Rollout=terms)
     await agent.until(f"release/rollout/web?release={made['Number']}", lambda it: it["Taken"])
 
 
@@ -116,7 +121,7 @@ async def test_a_read_is_a_report_and_a_write_only_after_a_change(
     (row,) = (await agent.ok("GET release/status/web"))["Instances"]
     assert (row["Service"], row["Profiles"], row["State"]) == ("front", ["prod", "eu"], "fetched")
     assert (row["Digest"], writes) == (first.headers["X-Registry-Digest"], [1])
-    change = release(agent, {"web/default.yaml": "pool: 2"}, Now=True)
+    change = release(agent, files(2), Now=True)
     await asyncio.gather(get(agent, f"{target}&{after(first)}"), change)
     await shows(agent, {"far/w1": "fetched 2"})
     for _ in range(2):
@@ -136,11 +141,72 @@ async def test_a_report_needs_write_on_the_service(agent: Guarded, service: str)
 
 async def test_an_error_and_a_digest_need_read_on_all_layers(agent: Guarded) -> None:
     await register(agent, "w1")
-    await put(agent, "w1", Error="port 2 is taken", Digest="abc")
+    await put(agent, "w1", Error="invalid", Setting="pool", Digest="abc")
     reader = await agent.token(key="config/web/default/:read", service=":read", node=":read")
-    for token, shown in (ROOT, ("port 2 is taken", "abc")), (reader, ("<hidden>", None)):
+    for token, shown in (ROOT, ("invalid: pool", "abc")), (reader, ("<hidden>", None)):
         (row,) = (await agent.ok("GET release/status/web", token))["Instances"]
         assert (row["Error"], row.get("Digest")) == shown
+
+
+@pytest.mark.parametrize(
+    ("error", "setting", "stored"),
+    [
+        ("ValueError", "db.hosts[0]", "ValueError: db.hosts"),
+        ("missing", "db.s3cr3t", "missing: db"),
+        ("cannot reach pg://u:s3cr3t@db", "pg://u:s3cr3t@db", "other"),
+        ("s3cr3t", "s3cr3t", "other"),
+        ("ValueError: s3cr3t", "db.hosts=s3cr3t", "other: db"),
+    ],
+)
+async def test_no_text_of_a_rejection_is_stored(
+    agent: Guarded, error: str, setting: str, stored: str
+) -> None:
+    await release(agent, files(1) | {"web/default.yaml": "db: {hosts: [a]}"})
+    await register(agent, "w1")
+    await put(agent, "w1", Release=2)
+    await canary(agent, "w1")
+    await put(agent, "w1", Release=2, Rejected=3, Error=error, Setting=setting)
+    rollout = await agent.until("release/rollout/web?release=3", lambda it: it["State"] == "failed")
+    assert rollout["Instances"][0]["Error"] == stored
+    snapshot = gzip.decompress((await agent.send("GET snapshot")).content)
+    assert stored.encode() in snapshot
+    assert b"s3cr3t" not in snapshot
+
+
+async def test_another_service_has_no_report_until_the_manifest_lists_it(agent: Guarded) -> None:
+    await register(agent, "w1")
+    await register(agent, "s1", service="stranger")
+    await put(agent, "w1")
+    await canary(agent, "w1")
+    token = await agent.token(key=":read", service="stranger:write")
+    for node in ("", "far"):
+        assert (await put(agent, "s1", token, Node=node, Error="exited", Rejected=2)).is_success
+    assert (await get(agent, "web?instance=s1", token, etag='"former"')).json() == {"pool": 1}
+    await flush(agent, token)
+    assert await states(agent) == {"far/w1": "applied 1"}
+    assert (await agent.ok("GET release/rollout/web"))["State"] == "running"
+
+    await release(agent, files(1, "stranger"), Now=True)
+    await get(agent, "web?instance=s1", token, etag='"former"')
+    await shows(agent, {"far/w1": "applied 1", "far/s1": "fetched 3"})
+    await release(agent, files(1), Now=True)
+    assert await states(agent) == {"far/w1": "applied 1"}
+
+
+@pytest.mark.parametrize("confirms", [False, True])
+async def test_a_plain_read_does_not_replace_the_report_of_a_follower(
+    agent: Guarded, confirms: bool
+) -> None:
+    await register(agent, "w1")
+    await follow(agent, "instance=w1&profile=prod")
+    await (put(agent, "w1") if confirms else flush(agent))
+    await release(agent, files(2), Now=True)
+    before = (await agent.ok("GET release/status/web"))["Instances"]
+    for token in ROOT, await agent.token(key=":read", service=":write"):
+        for profile in ("prod", "dev"):
+            assert (await get(agent, f"web?instance=w1&profile={profile}", token)).is_success
+            await flush(agent, token)
+    assert (await agent.ok("GET release/status/web"))["Instances"] == before
 
 
 async def test_reports_share_entries_and_each_has_its_own_result(
@@ -148,7 +214,7 @@ async def test_reports_share_entries_and_each_has_its_own_result(
 ) -> None:
     own = [f"w{n}" for n in range(34)]
     await asyncio.gather(
-        *(register(agent, each) for each in own), register(agent, "o", service="o")
+        *(register(agent, each) for each in own), register(agent, "o", service="front")
     )
     token = await agent.token(key=":read", service="web:write")
     send_all = Outbox._send_all
@@ -250,7 +316,7 @@ async def test_a_rejection_counts_for_its_own_release(agent: Guarded, names_it: 
     for number in (2, 3):
         await canary(agent, "w1", pool=number)
         if number == 3:
-            for late in ({}, {"Error": "late", "Rejected": 2}, {"Rejected": 2}):
+            for late in ({}, {"Error": "exited", "Rejected": 2}, {"Rejected": 2}):
                 await put(agent, "w1", **{"Error": "no", **late})
             assert not (await agent.ok("GET release/rollout/web?release=3"))["Instances"][0][
                 "Error"
@@ -328,6 +394,7 @@ async def test_an_id_on_several_nodes_needs_its_node(agent: Guarded) -> None:
     await canary(agent, "a/w")
     assert [await pool(agent, f"instance=w&node={each}") for each in ("a", "b", "")] == [2, 1, 1]
     assert (await put(agent, "w")).status_code == 409
+    await follow(agent, "instance=w&node=a")
     await shows(agent, {"a/w": "fetched 2", "b/w": "fetched 1"})
 
 
@@ -374,7 +441,7 @@ async def test_a_client_may_change_its_agent(agent: Guarded, tmp_path: Path) -> 
         await agent.ok("PUT agent/service/register", body={"Name": "web", "ID": "w1"})
         await shows(agent, {"test-node/w1": "fetched 1"})
         await canary(agent, "w1")
-        tried = await get(agent, "web?instance=w1")
+        tried = await follow(agent, "instance=w1")
         assert await pool(client, "instance=w1&report=false") == 2
         await shows(agent, {"test-node/w1": "fetched 2"})
         await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})

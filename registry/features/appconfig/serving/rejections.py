@@ -1,0 +1,58 @@
+"""Reduces a rejection to what may enter the replicated log: a type of error, and a setting's name.
+
+The text of an error may quote a secret, and a client may send it in either field by accident. So
+each field keeps only what cannot be a value. The rejection counts whatever is dropped.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from registry.errors import RegistryError
+from registry.features.appconfig.documents.sources import Style
+from registry.features.appconfig.serving.query import Selection
+from registry.features.appconfig.serving.reading import Form, read_configuration
+from registry.features.appconfig.serving.rendering import as_document
+from registry.http.api import ApiRequest
+from registry.runtime.background import Throttle, in_background
+
+_TYPE: Final = re.compile(
+    "invalid|missing|exited|(check|reload|write)-failed|[A-Z][A-Za-z]{0,50}(Error|Exception)"
+)
+_SETTING_CHARACTERS_MAX: Final = 256
+_FLAT: Final = Form(as_document, Style("json", True), True)
+
+
+async def describe_rejection(
+    request: ApiRequest, selection: Selection, error: str, setting: str
+) -> str:
+    """Return a text such as "invalid: db.url"."""
+    kind = error if _TYPE.fullmatch(error) else "other"
+    bodies = []
+    # A missing setting is only in the current release, which a read without the instance gets.
+    for each in (selection, selection._replace(instance="", node="")) if setting else ():
+        with suppress(RegistryError):
+            reading = await read_configuration(request, each, _FLAT, reports=False)
+            if reading.rendering.status == 200:
+                bodies.append(reading.rendering.body)
+    name = bodies and await in_background(partial(_known_part, setting, bodies))
+    return f"{kind}: {name}" if name else kind
+
+
+def _known_part(setting: str, bodies: list[bytes], throttle: Throttle) -> str:
+    """The longest beginning of `setting` that is a name in one of these flat configurations."""
+    wanted = set(_beginnings(setting[:_SETTING_CHARACTERS_MAX]))
+    names = (it for body in bodies for it in msgspec.json.decode(body, type=dict[str, msgspec.Raw]))
+    known = (each for name in throttle.through(names) for each in _beginnings(name))
+    return max(wanted.intersection(known), key=len, default="")
+
+
+def _beginnings(name: str) -> Iterator[str]:
+    """`db.hosts[0]` gives `db`, `db.hosts` and itself."""
+    return (name[: each.start()] for each in re.finditer(r"[.\[]|\Z", name))
