@@ -221,12 +221,54 @@ class InstanceReport(msgspec.Struct, frozen=True, kw_only=True):
     is_canary: bool  # whether that release is a canary
 
 
+class ReleaseFiles(msgspec.Struct, frozen=True, kw_only=True):
+    """The whole directory of a repository, with the options of `registry release apply`."""
+
+    repository: str
+    files: Mapping[str, bytes]  # by their relative paths, with "/"
+    message: str = ""
+    commit: str = ""
+    commit_author: str = ""  # it is only shown. The plugin is the author of the release
+    prune: bool = False  # remove the applications that the directory no longer has
+    retry: bool = False  # offer changes again that were rolled back
+
+
+class ReleasedApplication(msgspec.Struct, frozen=True):
+    """An application that a release concerns."""
+
+    name: str
+    release: int  # in a plan, 0 stands for the new release
+    state: str  # such as "waiting", "running", "applied" or "untried"
+    reason: str
+
+
+class StoppedApplication(msgspec.Struct, frozen=True):
+    """An application that stays on its release, while the others go on."""
+
+    name: str
+    kind: Literal["broken", "invalid", "withdrawn", "empty"]
+    reason: str  # for "broken", it has the path of the file and the line
+
+
+class ReleaseResult(msgspec.Struct, frozen=True, kw_only=True):
+    """What a release does, or would do."""
+
+    number: int  # 0 in a plan, and if no release was made
+    has_changes: bool
+    applications: Sequence[ReleasedApplication]
+    stopped: Sequence[StoppedApplication]
+    unclaimed: Sequence[str]  # applications that the directory no longer has; see `prune`
+    changed_files: Sequence[str]
+    warnings: Sequence[str]
+
+
 class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
     """One change, or the last of `count`, as in `/v1/timeline`.
 
-    With the kind "release", `name` is "release N", and `key` is `config/APP/`, or `config/` for
-    several applications. Its actions are applied, running, approved, step, held, paused, resumed,
-    promoted, aborted and purged.
+    The kind "release" has `release` and `application`. Its action is the new state of that release
+    for the application: waiting, running, applied, promoted, untried, failed, unconfirmed, aborted
+    or replaced. Or it is an event: approved, step, held, paused or resumed. The actions made and
+    purged are about a whole release, and have no application if it concerns several.
     """
 
     id: str
@@ -242,6 +284,8 @@ class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
     output: str = ""
     author: str = ""  # it needs "read" on "acl"
     count: int = 1
+    release: int = 0
+    application: str = ""
 
 
 class TimelineEntries(msgspec.Struct, frozen=True):
@@ -579,6 +623,28 @@ class Configurations(Protocol):
         ...
 
 
+class Releases(Protocol):
+    """Releases the files of a repository, as `registry release plan` and `apply` do.
+
+    A plugin declares a rule for the keys of all that the repository claims, before and after:
+    `config/APP/`, or `config/team-` for `team-*`. `plan` needs "read", and `apply` "write".
+
+    Both raise `Rejected` if nothing can be released, as with a broken manifest. If the directory
+    has an application of another repository, that is a `CommandRefused` of the kind "conflict".
+    """
+
+    async def plan(self, wanted: ReleaseFiles) -> ReleaseResult:
+        """Return what `apply` would do. It changes nothing."""
+        ...
+
+    async def apply(self, wanted: ReleaseFiles) -> ReleaseResult:
+        """Make a release, unless nothing would change. So it is safe to repeat.
+
+        It does not wait for rollouts or approvals. The timeline tells how they end.
+        """
+        ...
+
+
 class Timeline(Protocol):
     """What has changed in the last week. An entry needs "read" on all that it is about."""
 
@@ -621,6 +687,8 @@ class Api(Protocol):
     def certificates(self) -> Certificates: ...
     @property
     def configurations(self) -> Configurations: ...
+    @property
+    def releases(self) -> Releases: ...
     @property
     def timeline(self) -> Timeline: ...
     def using(

@@ -15,7 +15,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.agent.lookups import InstanceLookup
     from registry.agent.telemetry.server_gauges import MeasureState
     from registry.config.values import AgentConfig
-    from registry.plugin_api import Configurations, Drains, Leases, Timeline
+    from registry.plugin_api import Configurations, Drains, Leases, Releases, Timeline
     from registry.server.reading.query_cache import QueryCache
     from registry.state.machine import StateMachine
     from registry.values.catalog import Check
@@ -38,6 +38,8 @@ class AgentExtension:
     state_gauges: Sequence[MeasureState] = ()
     #: Creates `api.configurations` for a plugin, or for the client of its route.
     configurations: Callable[[Actor], Configurations] | None = None
+    #: The same for `api.releases`.
+    releases: Callable[[Actor], Releases] | None = None
     #: The same for `api.drains`.
     drains: Callable[[Actor], Drains] | None = None
     #: The same for `api.timeline`.

@@ -262,5 +262,5 @@ groups:
         expr: time() - max by (job, datacenter) (consul_release_last_taken_back{job=~"registry.*"}) < 15 * 60
         labels: {severity: warning}
         annotations:
-          summary: A release in datacenter {{ $labels.datacenter }} has failed, and was rolled back.
+          summary: A release in datacenter {{ $labels.datacenter }} has failed or was not confirmed, and was rolled back.
           runbook_url: http://127.0.0.1:8000/monitoring.html#registryreleasetakenback

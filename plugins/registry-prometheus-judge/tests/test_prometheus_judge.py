@@ -174,9 +174,9 @@ async def test_rollouts_with_prometheus(tmp_path: Path, monkeypatch: pytest.Monk
             assert partly == StepVerdict("wait", "only 1 of 2 instances have data for errors")
             for limit, where in ((3, "before the rollout"), (1, "on the other instances")):
                 bad = await release(f"limit: {limit}")
-                assert (bad["State"], bad["Taken"], bad["Ready"]) == ("aborted", limit, limit)
+                assert (bad["State"], bad["Taken"], bad["Ready"]) == ("failed", limit, limit)
                 assert bad["Reason"].endswith(f"against 0 {where}")
         number = await fleet.apply({"web/default.yaml": "a: 3"}, GOOD)
-        held = await agent.until(f"release/rollout/{number}", lambda it: it["Held"])
+        held = await agent.until(f"release/rollout/web?release={number}", lambda it: it["Held"])
         assert (held["State"], held["Taken"]) == ("running", 1)
         assert "prometheus cannot answer" in held["Held"]

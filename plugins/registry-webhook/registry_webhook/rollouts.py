@@ -20,13 +20,21 @@ from .settings import Receiver
 CHAT = '{"text": "$Text"}'
 
 WORDS = {
-    **{
-        it: f"was {it}" for it in ("applied", "approved", "paused", "resumed", "promoted", "purged")
-    },
+    "waiting": "waits for approval",
+    "approved": "was approved",
     "running": "began its rollout",
     "step": "moved on",
     "held": "is held",
+    "paused": "was paused",
+    "resumed": "was resumed",
+    "applied": "was applied",
+    "promoted": "was rolled out",
+    "untried": "is served untried",
+    "failed": "failed and was rolled back",
+    "unconfirmed": "could not be confirmed and was rolled back",
     "aborted": "was rolled back",
+    "replaced": "was replaced",
+    "purged": "was purged",
 }
 
 _CURSOR, _KINDS = "cursor", ("release",)
@@ -43,7 +51,7 @@ class Settings(Receiver, frozen=True, kw_only=True):
         super().__post_init__()
         if not set(self.actions) <= set(WORDS):
             raise ValueError(f"actions must be some of {', '.join(WORDS)}")
-        sample = TimelineEntry(id="", time_ms=0, kind="release", action="step", name="release 1")
+        sample = TimelineEntry(id="", time_ms=0, kind="release", action="step")
         event = event_of(sample, "")
         try:
             self.body(event)
@@ -72,14 +80,14 @@ def _filled(template: object, texts: dict[str, str]) -> object:
 
 
 def event_of(entry: TimelineEntry, datacenter: str) -> dict[str, object]:
-    app = entry.key.removeprefix("config/").rstrip("/")
-    what = f"{entry.name} of {app or 'several applications'} {WORDS[entry.action]}"
+    app = entry.application or "several applications"
+    what = f"release {entry.release} of {app} {WORDS[entry.action]}"
     return {
         "ID": entry.id,
         "TimeMs": entry.time_ms,
         "Datacenter": datacenter,
-        "Release": int(entry.name.removeprefix("release ")),
-        "Application": app,
+        "Release": entry.release,
+        "Application": entry.application,
         "Action": entry.action,
         "Reason": entry.reason,
         "Text": ": ".join(filter(None, (datacenter, what, entry.reason))),

@@ -32,8 +32,8 @@ def test_templates() -> None:
         time_ms=5,
         kind="release",
         action="aborted",
-        name="release 7",
-        key="config/web/",
+        release=7,
+        application="web",
         reason='"$ID" <!here> @all',
     )
 
@@ -93,12 +93,12 @@ async def test_a_new_leader_without_the_judge_holds_and_loses_no_event(tmp_path:
             await fleet.apply({"web/default.yaml": "a: 2"}, GOOD)
             await until(lambda: judge.steps and chat.requests)  # which the chat has refused
         await first.ok("POST operator/raft/transfer-leader")
-        await second.until("release/rollout/2", lambda it: "mine is missing" in it["Held"])
+        await second.until("release/rollout/web", lambda it: "mine is missing" in it["Held"])
         for server in (first, second):
             await gauge(server, "held", bool)
         chat.answers["POST /"] = accept
         await until(lambda: len(accepted) == 4)
-        await second.ok("PUT release/abort/2")
+        await second.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
         await until(lambda: len(accepted) == 5)
     actions = [each["Action"] for each in accepted.values()]
     assert actions == ["applied", "running", "step", "held", "aborted"]

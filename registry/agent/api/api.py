@@ -30,6 +30,7 @@ from registry.plugin_api import (
     Drains,
     Leases,
     PluginStore,
+    Releases,
     Timeline,
 )
 from registry.state.base import ReadOptions, WriteOrigin
@@ -52,6 +53,10 @@ class AgentApi:
     @cached_property
     def configurations(self) -> Configurations:
         return self._of_feature(lambda each: each.configurations, "serves no configurations")
+
+    @cached_property
+    def releases(self) -> Releases:
+        return self._of_feature(lambda each: each.releases, "serves no configurations")
 
     @cached_property
     def timeline(self) -> Timeline:

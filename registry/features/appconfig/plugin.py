@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from registry.agent.api.actor import Actor
     from registry.agent.facade import AgentFacade
     from registry.agent.telemetry.server_gauges import StateGauge
-    from registry.plugin_api import Configurations
+    from registry.plugin_api import Configurations, Releases
     from registry.storage.store import Reader
 
 
@@ -74,6 +74,7 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
         state_gauges=[_gauges],
         tasks=[_confirm_checks, _send_reports],
         configurations=_configurations,
+        releases=_releases,
     )
 
 
@@ -87,6 +88,12 @@ def _configurations(actor: Actor) -> Configurations:
     from registry.features.appconfig.serving.for_plugins import AgentConfigurations
 
     return AgentConfigurations(actor)
+
+
+def _releases(actor: Actor) -> Releases:
+    from registry.features.appconfig.releases.for_plugins import AgentReleases
+
+    return AgentReleases(actor)
 
 
 async def _confirm_checks(agent: AgentFacade) -> None:

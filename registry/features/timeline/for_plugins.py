@@ -65,6 +65,7 @@ class AgentTimeline:
             reaches("service", entry.service)
         if entry.node:
             reaches("node", entry.node)
+        is_release = entry.kind == "release"
         return TimelineEntry(
             id=_id(entry),
             time_ms=entry.time_ms,
@@ -79,6 +80,8 @@ class AgentTimeline:
             output=entry.output,
             author=entry.author.description if entry.author else "",
             count=entry.count or 1,
+            release=int(entry.name.removeprefix("release ")) if is_release else 0,
+            application=key.removeprefix("config/").rstrip("/") if is_release else "",
         )
 
 

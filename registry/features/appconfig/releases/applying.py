@@ -94,6 +94,7 @@ class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
     prepared: Prepared | None = None
     message: Annotated[str, Bound(max_length=MESSAGE_CHARACTERS_MAX)] = ""
     commit: Annotated[str, Bound(max_length=128)] = ""
+    commit_author: Annotated[str, Bound(max_length=256)] = ""
 
     takes_s = 60.0
     is_slow = has_dry_run = True
@@ -131,6 +132,7 @@ class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
             person=prepared.person,
             message=self.message,
             commit=self.commit,
+            commit_author=self.commit_author,
             repository=prepared.name,
             tree=prepared.tree,
             claims=prepared.held_claims,

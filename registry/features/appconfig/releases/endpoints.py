@@ -144,6 +144,7 @@ async def _command(request: ApiRequest) -> ApplyRelease:
         proposal=await in_background(lambda _: body.proposal()),
         message=body.message,
         commit=body.commit,
+        commit_author=body.commit_author,
         origin=origin_of(request, body.message),
     )
 

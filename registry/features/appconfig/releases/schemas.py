@@ -109,6 +109,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
     remove: _Name = ""
     message: Annotated[str, Meta(max_length=MESSAGE_CHARACTERS_MAX)] = ""
     commit: Annotated[str, Meta(max_length=128)] = ""
+    commit_author: Annotated[str, Meta(max_length=256)] = ""
     base: Annotated[str, Meta(max_length=64)] = ""
     prune: bool = False
     take_over: bool = False
@@ -302,6 +303,7 @@ class ReleaseObject(ApiObject, frozen=True):
     time: str
     message: str
     commit: str
+    commit_author: str
     author: AuthorObject | None
     repository: str
     head: bool

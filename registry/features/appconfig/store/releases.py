@@ -33,6 +33,7 @@ class Release(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     person: str = ""  # who may not approve it (`rights.person_of`)
     message: str = ""
     commit: str = ""  # of git
+    commit_author: str = ""  # as the client states it. No approval depends on it
     repository: str = ""
     tree: str = ""  # the id of its files, if it became the head of the repository
     claims: tuple[str, ...] = ()  # those that the repository held with that head

@@ -1,17 +1,19 @@
-"""`context.api.configurations`."""
+"""`context.api.configurations` and `context.api.releases`."""
 
 from __future__ import annotations
 
 import asyncio
+import os
+import re
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
 import pytest
 
-from registry.errors import InvalidInput, NotFound, PermissionDenied
+from registry.errors import CommandRefused, InvalidInput, NotFound, PermissionDenied, Rejected
 from registry.hooks import PluginContext, hookimpl
-from registry.plugin_api import Configurations, Rule
+from registry.plugin_api import Api, Configurations, ReleaseFiles, Rule
 from support.access.guarded import Guarded, guarded_agent
 from support.leaks.cluster import new_key, write_keys
 from support.timing.waiting import until
@@ -21,7 +23,7 @@ SECRET = {"Application": "web", "Profile": "prod", "Name": "pw", "Value": "s3", 
 
 
 @asynccontextmanager
-async def declaring(tmp_path: Path, *rules: Rule) -> AsyncIterator[tuple[Guarded, Configurations]]:
+async def api_of(tmp_path: Path, *rules: Rule) -> AsyncIterator[tuple[Guarded, Api]]:
     contexts: list[PluginContext] = []
 
     class Plugin:
@@ -38,7 +40,13 @@ async def declaring(tmp_path: Path, *rules: Rule) -> AsyncIterator[tuple[Guarded
         await agent.ok("PUT release/apply", body={"Files": {"web/default.yaml": "a: 1"}})
         await agent.ok("PUT release/apply", body={"Set": [SECRET]})
         await until(lambda: contexts)
-        yield agent, contexts[0].api.configurations
+        yield agent, contexts[0].api
+
+
+@asynccontextmanager
+async def declaring(tmp_path: Path, *rules: Rule) -> AsyncIterator[tuple[Guarded, Configurations]]:
+    async with api_of(tmp_path, *rules) as (agent, api):
+        yield agent, api.configurations
 
 
 async def test_a_plugin_follows_a_configuration_and_reports(tmp_path: Path) -> None:
@@ -77,3 +85,77 @@ async def test_a_plugin_gets_only_what_it_declares(tmp_path: Path) -> None:
                 await read.fetch()
         with pytest.raises(PermissionDenied, match="service:write"):
             await api.report("web", [], instance="web", release=1, digest="")
+
+
+def shop(files: dict[str, bytes], repository: str = "shop") -> ReleaseFiles:
+    return ReleaseFiles(
+        repository=repository, files=files, message="more", commit="c0ffee", commit_author="Ada"
+    )
+
+
+async def test_a_plugin_plans_and_applies_and_reads_the_outcomes(tmp_path: Path) -> None:
+    files = {"shop-a/default.yaml": b"a: 1", "shop-b/default.yaml": b"b: 1"}
+    files[".git/objects/pack"] = os.urandom(2 << 20)  # more than a release may have
+    rules = KEYS, Rule("key", "write", prefix="config/shop-")
+    async with api_of(tmp_path, *rules) as (agent, api):
+        cursor = (await api.timeline.read(kinds=["release"])).cursor
+        plan = await api.releases.plan(shop(files))
+        assert (plan.number, [each.name for each in plan.applications]) == (0, ["shop-a", "shop-b"])
+        assert await agent.status("GET appconfig/shop-a") == 404
+        first, again = [await api.releases.apply(shop(files)) for _ in range(2)]
+        assert (first.number, again.number, again.has_changes) == (3, 0, False)
+        stored = await agent.ok("GET release/state/3")
+        assert [stored[it] for it in ("Message", "Commit", "CommitAuthor")] == [
+            "more",
+            "c0ffee",
+            "Ada",
+        ]
+        assert "mine" in stored["Author"]["Description"]
+
+        files |= {
+            "shop-a/default.yaml": b"a: 2\nb: @",
+            "shop-b/default.yaml": b"b: 2",
+            "registry.yaml": b"rollout: {applications: {shop-b: {approval: true}}}",
+        }
+        result = await api.releases.apply(shop(files))
+        (stopped,) = result.stopped
+        assert (stopped.name, stopped.kind) == ("shop-a", "broken")
+        assert re.search(r"shop-a/default.yaml\D+2\b", stopped.reason), stopped.reason
+        assert [(it.name, it.release, it.state) for it in result.applications] == [
+            ("shop-b", 4, "waiting")
+        ]
+        entries = (await api.timeline.read(kinds=["release"], after=cursor)).entries
+        assert [
+            (it.release, it.application, it.action) for it in entries if it.action != "made"
+        ] == [
+            (3, "shop-a", "applied"),
+            (3, "shop-b", "applied"),
+            (4, "shop-b", "waiting"),
+        ]
+        with pytest.raises(CommandRefused, match="repository shop already has"):
+            await api.releases.apply(shop(files, "other"))
+        with pytest.raises(Rejected, match=r"registry\.yaml"):
+            await api.releases.apply(shop(files | {"registry.yaml": b"@"}))
+
+
+@pytest.mark.parametrize(
+    ("path", "repository", "may_plan"),
+    [
+        pytest.param("mail/default.yaml", "shop", True, id="only-read"),
+        pytest.param("pay/default.yaml", "shop", False, id="foreign"),
+        pytest.param("application.yml", "shop", False, id="claims-all"),
+        pytest.param("shop-a/default.yaml", "default", False, id="drops-a-foreign-claim"),
+    ],
+)
+async def test_a_plugin_releases_only_what_it_declares(
+    tmp_path: Path, path: str, repository: str, may_plan: bool
+) -> None:
+    rules = Rule("key", "write", prefix="config/shop-"), Rule("key", "read", prefix="config/mail/")
+    wanted = shop({path: b"a: 1"}, repository)
+    async with api_of(tmp_path, *rules) as (agent, api):
+        if may_plan:
+            assert (await api.releases.plan(wanted)).has_changes
+        for call in [api.releases.apply] + [api.releases.plan] * (not may_plan):
+            with pytest.raises(PermissionDenied):
+                await call(wanted)
+        assert len(await agent.ok("GET release/list")) == 2

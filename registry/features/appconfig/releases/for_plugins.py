@@ -1,0 +1,140 @@
+"""`api.releases`: plans and releases for plugins.
+
+On a server, a plugin writes with the server's authority, and only the files say which applications
+they are for. So each call plans first, and compares the plan with the declared permissions.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from registry.agent.api.actor import Actor
+from registry.errors import CommandRefused, InvalidInput
+from registry.features.appconfig.files.content import MANIFEST
+from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, Outcome
+from registry.features.appconfig.releases.proposals import Plan, Proposal
+from registry.features.appconfig.releases.uploads import Upload, pack
+from registry.features.appconfig.store.rights import (
+    ROOT,
+    claim_prefix,
+    may_read_folder,
+    validate_reader,
+    validate_writer,
+)
+from registry.plugin_api import (
+    ReleasedApplication,
+    ReleaseFiles,
+    ReleaseResult,
+    StoppedApplication,
+)
+from registry.runtime.background import in_background
+from registry.state.base import WriteOrigin
+
+#: How often `apply` plans again because another release or a rollout has come in between.
+_RETRIES_MAX: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class AgentReleases:
+    """Implements `registry.plugin_api.Releases`."""
+
+    _actor: Actor
+
+    async def plan(self, wanted: ReleaseFiles) -> ReleaseResult:
+        _, plan = await self._planned(wanted)
+        return self._result(plan, 0)
+
+    async def apply(self, wanted: ReleaseFiles) -> ReleaseResult:
+        for _ in range(_RETRIES_MAX):
+            try:
+                return await self._apply(wanted)
+            except CommandRefused as error:
+                if str(error) != MOVED.reason:
+                    raise
+        return await self._apply(wanted)
+
+    async def _apply(self, wanted: ReleaseFiles) -> ReleaseResult:
+        proposal, plan = await self._planned(wanted)
+        with self._actor.explaining_denials():
+            validate_writer(self._actor.declared(), _concerned(plan))
+        if not plan.has_changes:
+            return self._result(plan, 0)
+        command = _command(wanted, replace(proposal, base=plan.base))
+        outcome: Outcome = await self._actor.write(command)
+        assert outcome.plan is not None
+        return self._result(outcome.plan, outcome.number)
+
+    async def _planned(self, wanted: ReleaseFiles) -> tuple[Proposal, Plan]:
+        """It sends only the files that the servers need and lack, so a directory may be large."""
+        actor, files = self._actor, dict(wanted.files)
+        if not files or not all(type(a) is str and type(b) is bytes for a, b in files.items()):
+            raise InvalidInput("invalid argument: give at least one file, as bytes by its path")
+        actor.reaches("path", "/v1/release/")
+        actor.require_some("key", ROOT.decode())
+        origin = replace(actor.origin or WriteOrigin(), is_dry_run=True)
+        planner, sent = dataclasses.replace(actor, origin=origin), {MANIFEST}
+        while True:
+            proposal = Proposal(
+                repository=wanted.repository,
+                upload=await actor.run(partial(_packed, files, sent)),
+                prunes=wanted.prune,
+                is_retry=wanted.retry,
+            )
+            plan: Plan = (await planner.write(_command(wanted, proposal))).plan
+            if not plan.missing:
+                break
+            sent.update(plan.missing)
+        with actor.explaining_denials():
+            for prefix in map(claim_prefix, _concerned(plan)):
+                actor.reaches("prefix", prefix.decode())
+                validate_reader(actor.declared(), prefix)
+        return proposal, plan
+
+    def _result(self, plan: Plan, number: int) -> ReleaseResult:
+        declared = self._actor.declared()
+        return ReleaseResult(
+            number=number,
+            has_changes=plan.has_changes,
+            applications=tuple(
+                ReleasedApplication(it.application, it.release or number, it.state.value, it.reason)
+                for it in plan.applications
+            ),
+            stopped=tuple(
+                StoppedApplication(it.application, it.kind, it.reason) for it in plan.stopped
+            ),
+            unclaimed=tuple(app for app in plan.unclaimed if may_read_folder(declared, app)),
+            changed_files=tuple(each.path for each in plan.files if each.action),
+            warnings=tuple(plan.warnings),
+        )
+
+
+async def _packed(files: Mapping[str, bytes], sent: set[str]) -> bytes:
+    def packed(_: object) -> bytes:
+        unsent = files.keys() - sent
+        digests = {path: hashlib.sha256(files[path]).hexdigest() for path in unsent}
+        return pack(Upload({path: files[path] for path in files.keys() & sent}, digests))
+
+    return await in_background(packed)
+
+
+def _command(wanted: ReleaseFiles, proposal: Proposal) -> ApplyRelease:
+    return ApplyRelease(
+        proposal=proposal,
+        message=wanted.message,
+        commit=wanted.commit,
+        commit_author=wanted.commit_author,
+    )
+
+
+def _concerned(plan: Plan) -> list[str]:
+    """The claims and applications to which a release needs the right."""
+    apps = [each.application for each in plan.applications]
+    apps += (each.application for each in plan.stopped)
+    return sorted({*plan.claims, *apps})
