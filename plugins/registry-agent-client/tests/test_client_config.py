@@ -272,7 +272,7 @@ async def test_rollouts_try_a_registered_reader(
         path = f"/v1/release/rollout/{name}?release={number}"
         await until(lambda: agent.get(path).json()["State"] != "running")
         rollout = agent.get(path).json()
-        return rollout["State"], [each["Running"] for each in rollout["Instances"]]
+        return rollout["State"], [each["State"] for each in rollout["Instances"]]
 
     monkeypatch.setattr("registry_agent_client.services.HEARTBEAT_S_MAX", 0.05)
     first = set_port(agent, name, "1")
@@ -280,8 +280,8 @@ async def test_rollouts_try_a_registered_reader(
         await registry.config(name, into=Settings)
         await until(lambda: reported_releases(agent, name) == [first])
         for _ in range(2):
-            assert await outcome("none", "") == ("failed", [False])
-        assert await outcome("1", "a file that it does not read") == ("promoted", [True])
+            assert await outcome("none", "") == ("failed", ["rejected"])
+        assert await outcome("1", "a file that it does not read") == ("promoted", ["applied"])
 
 
 def test_synchronous_code_follows_changes(agent: Client, name: str) -> None:

@@ -225,12 +225,12 @@ def end_rollout(
         current = current_of(tx, rollout.app)
         put_current(tx, replace(current, rollout=0, rollout_revision="", is_open=False))
     _put_state(tx, replace(rollout, state=state, reason=reason, is_withdrawn=withdraws))
-    note_rollout(tx, rollout, state.value, reason)
 
 
 def _put_state(tx: Transaction, rollout: Rollout) -> None:
     put_rollout(tx, replace(rollout, state_ms=tx.now_ms))
     touch_release(tx, rollout.number)
+    note_rollout(tx, rollout, rollout.state.value, rollout.reason)
 
 
 def _publish(tx: Transaction, rollout: Rollout) -> None:

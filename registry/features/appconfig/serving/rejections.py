@@ -41,7 +41,7 @@ async def describe_rejection(
             reading = await read_configuration(request, each, _FLAT, reports=False)
             if reading.rendering.status == 200:
                 bodies.append(reading.rendering.body)
-    name = bodies and await in_background(partial(_known_part, setting, bodies))
+    name = await in_background(partial(_known_part, setting, bodies)) if bodies else ""
     return f"{kind}: {name}" if name else kind
 
 
