@@ -332,8 +332,8 @@ def _print_without_rollouts(outcome: Any, *, is_success: bool) -> None:
         screen.say(f"{success}The unfinished release was taken back from {names_text(ended)}")
     if outcome["Number"] and all(each["Release"] != outcome["Number"] for each in apps):
         screen.say(
-            f"{success}Release {outcome['Number']} of {outcome['Repository']} is served. It changes "
-            "no known application, so it has no rollout."
+            f"{success}Release {outcome['Number']} of {outcome['Repository']} is served. "
+            "It changes no known application, so it has no rollout."
         )
     if not (outcome["Changed"] or apps or outcome["Stopped"]):
         print("No changes.")

@@ -44,11 +44,11 @@ _NEXT_STEPS: Final = {
     "waiting": "Somebody else must run `registry release approve {number}`.",
     "running": "Follow it with `registry release wait {number}`.",
     "paused": "Continue it with `registry release resume {app}`.",
-    "untried": "A mistake may show only at the next start. Run the program under `registry "
-    "appconfig exec` to have its releases tried.",
+    "untried": "A mistake may show only later. If the program reads only at its start, run it "
+    "under `registry appconfig exec` to have its releases tried.",
     "failed": "Revert the change. If the cause lay elsewhere, fix that and apply with -retry.",
-    "unconfirmed": "No harm was seen. `registry release status {app}` shows what the instances "
-    "report. If they only need more time, repeat the command with a longer -timeout.",
+    "unconfirmed": "`registry release status {app}` shows what the instances report. If they only "
+    "need more time, apply with -retry and a longer -timeout.",
     "replaced": "`registry release list -app={app}` shows the later release.",
 }
 _PHASES: Final = {

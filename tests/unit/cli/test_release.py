@@ -19,6 +19,7 @@ from registry.cli.release import making, outcomes, reading
 from registry.cli.release.directory import remote_name
 from registry.testing.command_line import RunCommand, command_process
 from registry.testing.process import AgentProcess, wait_until
+from support.access.guarded import ROOT, guarded_thread
 
 
 @pytest.fixture
@@ -404,3 +405,31 @@ def test_a_release_that_nobody_tries_is_no_success(registry: RunCommand) -> None
     assert (done.status, "untried" in done.out, "Success" in done.out) == (5, True, False)
     shown = registry("release", "diff", str(number_of(done))).out
     assert "-good\n+evil\\r\\x1b[2K\\x00\\xe9\n" in shown
+
+
+def test_two_applications_wait_for_one_approval(
+    cli: RunCommand, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = {"a/default.yaml": "n: 1", "b/default.yaml": "n: 1"}
+    with guarded_thread(tmp_path, "n1", "-dev") as agent:
+        monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.address)
+        monkeypatch.setenv("REGISTRY_HTTP_TOKEN", agent.token(key="config/:write", service=":read"))
+        cli("release", "apply", str(directory(files)), "-m=first")
+        directory({"registry.yaml": "rollout: {approval: true}", "a/default.yaml": "n: 2"})
+        instance = {"Node": "x", "Address": "127.0.0.9", "Service": {"Service": "a", "ID": "a"}}
+        agent.ok("PUT catalog/register", body=instance)
+        agent.ok("PUT appconfig/a/running", body={"Instance": "a", "Node": "x", "Release": 1})
+        done = cli("release", "apply", "config", "-m=second", "-steps=all", "-bake=1h")
+        assert (done.status, "Release 2 waits for approval for a, b\n" in done.out) == (4, True)
+        assert cli("release", "status").out.count("release 2 is waiting for approval") == 2
+        assert cli("release", "approve", "2").status == 1
+
+        monkeypatch.setenv("REGISTRY_HTTP_TOKEN", ROOT)
+        shown = cli("release", "diff", "2").out
+        assert "a waits for `registry release approve 2` (asked by" in shown
+        assert "steps all, bake 1h0m0s, grace 30s, timeout 2m0s" in shown
+        assert "with no rollout" in shown
+        approved = cli("release", "approve", "2").out
+        assert ("applied to b" in approved, "being rolled out to a" in approved) == (True, True)
+        assert cli("release", "promote", "a").status == 0
+        assert cli("release", "wait", "2").status == 0
