@@ -221,7 +221,11 @@ def remove(call: Invocation) -> int:
     """
     name = call.only_argument("REPOSITORY")
     body = {"Remove": name, "Message": call["m"] or screen.excerpt(f"Remove {name}")}
-    return _report(call, _send(call, "apply", body), waits=False)
+    outcome = _send(call, "apply", body)
+    if outcome["Applications"] or call.wants_json:
+        return _report(call, outcome, waits=False)
+    screen.say(f"Success! Release {outcome['Number']} has removed the repository {name}")
+    return 0
 
 
 def _scope(call: Invocation, what: str) -> tuple[dict[str, str], list[str]]:
@@ -331,9 +335,11 @@ def _print_without_rollouts(outcome: Any, *, is_success: bool) -> None:
     if ended := [each["Application"] for each in apps if each["Action"] == "ends"]:
         screen.say(f"{success}The unfinished release was taken back from {names_text(ended)}")
     if outcome["Number"] and all(each["Release"] != outcome["Number"] for each in apps):
-        screen.say(
-            f"{success}Release {outcome['Number']} of {outcome['Repository']} is served. "
-            "It changes no known application, so it has no rollout."
+        result = (
+            "is stored, but no known application gets it."
+            if outcome["Stopped"]
+            else "is served. It changes no known application, so it has no rollout."
         )
+        screen.say(f"{success}Release {outcome['Number']} of {outcome['Repository']} {result}")
     if not (outcome["Changed"] or apps or outcome["Stopped"]):
         print("No changes.")

@@ -46,7 +46,7 @@ def list_(call: Invocation) -> None:
 
 def _row(release: Any) -> list[str]:
     time = screen.clock(datetime.fromisoformat(release["Time"]))
-    result = summary_text(release["Applications"]) or "stored"
+    result = summary_text(release["Applications"]) or "no rollout"
     result += ", purged" * release["Purged"]
     author = author_text(release["Author"] or {})
     return [str(release["Number"]), time, result, author, screen.excerpt(release["Message"])]
