@@ -5,6 +5,7 @@
   import { router } from "../lib/router.svelte";
   import { words } from "../lib/words";
   import { pages, type Page } from "../pages";
+  import { provideUnfinished } from "../pages/applications/unfinished.svelte";
   import Account from "./access/Account.svelte";
   import Connection from "./Connection.svelte";
   import Datacenters from "./Datacenters.svelte";
@@ -17,9 +18,12 @@
   const { page, children }: { page: Page | undefined; children: Snippet } = $props();
 
   const t = words(
-    { menu: "Menu", close: "Close the menu", skip: "Skip to content", search: "Search or jump to…", on: "Agent {node}" },
-    { menu: "菜单", close: "关闭菜单", skip: "跳到内容", search: "搜索或跳转…", on: "代理 {node}" },
+    { menu: "Menu", close: "Close the menu", skip: "Skip to content", search: "Search or jump to…", on: "Agent {node}", toApprove: "{n} to approve" },
+    { menu: "菜单", close: "关闭菜单", skip: "跳到内容", search: "搜索或跳转…", on: "代理 {node}", toApprove: "{n} 个待批准" },
   );
+
+  const unfinished = provideUnfinished();
+  const toApprove = $derived(new Set(unfinished.value?.flatMap(({ Rollout }) => (Rollout?.MayApprove ? Rollout.Release : []))).size);
 
   const searchKeys = navigator.platform.startsWith("Mac") ? "⌘ K" : "Ctrl K";
 
@@ -73,6 +77,7 @@
       {#each pages() as each (each.id)}
         <a href={router.to(each.id)} aria-current={each.id === page?.id ? "page" : undefined}>
           <Icon name={each.icon} />{each.title}
+          {#if each.id === "applications" && toApprove}<span class="pill warn push" role="img" aria-label={t("toApprove", { n: toApprove })} title={t("toApprove", { n: toApprove })}>{toApprove}</span>{/if}
         </a>
       {/each}
     </nav>

@@ -16,7 +16,7 @@
   let wanted = $state("");
 
   const shownValue = (value: unknown) => (value === undefined ? t("secret") : textOf(value));
-  const placeOf = ({ Application, Profile }: Change) => `${Application} · ${Profile}`;
+  const placeOf = ({ Application, Path, Profile }: Change) => `${Application || Path} · ${Profile}`;
   const fitting = $derived(difference.Changes.filter((each) => searchable([placeOf(each), each.Name]).includes(wanted.toLowerCase())));
   /** The first changes of each profile, so that a long list hides no other. */
   const shown = $derived.by(() => {
@@ -29,9 +29,10 @@
   const left = $derived(Math.max(0, fitting.length - limit) + Math.max(0, files.length - limit));
 </script>
 
-{#each difference.Overrides as { Application, Profile, Name, Value, Action }}
-  {@const sentence = Value !== undefined ? Action : Action === "set" ? "secretSet" : "secretDropped"}
-  <Notice kind="warn" title={t(sentence, { name: Name, override: `${Name}=${textOf(Value)}`, place: `${Application} (${Profile})` })} />
+{#each difference.Warnings as warning}<Notice kind="warn" title={warning} />{/each}
+{#each difference.Overrides.filter((each) => each.Action !== "kept") as { Application, Profile, Name, Value, Action }}
+  {@const sentence = Value !== undefined ? Action : Action === "set" ? "secretSet" : Action === "hides" ? "secretHides" : "secretDropped"}
+  <p>{t(sentence, { name: Name, override: `${Name}=${textOf(Value)}`, place: `${Application} (${Profile})` })}</p>
 {/each}
 {#if difference.Changes.length >= SEARCH_MIN}
   <p class="row"><span class="faint">{t("changes", { n: fitting.length })}</span><input class="push" type="search" bind:value={wanted} placeholder={t("searchChanges")} aria-label={t("searchChanges")} /></p>
@@ -65,6 +66,7 @@
 {#if difference.More}<p class="faint">{t("incomplete")}</p>{:else if isSame}<p class="faint">{t("same")}</p>{/if}
 
 <style>
+  p { overflow-wrap: anywhere; }
   input { width: min(20rem, 100%); }
   .card > header { padding: 0.45rem 0.9rem; }
   h3 { font-size: 0.95em; overflow-wrap: anywhere; }

@@ -11,11 +11,12 @@
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
   import { NO_PROFILE, profileName, profileOf, profileQuery, profilesOf } from "./fleet";
-  import { digestOf, exactly, settingsOf, SHARED, textOf, type Application, type Setting, type Status } from "./releases";
+  import { digestOf, exactly, overriddenFor, settingsOf, textOf, type Application, type Proposal, type Setting, type Status } from "./releases";
+  import ValueForm from "./ValueForm.svelte";
   import { t } from "./words";
 
   /** The merged configuration. It loads again when `version` changes. Secrets stay on the servers. */
-  const { app, status, version }: { app: Application; status?: Status; version: string } = $props();
+  const { app, status, version, propose }: { app: Application; status?: Status; version: string; propose: (proposal: Proposal) => void } = $props();
 
   /** The answer for `asked`: its rows, its text in a format, or why there is no configuration. */
   interface Merged {
@@ -27,8 +28,6 @@
   }
 
   const FORMATS = new Map([["yaml", "YAML"], ["json", "JSON"], ["toml", "TOML"], ["env", "Shell"], ["properties", "Java"]]);
-  /** Any other origin is the path of a file, or a secret. */
-  const OVERRIDE = /^override of \S+ \(.*\)$/s;
   /** A row is one line. */
   const SHOWN_MAX = 300;
 
@@ -45,12 +44,12 @@
 
   function rowOf([name, setting]: [string, Setting]) {
     const text = setting.Masked ? "" : textOf(setting.Value);
-    return { name, ...setting, text, isOverride: OVERRIDE.test(setting.Key), searched: searchable([name, text, setting.Key]) };
+    return { name, ...setting, text, isOverride: overriddenFor(setting) !== undefined, searched: searchable([name, text, setting.Key]) };
   }
 
   async function load(): Promise<{ value: Merged }> {
     const asked = choice;
-    const query = { ...profileQuery(profile), instance: instance || undefined, node: report?.Node, release, format: format || undefined };
+    const query = { ...profileQuery(profile), release, format: format || undefined };
     try {
       if (!format) {
         const { settings, digest } = await settingsOf(app.Name, query);
@@ -77,6 +76,8 @@
     return rows?.filter((row) => fits(row.searched));
   });
   const open = new SvelteSet<string>();
+  const named = $derived(profile === NO_PROFILE ? [] : profile.split(","));
+  let isAdding = $state(false);
 </script>
 
 <div class="row controls">
@@ -98,8 +99,12 @@
     <button class="button" title={t("anyInstance")} onclick={() => router.filter("instance", "")}><span class="cut">{t("instance")} {instance}</span><Icon name="close" size={14} /></button>
   {/if}
   {#if rows}<span class="faint">{t("names", { n: rows.length })}</span>{/if}
-  {#if !format}<TextFilter label={t("searchNames")} />{/if}
+  {#if !format}
+    <button class="button" aria-expanded={isAdding} onclick={() => (isAdding = !isAdding)}>{t("addValue")}</button>
+    <TextFilter label={t("searchNames")} />
+  {/if}
 </div>
+{#if isAdding}<div class="card">{#key profile}<ValueForm app={app.Name} profiles={named} {propose} />{/key}</div>{/if}
 {#if report?.Digest && digest && report.Digest !== digest}
   <Notice kind="warn" title={t("otherValues", { instance, number: String(report.Release) })} />
 {:else if report}
@@ -127,24 +132,16 @@
         <div class="line">
           <button class="setting mono" aria-expanded={open.has(row.name)} onclick={() => open.delete(row.name) || open.add(row.name)}>
             <strong class="cut">{row.name}</strong>
-            {#if row.Masked}<span class="faint secret"><Icon name="sessions" size={14} />{t("secret")}</span>{:else}<span class="cut">{row.text.slice(0, SHOWN_MAX)}</span>{/if}
+            <span class="value">
+              {#if row.Masked}<Icon name="sessions" size={14} /><span class="faint">{t("secret")}</span>{:else}<span class="cut">{row.text.slice(0, SHOWN_MAX)}</span>{/if}
+              <span class="pencil" title={t("edit")}><Icon name="edit" size={14} /></span>
+            </span>
           </button>
           <span class="origin" title={row.Key}><span class={["cut", row.isOverride ? "pill warn" : "small"]}>{row.Key}</span></span>
         </div>
       {/snippet}
       {#snippet inside(row)}
-        {@const whole = typeof row.Value === "string" ? row.Value : textOf(row.Value, 2)}
-        <div class="whole">
-          <div>
-            <p class="faint small"><code>{row.name}</code> {t("setBy")} <code>{row.Key}</code></p>
-            {#if row.Masked}<p>{t("secretAbout")}</p>{:else}<pre>{whole}</pre>{/if}
-            {#if app.Release && !row.isOverride && !row.Masked}
-              {@const owner = row.Key.startsWith(`${SHARED}/`) ? SHARED : app.Name}
-              <a href={router.to("applications", owner, { tab: "files", profile, file: row.Key })}>{t("editFile")}</a>
-            {/if}
-          </div>
-          {#if !row.Masked}<Copy text={whole} />{/if}
-        </div>
+        <ValueForm app={app.Name} profiles={named} setting={row} {propose} />
       {/snippet}
     </LongList>
   </div>
@@ -160,7 +157,8 @@
   .setting { grid-column: span 2; display: grid; grid-template-columns: subgrid; align-content: center; height: 100%; padding: 0; border: 0; background: none; font-family: var(--mono); font-size: 0.92em; text-align: left; cursor: pointer; }
   p { overflow-wrap: anywhere; }
   strong { font-weight: 600; }
-  .secret, .origin { display: flex; align-items: center; gap: 0.5rem; min-width: 0; }
+  .value, .origin { display: flex; align-items: center; gap: 0.5rem; min-width: 0; }
+  .pencil { display: grid; flex: none; color: var(--accent); }
   .origin { min-height: 1.75rem; color: var(--faint); }
   .whole { display: grid; grid-template-columns: minmax(0, 1fr) auto; align-items: start; gap: 0.5rem; padding: 0.75rem 1rem; }
   .titles { height: auto; padding-block: 0.5rem; border-bottom: 1px solid var(--line); color: var(--faint); font-size: 0.88em; font-weight: 600; }

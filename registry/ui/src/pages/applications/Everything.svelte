@@ -3,22 +3,24 @@
   import type { ServiceState } from "../../lib/capacity";
   import { Latest } from "../../lib/connection.svelte";
   import { searchable, textFilter } from "../../lib/filter";
+  import { grouped } from "../../lib/groups";
   import { Reloaded } from "../../lib/reloaded.svelte";
   import { router } from "../../lib/router.svelte";
+  import type { Api } from "../../lib/schema";
   import { follow } from "../../lib/stream.svelte";
   import Denied from "../../parts/access/Denied.svelte";
-  import Ago from "../../parts/Ago.svelte";
   import Copy from "../../parts/Copy.svelte";
-  import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
-  import Healthy from "./Healthy.svelte";
-  import { applications, releasesOf, SHARED, type Application } from "./releases";
+  import ReleaseDialog from "./ReleaseDialog.svelte";
+  import { applications, releasesOf, type Application } from "./releases";
   import Releases from "./Releases.svelte";
+  import Repository from "./Repository.svelte";
   import Tabs from "./Tabs.svelte";
+  import { getUnfinished } from "./unfinished.svelte";
   import { t } from "./words";
 
-  /** The list of applications, and the releases of all of them. */
+  /** The repositories with their applications, and all releases. */
 
   const PAUSE_MS = 500;
   const EXAMPLE = ["mkdir -p config/web", "echo 'db: {host: localhost, pool: 5}' > config/web/default.yaml", 'registry release apply config/ -m "First release"'].join("\n");
@@ -26,10 +28,13 @@
   const tab = $derived(router.place.query.get("tab") === "releases" ? "releases" : "title");
   const listed = new Latest<Answer<Application[]>>((signal, last) => applications({ index: last?.index }, { signal }), PAUSE_MS);
   const releases = new Reloaded(async () => (tab === "releases" ? releasesOf("") : { value: undefined }));
+  const repositories = new Reloaded(() => get<Api["RepositoryObject"][]>("/v1/release/repositories"));
+  const unfinished = getUnfinished();
+  const opened = $derived(router.place.query.get("release"));
 
   $effect(() => {
     void [tab, listed.value];
-    releases.reload();
+    for (const each of [releases, repositories, unfinished]) each.reload();
   });
 
   const judged = new Reloaded(() => get<ServiceState[]>("/v1/internal/ui/health/services"));
@@ -39,42 +44,34 @@
   const all = $derived(listed.value?.value ?? []);
   const shown = $derived.by(() => {
     const fits = textFilter();
-    const fitting = all.filter((each) => fits(searchable([each.Name, ...each.Profiles, each.Message])));
-    return fitting.sort((a, b) => (b.Rollout ?? 0) - (a.Rollout ?? 0));
+    const fitting = all.filter((each) => fits(searchable([each.Name, each.Repository, ...each.Profiles, each.Message])));
+    const urgency = (app: Application) => (app.Rollout ? 2 : Number(app.Behind));
+    const groups = grouped(fitting.sort((a, b) => urgency(b) - urgency(a)), (each) => each.Repository);
+    // A repository that claims a pattern may serve the searched name, although no application is known.
+    for (const { Name, Claims } of repositories.value ?? []) {
+      if (!groups.has(Name) && Claims.some((claim) => claim.endsWith("*"))) groups.set(Name, []);
+    }
+    return groups;
   });
 </script>
 
 <div class="head">
   <h1>{t("title")}</h1>
-  <span class="faint">{listed.value ? t("count", { n: all.filter((each) => each.Name !== SHARED).length }) : ""}</span>
+  <span class="faint">{listed.value ? t("count", { n: all.length }) : ""}</span>
   <TextFilter label={t(tab === "releases" ? "searchReleases" : "search")} />
 </div>
 <div class="stack">
   <Tabs tabs={["title", "releases"]} current={tab} />
   <Denied />
   {#if tab === "releases"}
-    <Releases app="" {releases} served={all.map((each) => each.Release ?? 0)} />
-  {:else if shown.length}
-    <div class="card">
-      <div class="line titles" aria-hidden="true"><span>{t("name")}</span><span>{t("health")}</span><span class="wide">{t("profiles")}</span><span>{t("release")}</span></div>
-      <LongList items={shown} id={(each) => each.Name} label={t("title")}>
-        {#snippet row(app)}
-          {@const service = services.get(app.Name.toLowerCase())}
-          <a class="line" href={router.to("applications", app.Name)}>
-            <span class="part"><strong class="cut">{app.Name}</strong>{#if app.Rollout}<span class="pill accent">{t("running")} #{app.Rollout}</span>{/if}{#if app.Name === SHARED}<span class="faint small cut wide">{t("forAll")}</span>{/if}</span>
-            <span>{#if service}<Healthy healthy={service.Healthy} warning={service.Warning} total={service.Instances} />{/if}</span>
-            <span class="cut faint wide">{app.Profiles.join(" · ")}</span>
-            <span class="part">
-              {#if app.Release}<span class="pill">#{app.Release}</span><span class="cut wide">{app.Message}</span>{:else}<span class="faint cut">{t("unreleased")}</span>{/if}
-              {#if app.Time}<span class="push faint wide"><Ago at={new Date(app.Time)} /></span>{/if}
-            </span>
-          </a>
-        {/snippet}
-      </LongList>
-    </div>
+    <Releases {releases} />
+  {:else if shown.size}
+    {#each shown as [name, apps] (name)}
+      <Repository {name} repository={repositories.value?.find((each) => each.Name === name)} {apps} {services} />
+    {/each}
   {:else if all.length}
     <Notice title={t("nothing")} />
-  {:else if listed.value}
+  {:else if listed.value && repositories.value}
     <Notice title={t("none")} icon="applications">
       <p>{t("noneAbout")}</p>
       <div class="card example"><pre>{EXAMPLE}</pre><Copy text={EXAMPLE} /></div>
@@ -82,18 +79,10 @@
     </Notice>
   {/if}
 </div>
+{#if opened}{#key opened}<ReleaseDialog app="" number={opened} onApproved={releases.reload} />{/key}{/if}
 
 <style>
-  .line { display: grid; grid-template-columns: minmax(0, 1.2fr) 9rem minmax(0, 0.8fr) minmax(0, 1.8fr); gap: 1rem; align-items: center; width: 100%; height: 100%; padding: 0 1rem; color: var(--text); }
-  .line:hover { text-decoration: none; }
-  .part { display: flex; gap: 0.6rem; align-items: baseline; min-width: 0; }
   .example { display: flex; align-items: start; gap: 0.5rem; margin: 1rem 0; padding: 0.8rem 0.5rem 0.8rem 1rem; color: var(--text); text-align: left; }
   .example pre { flex: 1; }
   .example :global(.button.square) { flex: none; margin: 0; }
-  .titles { height: auto; padding-block: 0.5rem; border-bottom: 1px solid var(--line); color: var(--faint); font-size: 0.88em; font-weight: 600; }
-  @media (max-width: 52rem) {
-    .line { grid-template-columns: minmax(0, 1fr) 8rem 3.5rem; gap: 0.6rem; padding-inline: 0.75rem; }
-    .part { flex-wrap: wrap; row-gap: 0; line-height: 1.2; }
-    .wide { display: none; }
-  }
 </style>

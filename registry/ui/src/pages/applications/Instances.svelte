@@ -10,22 +10,21 @@
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
   import { profileOf, profileQuery, stateOf, TONES, type State } from "./fleet";
-  import { releaseAddress, settingsOf, type Override, type Report, type Status } from "./releases";
+  import { releaseAddress, settingsOf, type Report, type Status } from "./releases";
   import { t } from "./words";
 
   /** Which instance runs which release. */
-  const { app, status, overrides }: { app: string; status: Status; overrides?: Override[] } = $props();
+  const { app, status }: { app: string; status: Status } = $props();
 
   const STATES = Object.keys(TONES) as State[];
 
-  const overridden = $derived(new Set(overrides?.map((each) => each.Instance)));
-  const queryOf = (report: Report) => ({ ...profileQuery(profileOf(report)), instance: overridden.has(report.Instance) ? report.Instance : undefined });
+  const queryOf = (report: Report) => profileQuery(profileOf(report));
   const variantOf = (report: Report) => JSON.stringify([report.Release, queryOf(report)]);
 
   /** The digest of each served configuration that an instance claims to run; null if unknown. Each is loaded once. */
   const digests = new SvelteMap<string, string | null>();
   $effect(() => {
-    for (const report of overrides ? status.Instances : []) {
+    for (const report of status.Instances) {
       const variant = variantOf(report);
       if (!report.Digest || report.Canary || report.Release !== status.Release || digests.has(variant)) continue;
       digests.set(variant, null);

@@ -1,69 +1,101 @@
 <script lang="ts">
-  import { guard } from "../../lib/access/guard";
+  import { get, path, send } from "../../lib/api";
   import { router } from "../../lib/router.svelte";
   import { moment } from "../../lib/shown";
+  import { attempt } from "../../lib/toasts.svelte";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
   import { nameOf } from "../timeline/entries";
   import Changes from "./Changes.svelte";
-  import { difference, SHARED, isRestorable, type Release } from "./releases";
+  import { difference, rolloutOf, type Release } from "./releases";
   import State from "./State.svelte";
   import { t } from "./words";
 
-  /** One release, and how its files differ from those of another. */
-  const { app, release, others, isServed, denial, rollBack }: {
-    app: string;
-    release: Release;
-    others: Release[];
-    isServed: boolean;
-    denial: string;
-    rollBack: (release: Release) => void;
-  } = $props();
+  /** One release with its changes, for `app` or with "" for all. It is also the review before an approval. */
+  const { app, number, onApproved }: { app: string; number: string; onApproved: () => void } = $props();
 
-  const LINKED_MAX = 10;
+  const LISTED_MAX = 20;
 
-  /** 0: the release before. */
-  let from = $state(0);
+  let comment = $state("");
 
   const close = () => router.filter("release", "");
-  const number = $derived(release.Number);
-  // Texts, so that a new list of releases does not load the difference again.
-  const owners = $derived(app && release.Applications.filter((each) => each === app || each === SHARED).join("/"));
-  const compared = $derived(
-    Promise.all(owners.split("/").map((owner) => difference(number, from, owner))).then((found) => ({
-      Files: [...new Map(found.flatMap((each) => each.Files).map((file) => [file.Path, file])).values()],
-      Changes: found.flatMap((each) => each.Changes),
-      Overrides: found.flatMap((each) => each.Overrides),
-      More: found.some((each) => each.More),
-    })),
-  );
+
+  /** An approval covers several applications, so a review shows the changes of all of them. */
+  async function load() {
+    const { value: release } = await get<Release>(path("/v1/release/state", number));
+    const waiting = release.Applications.filter((each) => each.State === "waiting");
+    const only = !waiting.length && release.Applications.some((each) => each.Application === app) ? app : "";
+    const rollouts = await Promise.all(waiting.slice(0, LISTED_MAX).map(async (each) => (await rolloutOf(each.Application, release.Number)).value));
+    const approvable = waiting.filter((each) => each.MayApprove).map((each) => each.Application);
+    return { release, rollouts, approvable, changes: difference(release.Number, only) };
+  }
+  const loaded = load();
+
+  async function approve(): Promise<void> {
+    if (!(await attempt(() => send("PUT", path("/v1/release/approve", number), { reason: comment || undefined }), t("approved", { number })))) return;
+    onApproved();
+    close();
+  }
 </script>
 
-<Dialog wide title={t("numbered", { number: String(number) })} bind:open={() => true, (isOpen) => isOpen || close()}>
-  <div class="stack">
-    <div>
-      <p class="row"><strong>{release.Message || t("noMessage")}</strong><State {release} {isServed} /></p>
-      <p class="faint">{[moment(Date.parse(release.Time)), nameOf(release.Author), release.Commit && t("commit", { commit: release.Commit })].filter(Boolean).join(" · ")}</p>
-      <p class="row">{#each release.Changed.filter((each) => each !== app).slice(0, LINKED_MAX) as each (each)}<a href={router.to("applications", each)}>{each}</a>{/each}</p>
-      {#if release.Reason}<p>{release.Reason}</p>{/if}
+<Dialog wide title={t("numbered", { number })} bind:open={() => true, (isOpen) => isOpen || close()}>
+  {#await loaded then { release, rollouts, approvable, changes }}
+    {@const requester = rollouts.find((each) => each.RequestedBy)?.RequestedBy}
+    <div class="stack">
+      <div>
+        <p><strong>{release.Message || t("noMessage")}</strong></p>
+        {#if requester}<p>{t("requestedBy", { name: requester })}</p>{/if}
+        <p class="faint">{[moment(Date.parse(release.Time)), !requester && nameOf(release.Author ?? undefined), release.Repository, release.Commit && t("commit", { commit: release.Commit })].filter(Boolean).join(" · ")}</p>
+      </div>
+      <ul>
+        {#each release.Applications.slice(0, LISTED_MAX) as each (each.Application)}
+          {@const rollout = rollouts.find(({ Application }) => Application === each.Application)}
+          <li>
+            <a href={router.to("applications", each.Application)}>{each.Application}</a>
+            <State of={each} />
+            {#if each.Removed}<span class="pill bad">{t("removesIt")}</span>{/if}
+            {#if rollout?.Steps.length}
+              {t("inSteps", { n: rollout.Steps.length, counts: rollout.Steps.map((step) => step.Count).join(" + "), bake: rollout.Terms?.Bake ?? "?" })}
+            {:else if rollout}
+              {t("atOnce")}
+            {/if}
+            <span class="faint">{each.Reason}</span>
+          </li>
+        {/each}
+        {#if release.Applications.length > LISTED_MAX}<li class="faint">{t("andMore", { n: release.Applications.length - LISTED_MAX })}</li>{/if}
+      </ul>
+      {#if rollouts.length && !approvable.length}<Notice kind="warn" icon="shield" title={t("mayNotApprove", { app: rollouts[0]?.Application ?? "" })} />{/if}
+      {#await changes then found}
+        <Changes difference={found} />
+        {#if found.Lines.length}
+          <details open={rollouts.length > 0}>
+            <summary>{t("lines")}</summary>
+            <div class="card lines">{#each found.Lines as line}<pre class={{ plus: line.startsWith("+"), minus: line.startsWith("-") }}>{line}</pre>{/each}</div>
+          </details>
+        {/if}
+        {#if approvable.length}<label class="field">{t("approving", { apps: approvable.join(", ") })}<input bind:value={comment} maxlength="500" placeholder={t("comment")} /></label>{/if}
+      {:catch problem}
+        <Notice kind="bad" title={t("failed")}>{problem.message}</Notice>
+      {/await}
     </div>
-    <label>{t("compare")}
-      <select bind:value={from}>
-        <option value={0}>{t("before")}</option>
-        {#each others as each (each.Number)}{#if each.Number !== number}<option value={each.Number}>#{each.Number} {each.Message.slice(0, 60)}</option>{/if}{/each}
-      </select>
-    </label>
-    {#await compared then found}<Changes difference={found} />{:catch problem}<Notice kind="bad" title={t("failed")}>{problem.message}</Notice>{/await}
-  </div>
+  {:catch problem}
+    <Notice kind="bad" title={t("failed")}>{problem.message}</Notice>
+  {/await}
   {#snippet actions()}
     <button class="button" onclick={close}>{t("close")}</button>
-    {#if isRestorable(release)}
-      <button class="button" {@attach guard(denial)} onclick={() => rollBack(release)}>{t("rollBackTo", { number: String(number) })}</button>
-    {/if}
+    <!-- Only changes that were shown can be approved. -->
+    {#await loaded.then(({ changes, approvable }) => changes.then(() => approvable)) then approvable}
+      {#if approvable.length}<button class="button main" onclick={(event) => event.detail < 2 && approve()}>{t("approve")}</button>{/if}
+    {:catch}{""}{/await}
   {/snippet}
 </Dialog>
 
 <style>
-  p { overflow-wrap: anywhere; }
-  select { margin-left: 0.3rem; max-width: min(22rem, 95%); }
+  p, li, label { overflow-wrap: anywhere; }
+  li { padding: 0.15rem 0; }
+  summary { cursor: pointer; }
+  .lines { margin-top: 0.4rem; padding: 0.5rem 0; }
+  pre { padding: 0 0.9rem; }
+  .plus { color: var(--good); background: var(--good-bg); }
+  .minus { color: var(--bad); background: var(--bad-bg); }
 </style>

@@ -1,70 +1,68 @@
 <script lang="ts">
   import { createSubscriber } from "svelte/reactivity";
   import { guard } from "../../lib/access/guard";
+  import { path, send } from "../../lib/api";
+  import { router } from "../../lib/router.svelte";
   import { duration } from "../../lib/shown";
   import { attempt } from "../../lib/toasts.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import Approval from "./editing/Approval.svelte";
-  import Evidence from "./Evidence.svelte";
-  import { releaseAddress, steer, steeringDenial, type Rollout, type Verb } from "./releases";
+  import Gaps from "./Gaps.svelte";
+  import { changeDenial, rollbackDenial, type Proposal, type Rollout } from "./releases";
+  import State from "./State.svelte";
+  import Steps from "./Steps.svelte";
   import { t } from "./words";
 
-  /** A running rollout, with its evidence. */
-  const { app, rollout, message }: { app: string; rollout: Rollout; message: string } = $props();
+  /** A release that waits for approval, or is being rolled out. */
+  const { rollout, propose }: { rollout: Rollout; propose: (proposal: Proposal) => void } = $props();
 
   const ticks = createSubscriber((update) => {
     const timer = setInterval(update, 1000);
     return () => clearInterval(timer);
   });
 
-  // Only a rollout that has ended has no phase.
-  const phase = $derived(rollout.Paused ? "paused" : (rollout.Phase as Exclude<Rollout["Phase"], "">));
-  const hasBegun = $derived(rollout.Phase !== "approval");
+  const app = $derived(rollout.Application);
   const number = $derived(String(rollout.Release));
+  const isWaiting = $derived(rollout.State === "waiting");
+  const phase = $derived(isWaiting ? "waiting" : rollout.Paused ? "paused" : rollout.Phase || "starting");
   const leftS = $derived((ticks(), Math.max(0, (Date.parse(rollout.Until) - Date.now()) / 1000 || 0)));
-  const verbs = $derived([rollout.Paused ? "resume" : "pause", ...(hasBegun ? (["promote"] as const) : []), "abort"] as const);
+  const toggle = $derived(rollout.Paused ? "resume" : "pause");
 
-  let isReviewing = $state(false);
-  let isAsking = $state(false);
+  let isPromoting = $state(false);
   let reason = $state("");
 
-  /** Only what gives the release to more instances without evidence needs a confirmation. */
-  function press(wanted: Exclude<Verb, "approve">): void {
-    if (wanted === "promote") [reason, isAsking] = ["", true];
-    else void attempt(() => steer(wanted, rollout, ""), t(`${wanted}Done`, { number }));
-  }
+  const steer = (verb: string, why = "") => send("PUT", path(`/v1/release/${verb}`, app), { reason: why || undefined });
+  const takeBack = () => propose({ app, title: t("takeBack", { number }), body: { Rollback: { Application: app } } });
 </script>
 
 <section class="card" aria-label={t("rollout")}>
   <header>
-    <h2>{t("rolloutOf", { number })}</h2>
-    <span class={["pill", hasBegun && !rollout.Paused ? "accent" : "warn"]}>{t(phase)}</span>
-    <span class="cut">{message}</span>
-    <a href={releaseAddress(app, rollout.Release)}>{t("showChanges")}</a>
+    <h2>{t("numbered", { number })}</h2>
+    <State of={rollout} />
+    <span class="cut">{rollout.Message}</span>
     <span class="row push">
-      {#if !hasBegun}<button class="button main" onclick={() => (isReviewing = true)}>{t("review")}</button>{/if}
-      <!-- The second half of a double click on Pause must not resume. -->
-      {#each verbs as each}
-        <button class={["button", { danger: each === "abort" }]} {@attach guard(steeringDenial(each, rollout))} onclick={(event) => event.detail < 2 && press(each)}>{t(each)}</button>
-      {/each}
+      <button class={["button", { main: rollout.MayApprove }]} onclick={() => router.filter("release", number)}>{t(isWaiting ? "review" : "showChanges")}</button>
+      {#if !isWaiting}
+        <!-- The second half of a double click on Pause must not resume. -->
+        <button class="button" {@attach guard(rollbackDenial(app))} onclick={(event) => event.detail < 2 && attempt(() => steer(toggle))}>{t(toggle)}</button>
+        <button class="button" {@attach guard(changeDenial(app))} onclick={() => (isPromoting = true)}>{t("promote")}</button>
+      {/if}
+      <button class="button danger" {@attach guard(rollbackDenial(app))} onclick={takeBack}>{t(isWaiting ? "reject" : "rollBack")}</button>
     </span>
   </header>
   <div class="inside stack">
     {#if rollout.Held}<Notice kind="warn" title={t("held")}>{rollout.Held}</Notice>{/if}
     <p>
-      {#if hasBegun && rollout.Steps}<strong>{t("step", { step: rollout.Step, steps: rollout.Steps })}</strong>{/if}
-      {#if rollout.Taken && rollout.Phase !== "confirming"}{t("ready", { ready: rollout.Ready, n: rollout.Taken })}{/if}
-      {t(`${phase}About`, { time: duration(leftS), apps: rollout.Unapproved.join(", ") || t("hiddenApps") })}
+      {#if isWaiting && rollout.RequestedBy}<strong>{t("requestedBy", { name: rollout.RequestedBy })}</strong>{/if}
+      {t(`${phase}About`, { time: duration(leftS) })}
     </p>
-    {#if !rollout.Steps}<Notice kind="warn" title={t("noSteps")} />{/if}
-    <Evidence {app} {rollout} />
+    <Steps {rollout} />
+    <Gaps gaps={rollout.Gaps} />
   </div>
 </section>
-{#if isReviewing && !hasBegun}<Approval {app} {rollout} close={() => (isReviewing = false)} />{/if}
-<Confirm bind:open={isAsking} title="{t('promote')}: {t('numbered', { number })}" action={t("promote")} danger={false} done={t("promoteDone", { number })} run={() => steer("promote", rollout, reason)}>
+<Confirm bind:open={isPromoting} title="{t('promote')}: {t('numbered', { number })}" action={t("promote")} danger={false} run={() => steer("promote", reason)}>
   <div class="stack">
-    <p>{t("promoteAbout", { apps: rollout.Applications.join(", ") })}</p>
+    <p>{t("promoteAbout", { app })}</p>
     <label class="field">{t("reason")}<input bind:value={reason} maxlength="500" /></label>
   </div>
 </Confirm>

@@ -1,20 +1,14 @@
-<script lang="ts">
-  import type { Release } from "./releases";
-  import { t } from "./words";
+<script lang="ts" module>
+  import type { Rollout } from "./releases";
 
-  const { release, isServed }: { release: Release; isServed: boolean } = $props();
+  export const TONES: Record<Rollout["State"], string> = { waiting: "warn", running: "accent", applied: "", promoted: "", untried: "warn", failed: "bad", unconfirmed: "warn", aborted: "", replaced: "" };
 </script>
 
-<span class="row">
-  {#if release.RollbackOf}<span class="pill">{t("rollbackOf", { number: String(release.RollbackOf) })}</span>{/if}
-  {#if release.State !== "applied"}<span class={["pill", { accent: release.State === "running", bad: release.State === "aborted" }]}>{t(release.State)}</span>{/if}
-  {#if release.Purged}<span class="pill">{t("purged")}</span>{/if}
-  {#if isServed}<span class="pill good">{t("current")}</span>{/if}
-</span>
+<script lang="ts">
+  import { t } from "./words";
 
-<style>
-  .row { justify-content: end; gap: 0.2rem 0.5rem; }
-  @media (max-width: 40rem) {
-    .row { flex-direction: column; align-items: end; }
-  }
-</style>
+  /** What became of a release for one application. */
+  const { of }: { of: Pick<Rollout, "State" | "Paused"> & { MayApprove?: boolean } } = $props();
+</script>
+
+<span class={["pill", of.Paused ? "warn" : TONES[of.State]]}>{t(of.Paused ? "paused" : of.MayApprove ? "waitsForYou" : `${of.State}State`)}</span>

@@ -1,7 +1,7 @@
 /** What the reports of an application's instances mean. */
 
 import { grouped } from "../../lib/groups";
-import type { Application, Plan, Report, Status } from "./releases";
+import type { Application, Report, Status } from "./releases";
 import { t } from "./words";
 
 /** In addresses, it stands for no profile. No name starts with a hyphen. */
@@ -17,20 +17,6 @@ export function profilesOf(app: Application, reports: Report[]): Map<string, Rep
   const found = new Map([...grouped(reporting, profileOf)].sort((a, b) => b[1].length - a[1].length));
   for (const name of app.HasDefault ? [NO_PROFILE, ...app.Profiles] : app.Profiles) found.set(name, found.get(name) ?? []);
   return found;
-}
-
-/** The profiles of the failing instances, or else of all, unless the plan changes a value for one of them. */
-export function missedBy(plan: Plan, app: Application, reports: Report[]): string[] {
-  const changed = new Set(plan.Changes.filter((each) => each.Application === app.Name).map((each) => each.Profile));
-  function isChanged(report: Report): boolean {
-    const profile = profileOf(report);
-    const instance = `instance ${report.Instance}${profile === NO_PROFILE ? "" : ` with ${profile}`}`;
-    return changed.has(instance) || changed.has(profile.includes(",") || app.Profiles.includes(profile) ? profile : "default");
-  }
-  const reporting = reports.filter((each) => each.Time);
-  const failing = reporting.filter((each) => each.Error || each.Health === "critical");
-  const meant = failing.length ? failing : reporting;
-  return meant.some(isChanged) ? [] : [...new Set(meant.map(profileOf))].map(profileName);
 }
 
 /** The states that need attention come first. */

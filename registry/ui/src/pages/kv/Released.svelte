@@ -12,12 +12,12 @@
     {
       title: "This key is not part of the releases of {app}",
       about: "Saving it does not change the released configuration. A program that reads the key gets it at once, without schema, approval or rollout.",
-      edit: "Edit the files of {app}",
+      edit: "Edit the values of {app}",
     },
     {
       title: "该键不属于 {app} 的发布",
       about: "保存它不会改变已发布的配置。读取该键的程序会立即得到新值，不经过模式校验、审批或灰度发布。",
-      edit: "编辑 {app} 的文件",
+      edit: "编辑 {app} 的配置值",
     },
   );
 
@@ -27,10 +27,10 @@
 
 {#if app && has("appconfig")}
   {#await applications({ app }) then { value }}
-    {#if value.length}
+    {#if value[0]?.Known}
       <Notice kind="warn" title={t("title", { app })}>
         <p>{t("about")}</p>
-        <a class="button" href={router.to("applications", app, { tab: "files" })}>{t("edit", { app })}</a>
+        <a class="button" href={router.to("applications", app)}>{t("edit", { app })}</a>
       </Notice>
     {/if}
   {:catch}{""}{/await}

@@ -5,6 +5,7 @@
   import Panels from "../../parts/Panels.svelte";
   import Notice from "../../parts/Notice.svelte";
   import SteeringLists from "../../parts/steering/SteeringLists.svelte";
+  import Unfinished from "../applications/Unfinished.svelte";
   import Recent from "../timeline/Recent.svelte";
   import Counts from "./Counts.svelte";
   import Headline from "./Headline.svelte";
@@ -31,6 +32,7 @@
 <div class="stack">
   <Headline {found} isPartial={isFiltered || now.areServersHidden} isKnown={now.isReady || found.length > 0} />
   {#if now.summary}<Counts summary={now.summary} {triage} />{/if}
+  <Unfinished />
   {#if isEmpty && !found.length}
     <div class="card"><Notice icon="services" title={t("firstSteps")}>{t("firstStepsAbout")}</Notice></div>
   {/if}

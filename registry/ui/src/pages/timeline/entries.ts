@@ -59,7 +59,7 @@ export function toneOf(entry: Entry): Tone {
   const { Kind, Action } = entry;
   if (isNewCheck(entry)) return "plain";
   if (Action === "critical" || Action === "failed") return "bad";
-  if (Action === "warning" || Action === "aborted" || Action === "held") return "warn";
+  if (["warning", "aborted", "unconfirmed", "held"].includes(Action)) return "warn";
   if (Action === "passing" || Action === "joined") return "good";
   return Kind === "key" || Kind === "release" ? "edit" : "plain";
 }

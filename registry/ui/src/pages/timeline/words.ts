@@ -117,7 +117,10 @@ const TERMS: Record<string, [en: string, zh: string]> = {
   running: ["started", "已开始"],
   step: ["rolling out", "灰度中"],
   promoted: ["rolled out", "已全量"],
-  aborted: ["rolled back", "已回滚"],
+  aborted: ["taken back", "已撤回"],
+  waiting: ["waits for approval", "待批准"],
+  untried: ["served untried", "未经试用即下发"],
+  unconfirmed: ["taken back: could not tell", "已撤回：无法判断"],
   ...Object.fromEntries(
     Object.entries({
       passing: "正常",
@@ -138,7 +141,9 @@ const TERMS: Record<string, [en: string, zh: string]> = {
       left: "已离开",
       elected: "已当选",
       restored: "已恢复",
+      made: "已创建",
       applied: "已应用",
+      replaced: "已被取代",
       paused: "已暂停",
       resumed: "已继续",
       held: "已暂缓",

@@ -1,0 +1,88 @@
+<script lang="ts">
+  import { ApiError, send } from "../../lib/api";
+  import type { Api } from "../../lib/schema";
+  import { say } from "../../lib/toasts.svelte";
+  import Dialog from "../../parts/Dialog.svelte";
+  import Notice from "../../parts/Notice.svelte";
+  import Changes from "./Changes.svelte";
+  import Gaps from "./Gaps.svelte";
+  import { planOf, type Plan, type Proposal } from "./releases";
+  import { t } from "./words";
+
+  /** Shows the plan of an override or a rollback, and releases exactly that. */
+  const { proposal, close }: { proposal: Proposal; close: (isReleased: boolean) => void } = $props();
+
+  const CONFLICT = 409;
+
+  let message = $state("");
+  let isRetry = $state(false);
+  let isRunning = $state(false);
+  let refusal = $state("");
+  let attempts = $state(0);
+
+  const body = $derived({ ...proposal.body, Retry: isRetry });
+  const planned = $derived((void attempts, planOf(body)));
+
+  async function release({ Base }: Plan): Promise<void> {
+    isRunning = true;
+    try {
+      const outcome = await send<Api["ReleaseOutcomeObject"]>("PUT", "/v1/release/apply", {}, { ...body, Base, Message: message || proposal.title });
+      for (const { Reason } of outcome.Stopped) say(Reason, { isProblem: true });
+      close(outcome.Changed);
+    } catch (problem) {
+      refusal = (problem as Error).message;
+      if (problem instanceof ApiError && problem.status === CONFLICT) attempts += 1;
+    }
+    isRunning = false;
+  }
+</script>
+
+{#snippet course({ Action, Release, State, AfterApproval, Reason, Replaces, RollbackOf, Steps, Bake, Gaps: gaps }: Plan["Applications"][number])}
+  {#if Action === "ends" || Action === "continues"}
+    <p>{t(Action, { number: String(Release) })}</p>
+  {:else}
+    {#if RollbackOf}<p>{t("rollBackAbout", { number: String(RollbackOf) })}</p>{/if}
+    {#if Replaces}<Notice kind="warn" title={t("replaces", { number: String(Replaces) })} />{/if}
+    {#if State === "waiting"}<Notice kind="warn" icon="shield" title={t("waitingAbout")} />{/if}
+    {#if (AfterApproval ?? State) === "untried"}
+      <Notice kind="warn" title={t("willBeUntried")}>{Reason}</Notice>
+    {:else if Steps.length}
+      <p>{t("inSteps", { n: Steps.length, counts: Steps.map((each) => each.Count).join(" + "), bake: Bake })}</p>
+    {:else}
+      <p>{t("atOnce")} <span class="faint">{Reason}</span></p>
+    {/if}
+    <Gaps {gaps} />
+  {/if}
+{/snippet}
+
+<Dialog wide title="{proposal.app}: {proposal.title}" bind:open={() => true, (isOpen) => isOpen || close(false)}>
+  <div class="stack">
+    <label class="field">{t("reason")}<input bind:value={message} maxlength="1024" placeholder={proposal.title} /></label>
+    {#if refusal}<Notice kind="bad" title={t("refused")}>{refusal}</Notice>{/if}
+    {#await planned}
+      <p class="faint" role="status">{t("planning")}</p>
+    {:then plan}
+      {#each plan.Stopped as { Kind, Reason }}
+        <Notice kind="bad" title={t("wouldRefuse")}>
+          <p>{Reason}</p>
+          {#if Kind === "withdrawn"}<button class="button" onclick={() => (isRetry = true)}>{t("retry")}</button>{/if}
+        </Notice>
+      {:else}
+        {#each plan.Applications as each}{@render course(each)}{/each}
+        {#if plan.Applications.every((each) => each.Action !== "ends")}<Changes difference={plan} />{/if}
+      {/each}
+    {:catch problem}
+      <Notice kind="bad" title={t("wouldRefuse")}>{problem.message}</Notice>
+    {/await}
+  </div>
+  {#snippet actions()}
+    <button class="button" onclick={() => close(false)}>{t("cancel")}</button>
+    {#await planned then plan}
+      <button class="button main" disabled={isRunning || !plan.Changed} onclick={() => release(plan)}>{t(proposal.body.Rollback ? "rollBack" : "releaseIt")}</button>
+    {:catch}{""}{/await}
+  {/snippet}
+</Dialog>
+
+<style>
+  p { overflow-wrap: anywhere; }
+</style>

@@ -1,0 +1,45 @@
+<script lang="ts">
+  import { untrack } from "svelte";
+  import { guard } from "../../lib/access/guard";
+  import { changeDenial, overriddenFor, textOf, type Proposal, type Setting } from "./releases";
+  import { t } from "./words";
+
+  /** Edits a value as an override, or adds a value if there is no `setting`. `profiles` are those that the table shows. */
+  const { app, profiles, setting, propose }: { app: string; profiles: string[]; setting?: Setting & { name: string }; propose: (proposal: Proposal) => void } = $props();
+
+  const old = untrack(() => setting);
+  const isText = typeof old?.Value === "string";
+
+  let name = $state(old?.name ?? "");
+  let value = $state(!old || old.Masked ? "" : isText ? String(old.Value) : textOf(old.Value, 2));
+  let isSecret = $state(Boolean(old?.Masked));
+  let profile = $state((old && overriddenFor(old)) ?? untrack(() => profiles.at(-1)) ?? "");
+
+  function onsubmit(event: SubmitEvent): void {
+    event.preventDefault();
+    // Without a type, the servers take the type of the schema or of the old value.
+    const type = !old || isSecret ? "" : isText ? "text" : "json";
+    propose({ app, title: t("setName", { name }), body: { Set: [{ Application: app, Profile: profile, Name: name, Value: value, Type: type, Secret: isSecret }] } });
+  }
+</script>
+
+<form class="stack" {onsubmit}>
+  {#if !old}<label class="field">{t("name")}<input class="mono" bind:value={name} required maxlength="512" /></label>{/if}
+  {#if old?.Masked}<p class="faint">{t("secretAbout")}</p>{/if}
+  <textarea class="mono" aria-label={t("value")} bind:value required={isSecret} rows={Math.min(12, value.split("\n").length)} spellcheck="false" autocomplete="off"></textarea>
+  <div class="row">
+    <select aria-label={t("scope")} bind:value={profile}>
+      {#each profiles as each (each)}<option value={each}>{t("onlyProfile", { profile: each })}</option>{/each}
+      <option value="">{t("allProfiles")}</option>
+    </select>
+    <label class="choice"><input type="checkbox" bind:checked={isSecret} />{t("asSecret")}</label>
+    <button class="button main" {@attach guard(changeDenial(app))}>{t("reviewChange")}</button>
+    <span class="faint small">{t("overrideAbout")}</span>
+  </div>
+</form>
+
+<style>
+  form { gap: 0.5rem; padding: 0.75rem 1rem; }
+  textarea { field-sizing: content; max-height: 20rem; resize: vertical; }
+  .row { gap: 0.5rem 1rem; }
+</style>
