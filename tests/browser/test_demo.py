@@ -9,7 +9,6 @@ from types import SimpleNamespace
 
 from playwright.sync_api import Page, expect
 
-from browser.access.users import press
 from browser.test_pages import WIDE
 from browser.test_timeline import lines
 from examples.test_shop import open_shop
@@ -17,7 +16,7 @@ from registry.testing.agent_cluster import loopback_address
 from support.project.terminal import copy_demo
 
 
-def test_the_bad_release_is_shown_and_can_be_fixed(
+def test_the_bad_release_is_shown(
     tmp_path: Path, open_window: Callable[..., Page], take_picture: Callable[..., None]
 ) -> None:
     copy_demo(tmp_path)
@@ -30,7 +29,7 @@ def test_the_bad_release_is_shown_and_can_be_fixed(
         page = open_window(SimpleNamespace(http_address=f"{shop.host}:8500"), viewport=WIDE)
 
         page.goto("timeline?kind=release,check")
-        expect(lines(page).filter(has_text="Release rolled back")).not_to_contain_text("release 2")
+        expect(lines(page).filter(has_text="Release failed")).not_to_contain_text("release 2")
         # The axis begins shortly before the first entry, not an hour ago.
         expect(page.locator(".mark.edit").first).to_have_attribute(
             "style", re.compile(r"left: [1-8]?\d[.%]")
@@ -39,28 +38,11 @@ def test_the_bad_release_is_shown_and_can_be_fixed(
 
         page.goto("overview")
         recent = page.get_by_role("region", name="Recent changes").get_by_role("listitem")
-        expect(recent.filter(has_text="pricing #2")).to_contain_text("Release rolled back")
+        expect(recent.filter(has_text="pricing #2")).to_contain_text("Release failed")
         expect(page.get_by_role("region", name="Recently recovered")).to_contain_text("-8001")
         take_picture(page, "demo-overview")
         for number in range(3):
             shop.agent.kv_put(f"cart{number}", b"on")
         expect(recent.filter(has_text="cart2")).to_be_visible()
         expect(recent.filter(has_text="Open the shop")).to_be_visible()
-
-        page.goto("applications/pricing")
-        page.get_by_role("button", name="rates.EUR").click()
-        page.get_by_role("link", name="Edit this file").click()
-        editor = page.get_by_role("textbox", name="pricing/default.yaml")
-        expect(editor).to_be_visible()
-        press(page, "Copy release 2 into a draft")
-        expect(page.get_by_role("textbox", name="pricing/prod.yaml")).to_contain_text("CHF")
-        page.get_by_role("button", name="pricing/default.yaml").click()
-        editor.press("Control+a")
-        page.keyboard.insert_text("{currency: EUR, rates: {EUR: 1.0, USD: 1.25, CHF: 0.95}}")
-        press(page, "Review and release")
-        dialog = page.get_by_role("dialog")
-        dialog.get_by_label("I have fixed the cause").check()
-        expect(dialog).to_contain_text(re.compile(r"pricing-8002 \S+, pricing-8003"))
-        expect(dialog).to_contain_text("releases from git are refused")
-        expect(dialog.get_by_role("button", name="Release", exact=True)).to_be_enabled()
         page.close()

@@ -46,13 +46,15 @@ def _hostile(agent: AgentProcess) -> Iterator[None]:
     client.put("/v1/event/fire/" + key_path(MARKUP), body=SCRIPT.encode())
     release = {
         "Files": {"evil/default.json": json.dumps({MARKUP: SCRIPT})},
-        "Set": [{"Application": "evil", "Name": "banner", "Value": MARKUP}],
+        "Repository": "evil",
         "Message": SCRIPT,
         "Commit": MARKUP,
     }
     client.put("/v1/release/apply", json_body=release)
+    override = {"Application": "evil", "Name": "banner", "Value": MARKUP}
+    client.put("/v1/release/apply", json_body={"Set": [override], "Message": SCRIPT})
     yield
-    client.put("/v1/release/apply", json_body={"Remove": ["evil"], "AllowDeletes": True})
+    client.put("/v1/release/apply", json_body={"Remove": "evil"})
     client.put(f"/v1/session/destroy/{session}")
     client.kv_delete(f"{MARKUP}/", recurse=True)
     client.put("/v1/catalog/deregister", json_body={"Node": MARKUP})

@@ -120,8 +120,8 @@
   {:else if app && tab === "comparison"}
     <Comparison {app} {reports} {version} />
   {:else if app}
-    <!-- The status tells which profile to show. It needs the right to read the defaults. -->
-    {#if status.value || !app.HasDefault}{#key released}<Configuration {app} status={status.value?.value} {version} {propose} />{/key}{/if}
+    <!-- The status tells which profile to show. It needs the right to read the defaults. A first release may still wait. -->
+    {#if (status.value || !app.HasDefault) && (served || !app.Rollout)}{#key released}<Configuration {app} status={status.value?.value} {version} {propose} />{/key}{/if}
   {:else if found.value}
     <Notice icon="applications" title={t("unknown", { name })}>{t("unknownAbout")}</Notice>
   {:else if found.problem}

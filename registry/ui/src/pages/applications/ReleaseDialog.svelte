@@ -50,7 +50,7 @@
       <ul>
         {#each release.Applications.slice(0, LISTED_MAX) as each (each.Application)}
           {@const rollout = rollouts.find(({ Application }) => Application === each.Application)}
-          <li>
+          <li class="row">
             <a href={router.to("applications", each.Application)}>{each.Application}</a>
             <State of={each} />
             {#if each.Removed}<span class="pill bad">{t("removesIt")}</span>{/if}

@@ -53,7 +53,7 @@
     <ul>
       {#each step.own.slice(0, LISTED_MAX) as each}
         {@const id = `${each.Node}/${each.Instance}`}
-        <li>
+        <li class="row">
           <a href={router.to("services", each.Service, { instance: id, open: id })}>{each.Instance}</a>
           <span class="faint">{[each.Node, each.Profiles.join(", "), t(evidenceOf(each))].filter(Boolean).join(" · ")}</span>
           {#if each.Error || each.Problem}<pre class={each.Ready ? "faint" : "problem"}>{each.Error || each.Problem}</pre>{/if}
@@ -65,7 +65,8 @@
 {/each}
 
 <style>
-  li { overflow-wrap: anywhere; }
+  li { gap: 0 0.5rem; overflow-wrap: anywhere; }
+  pre { width: 100%; }
   .problem { color: var(--bad); }
   .step { --tone: var(--faint); display: flex; flex-wrap: wrap; gap: 0.2rem 1.5rem; }
   .step.good { --tone: var(--good); }

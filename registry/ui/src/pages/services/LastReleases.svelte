@@ -1,8 +1,9 @@
 <script lang="ts">
   import { agent } from "../../lib/agent.svelte";
-  import { get, type Api } from "../../lib/api";
+  import { get } from "../../lib/api";
   import type { Instance } from "../../lib/catalog";
   import { router } from "../../lib/router.svelte";
+  import type { Api } from "../../lib/schema";
   import { moment } from "../../lib/shown";
   import { translated } from "../timeline/words";
   import { t } from "./words";
