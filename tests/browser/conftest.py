@@ -40,7 +40,7 @@ addEventListener("securitypolicyviolation", (event) =>
 
 #: The API returns this status for objects that do not exist yet, and browsers log each such
 #: response.
-NONE_YET = re.compile(r"status of 404 .*/v1/(kv|coordinate/node)(/|%2F)")
+NONE_YET = re.compile(r"status of 404 .*/v1/(kv|coordinate/node|release/rollout)(/|%2F)")
 
 
 @pytest.fixture(scope="package")

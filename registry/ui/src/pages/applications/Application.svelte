@@ -1,10 +1,11 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { guard } from "../../lib/access/guard";
-  import { get, path, type Answer } from "../../lib/api";
+  import { get, getIfSupported, path, type Answer } from "../../lib/api";
   import { Latest } from "../../lib/connection.svelte";
   import { Reloaded } from "../../lib/reloaded.svelte";
   import { router } from "../../lib/router.svelte";
+  import type { Api } from "../../lib/schema";
   import Denied from "../../parts/access/Denied.svelte";
   import Ago from "../../parts/Ago.svelte";
   import Favourite from "../../parts/Favourite.svelte";
@@ -18,7 +19,7 @@
   import Overrides from "./Overrides.svelte";
   import PlanDialog from "./PlanDialog.svelte";
   import ReleaseDialog from "./ReleaseDialog.svelte";
-  import { applications, overridesOf, releaseAddress, releasesOf, rollbackDenial, rolloutOf, type Proposal, type Status } from "./releases";
+  import { applications, overridesOf, releaseAddress, releasesOf, rollbackDenial, type Proposal, type Status } from "./releases";
   import Releases from "./Releases.svelte";
   import Rollout from "./Rollout.svelte";
   import Tabs from "./Tabs.svelte";
@@ -50,17 +51,16 @@
     return [served, Rollout?.Release, Rollout?.State, Behind].join();
   });
 
-  const hasRollouts = $derived(releases.value?.some((each) => each.Applications.length));
-  const last = new Reloaded(async () => (hasRollouts && !status.value?.value.Rollout ? rolloutOf(name) : { value: undefined }));
+  const last = new Reloaded(() => getIfSupported<Api["RolloutObject"]>(path("/v1/release/rollout", name)));
   const rollout = $derived(status.value?.value.Rollout ?? last.value);
   const isUnfinished = $derived(rollout?.State === "waiting" || rollout?.State === "running");
   const overrides = new Reloaded(async () => (tab === "overrides" ? overridesOf(name) : { value: undefined }));
 
   function reload(): void {
-    for (const each of [found, releases, unfinished]) untrack(each.reload);
+    for (const each of [found, releases, last, unfinished]) untrack(each.reload);
   }
   $effect(() => (void version, reload()));
-  $effect(() => (void [status.value, releases.value], untrack(last.reload)));
+  $effect(() => (void status.value, untrack(last.reload)));
   $effect(() => (void [version, tab], untrack(overrides.reload)));
 
   let proposal = $state.raw<Proposal>();

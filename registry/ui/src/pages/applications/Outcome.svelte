@@ -22,9 +22,10 @@
       {#if outcome === "untried" || outcome === "unconfirmed"}<p>{t(`${outcome}About`)}</p>{/if}
       {#if rollout.Reason}<p class="reason"><span class="faint">{t("recorded")}</span> {rollout.Reason}</p>{/if}
       {#if rollout.Phase === "returning"}<p>{t("returningAbout")}</p>{/if}
+      {#if rollout.Phase === "baking"}<p>{t("stillWatched")}</p>{/if}
       {#if outcome !== "untried"}<Steps {rollout} />{/if}
       {#if isPublished(outcome)}<Gaps gaps={rollout.Gaps} />{/if}
-      <p class="row"><button class="button" onclick={() => router.filter("release", number)}>{t("showChanges")}</button>{rollout.Message}</p>
+      <p class="row">{#if rollout.Message}<q>{rollout.Message}</q>{/if}<button class="button" onclick={() => router.filter("release", number)}>{t("showChanges")}</button></p>
     </div>
   </details>
 </section>

@@ -49,7 +49,7 @@
     {:else if Steps.length}
       <p>{t("inSteps", { n: Steps.length, counts: Steps.map((each) => each.Count).join(" + "), bake: Bake })}</p>
     {:else}
-      <p>{t("atOnce")} <span class="faint">{Reason}</span></p>
+      <p>{t("atOnce")} {#if Reason}<span class="faint">({Reason})</span>{/if}</p>
     {/if}
     <Gaps {gaps} />
   {/if}

@@ -16,8 +16,8 @@
     const before = sum(rollout.Steps.slice(0, at));
     const own = rollout.Instances.filter((each) => each.Step === step.Step);
     const ready = rollout.Instances.length >= rollout.Taken ? own.filter((each) => each.Ready).length : Math.max(0, rollout.Ready - before);
-    const share = Math.ceil((100 * (before + step.Count)) / (sum(rollout.Steps) || 1));
-    return { ...step, own, share, ready: Math.min(ready, step.Count), hasBegun: step.State !== "pending" && (own.length > 0 || before < rollout.Taken) };
+    const share = step.Count ? Math.ceil((100 * (before + step.Count)) / sum(rollout.Steps)) : 100;
+    return { ...step, own, share, ready: Math.min(ready, step.Count), hasBegun: step.State === "current" || (step.State === "done" && before < rollout.Taken) };
   }
 
   /** After the end, a step that has not begun will never run. */
@@ -47,8 +47,8 @@
         <span title={t("shareAbout")}>{step.share}%</span>
         {#if !isPublished(rollout.State)}<span class={["pill push", TONES[state]]}>{t(state)}</span>{/if}
       </p>
-      <div class="bar" aria-hidden="true"><div style:width="{(100 * step.ready) / step.Count}%"></div></div>
-      <p class="faint small">{#if step.Name.includes(":")}{step.Name}{" · "}{/if}{t(step.State === "pending" ? "adds" : "ready", { ready: step.ready, n: step.Count })}</p>
+      <div class="bar" aria-hidden="true"><div style:width="{step.Count ? (100 * step.ready) / step.Count : step.State === "pending" ? 0 : 100}%"></div></div>
+      <p class="faint small">{#if step.Name.includes(":")}{step.Name}{" · "}{/if}{t(!step.Count ? "allReaders" : step.State === "pending" ? "adds" : "ready", { ready: step.ready, n: step.Count })}</p>
     </div>
     <ul>
       {#each step.own.slice(0, LISTED_MAX) as each}
