@@ -91,18 +91,20 @@ def eureka_instance(app: str, address: str, vip: str) -> dict[str, Any]:
 
 
 def settle(quiet: Caller) -> None:
+    files = {
+        "registry.yaml": "rollout: {services: [quiet-worker], timeout: 24h}",
+        "quiet/prod.yaml": "b: 1",
+    }
     for number in range(3):
         quiet.ok("PUT /v1/kv/quiet/kept", number)
-        quiet.release("quiet", {"quiet/default.yaml": f"a: {number}", "quiet/prod.yaml": "b: 1"})
+        quiet.release("quiet", files | {"quiet/default.yaml": f"a: {number}"})
     secret = {"Application": "quiet", "Profile": "prod", "Name": "db.pw", "Secret": True}
     quiet.ok(APPLY, {"Set": [{**secret, "Value": PASSWORD}]})
     quiet.ok("POST /eureka/apps/QUIET", eureka_instance("quiet", "192.0.2.1", "quiet"))
     # Its canary is slow to apply the release, so the rollout keeps running.
     quiet.register("quiet-worker", "canary")
     quiet.report("quiet", "canary", Release=4, Profiles=["prod"])
-    terms = {"Services": ["quiet-worker"], "Timeout": "24h"}
-    files = {"quiet/default.yaml": "a: new", "quiet/prod.yaml": "b: 1"}
-    quiet.release("quiet", files, Rollout=terms)
+    quiet.release("quiet", files | {"quiet/default.yaml": "a: new"})
     wait_until(lambda: quiet.ok(ROLLOUT)["Taken"], "the canary")
 
 

@@ -25,18 +25,20 @@ from support.leaks.cluster import GOSSIP_KEY, new_key
 Site = dict[str, str]
 
 _NODE, _SERVICE = "node:<node>:read", "service:<service>:read"
+_DEFAULTS = "key:config/<app>/default/a:read"
 _SESSION, _QUERY = "session:<node>:read", "query:<query>:read"
 
 #: Name -> the permissions that show it. An object that a token may read names the objects it refers
 #: to.
 SHOWN_BY = {
     **dict.fromkeys(("key", "value"), "key:<key>:read"),
-    **dict.fromkeys(("app", "setting", "override", "file"), "key:config/<app>/default/a:read"),
+    **dict.fromkeys(("setting", "override", "file"), _DEFAULTS),
+    **dict.fromkeys(("app", "message"), f"{_DEFAULTS} | key:approvals/<app>:write"),
     "password": "key:config/<app>/profile/prod/password:read-secret",
     **dict.fromkeys(("node", "node_check"), f"{_NODE} | {_SESSION}"),
     **dict.fromkeys(("node_id", "node_meta"), _NODE),
     "service": f"{_SERVICE} | {_QUERY} | query:<token_query>:read"
-    " | service:<proxy>:read | service:<gateway>:read",
+    " | service:<proxy>:read | service:<gateway>:read | key:config/<app>/:read",
     "token_query": "query:<token_query>:read",
     "tag": _SERVICE,
     **dict.fromkeys(("instance", "check", "output"), f"{_SERVICE} {_NODE}"),
@@ -77,7 +79,11 @@ SESSION = {"Name": "<session_name>", "Node": "<node>", "NodeChecks": ["<node_che
 LOCAL = {"Name": "<local>", "ID": "<local_id>", "Check": {"CheckID": "<local_check>", "TTL": "9h"}}
 COORDINATE = {"Node": "<node>", "Coord": {"Vec": [0.1] * 8, "Error": 1.5, "Height": 0.01}}
 DEFAULTS = {"Kind": "service-defaults", "Name": "<service>"}
-FILES = {"<app>/default.yaml": "a: <setting>", "<app>/notes.txt": "<file>"}
+FILES = {
+    "<app>/default.yaml": "a: <setting>",
+    "<app>/notes.txt": "<file>",
+    "registry.yaml": "rollout: {steps: [all], services: [<service>]}",
+}
 OVERRIDE = {"Application": "<app>", "Name": "b", "Value": "<override>"}
 PASSWORD = {
     **OVERRIDE,
@@ -86,11 +92,10 @@ PASSWORD = {
     "Value": "<password>",
     "Secret": True,
 }
-RELEASE = {"Files": FILES, "Repository": "<app>", "Message": "<setting>"}
-_FIRST = {**RELEASE, "Files": {"<app>/default.yaml": "a: 0"}}
+RELEASE = {"Files": FILES, "Repository": "<app>", "Message": "<message>", "Now": True}
+_FIRST = {**RELEASE, "Files": {**FILES, "<app>/default.yaml": "a: 0", "<app>/notes.txt": ""}}
 _TRIAL = {
     "Set": [{**OVERRIDE, "Name": "c", "Value": "<setting>"}],
-    "Rollout": {"Steps": ["all"], "Services": ["<service>"]},
 }
 ROLLBACK = {"Rollback": {"Application": "<app>"}}
 REPORT = {"Instance": "<instance>", "Node": "<node>"}
@@ -190,5 +195,5 @@ def _plant_releases(site: Site, agent: GuardedThread) -> None:
     rollout = fill("GET /v1/release/rollout/<app>", site)
     wait_until(lambda: agent.ok(rollout)["Taken"], "the first step")
     release(ROLLBACK)
-    release({"Set": [OVERRIDE, PASSWORD]})
+    release({"Set": [OVERRIDE, PASSWORD], "Now": True})
     site["release"] = release(RELEASE)

@@ -245,6 +245,7 @@ _PLUGINS = [
 _FOLDER, _DEFAULTS = "key:config/<app>/:read", "key:config/<app>/default/:read"
 _OWNER, _ROLLBACK = "key:config/<app>/:write-tree", "key:config/<app>/rollback:write"
 _APPROVE = "key:approvals/<app>:write"
+_LISTER = f"{_FOLDER} | {_ROLLBACK} | {_APPROVE}"
 _PROD = f"{_DEFAULTS} key:config/<app>/profile/prod/:read"
 _PASSWORD = f"{_PROD} {canaries.SHOWN_BY['password']}"
 _VIEW, _APPLY = "kv/_appconfig/<app>", "PUT /v1/release/apply"
@@ -279,11 +280,11 @@ _CONFIGURATIONS = [
 ]
 _RELEASES = [
     *_gets(_FOLDER, "release/overrides/<app>", shows="<override>"),
-    *_gets(f"{_FOLDER} | {_ROLLBACK} | {_APPROVE}", "release/list", shows="<setting>"),
-    *_gets(_FOLDER, "release/info/<release>", shows="<setting>"),
+    *_gets(_LISTER, "release/list", shows="<message>"),
+    *_gets(_FOLDER, "release/info/<release>", shows="<file>"),
     *_gets(_FOLDER, "release/diff/<release> release/diff/<release>?lines", shows="<setting>"),
     *_gets(_FOLDER, "release/info/<release>?app=<app>"),
-    *_gets(_FOLDER, "timeline?kind=release&limit=1000", shows="<setting>"),
+    *_gets(_FOLDER, "timeline?kind=release&limit=1000", shows="<message>"),
     *_gets(_FOLDER, "appconfig/<app>?release=<trial>", shows="<setting>"),
     *_gets(_DEFAULTS, "release/status/<app>"),
     *_gets(
@@ -291,7 +292,7 @@ _RELEASES = [
         "release/rollout/<app>?release=<trial>",
         shows="<instance>",
     ),
-    *_gets(f"{_FOLDER} | {_ROLLBACK} | {_APPROVE}", "release/state/<release>", shows="<setting>"),
+    *_gets(_LISTER, "release/state/<release>", shows="<message>"),
     # It has ended.
     *(
         AccessRow(f"PUT /v1/release/{path}", needs, refused=refused, allowed=409)
@@ -299,11 +300,11 @@ _RELEASES = [
             ("promote/<app>", _OWNER, (403,)),
             ("pause/<app>", _ROLLBACK, (403,)),
             ("resume/<app>", _ROLLBACK, (403,)),
-            ("approve/<trial>?app=<app>", f"{_FOLDER} | {_ROLLBACK} | {_APPROVE}", (404,)),
+            ("approve/<trial>?app=<app>", _LISTER, (404,)),
         )
     ),
-    *_gets(_FOLDER, "release/applications release/applications?app=<app>", shows="<setting>"),
-    *_gets(_FOLDER, "release/repositories", shows="<setting>"),
+    *_gets(_LISTER, "release/applications release/applications?app=<app>", shows="<message>"),
+    *_gets(_FOLDER, "release/repositories", shows="<message>"),
     AccessRow("PUT /v1/release/purge/<trial>", _OWNER, refused=(403, 404)),
     AccessRow("PUT /v1/release/plan", _FOLDER, canaries.RELEASE),
     *(
@@ -311,21 +312,25 @@ _RELEASES = [
         for body in (
             {"Files": {"<app>/default.yaml": "a: 1"}, "Repository": "<app>"},
             {"Files": {"<app>/default.yaml": "a: 1"}, "TakeOver": True},
-            {"Digests": {"<app>/other.yaml": "<digest>"}, "Repository": "<app>"},
+            {
+                "Digests": {"<app>/prod.yaml": "<digest>"},
+                "Files": {"<app>/default.yaml": ""},
+                "Repository": "<app>",
+            },
             {"Remove": "<app>"},
         )
     ),
     AccessRow("PUT /v1/release/init", "", {"Files": canaries.FILES}, allowed=403),  # no rule at all
+    AccessRow(_APPLY, _ROLLBACK, canaries.ROLLBACK),
     *(
         AccessRow(_APPLY, _OWNER, body)
         for body in (
-            {**canaries.RELEASE, "Files": {**canaries.FILES, "<app>/schema.json": "{}"}},
-            {**canaries.RELEASE, "Only": ["<app>"]},
-            {"Set": [canaries.OVERRIDE]},
-            {"Set": [canaries.PASSWORD]},
+            {**canaries.RELEASE, "Files": {"<app>/default.yaml": "a: 2"}},
+            {**canaries.RELEASE, "Only": ["<app>"], "Retry": True},
+            {"Set": [canaries.OVERRIDE], "Now": True},
+            {"Set": [canaries.PASSWORD], "Now": True},
         )
     ),
-    AccessRow(_APPLY, _ROLLBACK, canaries.ROLLBACK),
     AccessRow(_APPLY, _OWNER, {"Remove": "<app>"}, consumes=True),
 ]
 
