@@ -227,7 +227,7 @@ def steer_and_read(loud: Caller) -> None:
     for line in ("PUT approve", "PUT purge", "GET state", "GET info", "GET diff"):
         loud.expect({404}, line.replace(" ", " /v1/release/") + "/5")
     for path in ("release/rollout", "release/status", "release/overrides", "appconfig"):
-        loud.expect({403, 404}, f"GET /v1/{path}/quiet")
+        loud.expect({403}, f"GET /v1/{path}/quiet")
     own, theirs = {"loud-x/default.yaml": "a: 1"}, {"quiet/default.yaml": "a: loud"}
     forced = {"Repository": "loud-x", "TakeOver": True, "Now": True}
     for body in (

@@ -12,6 +12,7 @@ import pytest
 from registry.acl.permissions import Permissions
 from registry.errors import Rejected
 from registry.features.appconfig.releases.applying import ApplyRelease
+from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.rollouts.commands import PauseRollout
 from registry.features.appconfig.store.current import current_of, revision_of
 from registry.raft.messages import Entry, EntryKind
@@ -133,10 +134,8 @@ def random_proposal(rng: Random, team: str) -> dict[str, Any]:
     return files if rng.random() < 0.7 else rng.choice(others)
 
 
-@pytest.mark.parametrize("seed", range(2))
-async def test_a_release_changes_only_the_applications_of_its_team(
-    seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def first_fault_of_releases(seed: int, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Two teams send random proposals. Returns "" if each has changed only its own applications."""
     rng, store_release = Random(seed), ApplyRelease.apply
     faults, accepted, team = list[str](), 0, ""
 
@@ -164,6 +163,22 @@ async def test_a_release_changes_only_the_applications_of_its_team(
             team = rng.choice(("", *TEAMS * 4))  # "" may write all, and mixes the teams' names
             body = random_proposal(rng, team or rng.choice(TEAMS))
             status = await agent.status(APPLY, tokens.get(team, ROOT), body)
-            assert (faults, status < 500) == ([], True), (team, body)
+            if faults or status >= 500:
+                return f"team {team} has sent {body}: {status} {faults}"
             accepted += status == 200
     assert accepted > 30
+    return ""
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_a_release_changes_only_the_applications_of_its_team(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert await first_fault_of_releases(seed, monkeypatch) == ""
+
+
+async def test_a_release_without_the_right_to_the_former_claims_is_noticed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Attempt, "validate_stored_right", lambda *_: None)
+    assert "belongs to" in await first_fault_of_releases(0, monkeypatch)

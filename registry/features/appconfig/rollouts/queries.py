@@ -31,8 +31,9 @@ from registry.features.appconfig.store.rights import (
     may_list,
     may_read_folder,
     may_write,
+    validate_reader,
 )
-from registry.state.acl.declarations import any_token, unfiltered
+from registry.state.acl.declarations import unfiltered
 from registry.state.authors import shown_author
 from registry.state.base import Query, Refused
 from registry.state.topics import Topic
@@ -157,16 +158,19 @@ class GetRollout(Query, tag="config-rollout-get", frozen=True, kw_only=True):
 
     uses_subject_index = True
     filtered_by = ("key", "node", "service")
-    authorize = any_token
     visible = unfiltered
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        if not may_list(permissions, self.app):
+            validate_reader(permissions, folder_of(self.app))
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Progress | Refused]:
         if self.number:
             rollout = get_rollout(reader, self.app, self.number)
         else:
             rollout = last_rollout(reader, self.app)
-        if rollout is None or not may_list(permissions, self.app):
-            text = "the application has no such release, or the token may not read it"
+        if rollout is None:
+            text = "the application has no such release: see the list of releases"
             return 0, Refused(text, "not-found")
         return 0, progress_of(permissions, reader, rollout)
 
