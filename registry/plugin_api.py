@@ -230,6 +230,7 @@ class ReleaseFiles(msgspec.Struct, frozen=True, kw_only=True):
     commit: str = ""
     commit_author: str = ""  # it is only shown. The plugin is the author of the release
     prune: bool = False  # remove the applications that the directory no longer has
+    take_over: bool = False  # take applications from other repositories
     retry: bool = False  # offer changes again that were rolled back
 
 

@@ -62,6 +62,26 @@ def rows(page: Page, title: str) -> Locator:
     return page.get_by_role("region", name=title).get_by_role("listitem")
 
 
+def test_a_failing_service_shows_its_last_releases(
+    page: Page, site: Site, take_picture: Callable[[Page, str], None]
+) -> None:
+    site.report("web", "n1", "passing")
+    for number, message in enumerate(("First", "Smaller pool"), 1):
+        body = {"Files": {"web/default.yaml": f"pool: {number}"}, "Message": message, "Now": True}
+        site.agent.client.put("/v1/release/apply", json_body=body)
+    report = {"Instance": "web", "Node": "n1", "Release": 2}
+    site.agent.client.put("/v1/appconfig/web/running", json_body=report)
+    page.goto("services/web")
+    expect(page.get_by_text("1 of 1 healthy")).to_be_visible()
+    expect(rows(page, "Last releases of web")).to_have_count(0)
+
+    site.report("web", "n1", "critical", "refused")
+
+    shown = ["Release 2.*applied.*Smaller pool", "Release 1.*First", "n1.*has release 2 since"]
+    expect(rows(page, "Last releases of web")).to_have_text([re.compile(it, re.S) for it in shown])
+    take_picture(page, "service-last-releases")
+
+
 def test_a_new_output_does_not_change_since_when_a_check_fails(page: Page, site: Site) -> None:
     for minutes, status, output in (60, "passing", ""), (11, "critical", "refused"):
         site.ago_s = minutes * MINUTE

@@ -52,7 +52,7 @@ def master(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
 
 
 def release(agent: Client, text: str, profile: str = "default") -> None:
-    body = {"Files": {f"web/{profile}.yaml": text}, "Now": True}
+    body = {"Files": {"web/default.yaml": "workers: 4", f"web/{profile}.yaml": text}, "Now": True}
     agent.put("/v1/release/apply", json_body=body)
 
 

@@ -85,6 +85,7 @@ class AgentReleases:
                 repository=wanted.repository,
                 upload=await actor.run(partial(_packed, files, sent)),
                 prunes=wanted.prune,
+                takes_over=wanted.take_over,
                 is_retry=wanted.retry,
             )
             plan: Plan = (await planner.write(_command(wanted, proposal))).plan
@@ -137,4 +138,4 @@ def _concerned(plan: Plan) -> list[str]:
     """The claims and applications to which a release needs the right."""
     apps = [each.application for each in plan.applications]
     apps += (each.application for each in plan.stopped)
-    return sorted({*plan.claims, *apps})
+    return sorted({*plan.claims, *plan.taken_over, *apps})

@@ -58,7 +58,7 @@ async def test_from_the_plan_to_the_instances_and_back(agent: Guarded) -> None:
     made = await agent.ok("GET release/state/2")
     assert blocked.result().headers["X-Registry-Release"] == "2"
     assert blocked.result().json() == {"host": "a", "port": 2}
-    entry = (await agent.ok("GET timeline?kind=release"))["Entries"][-1]
+    entry = (await agent.ok("GET timeline?kind=release"))["Entries"][-2]
     assert (entry["Name"], entry["Reason"], entry["Index"]) == (
         "release 2",
         "new port",
@@ -208,7 +208,7 @@ async def test_a_password_in_a_release_can_be_purged(agent: Guarded) -> None:
     assert "was purged" in (await agent.send("PUT release/apply", body=rollback())).text
     assert "hunter2" not in str(await agent.ok("GET release/diff/3?lines"))
     *_, before, last = (await agent.ok("GET timeline?kind=release"))["Entries"]
-    assert (before["Action"], last["Action"], last["Reason"]) == ("made", "purged", "leak")
+    assert (before["Action"], last["Action"], last["Reason"]) == ("applied", "purged", "leak")
 
 
 async def test_a_token_that_may_only_roll_back_sees_no_values(agent: Guarded) -> None:

@@ -99,7 +99,14 @@ async def test_a_held_rollout_stays_held_while_its_judge_waits() -> None:
         )
         await gauge(fleet.agent, "held", bool)
         entries = (await fleet.agent.ok("GET timeline?kind=release"))["Entries"]
-        assert [each["Action"] for each in entries] == ["made", "made", "step", "held"]
+        assert [each["Action"] for each in entries] == [
+            "made",
+            "applied",
+            "made",
+            "running",
+            "step",
+            "held",
+        ]
 
 
 async def test_a_hanging_judge_delays_no_abort(monkeypatch: pytest.MonkeyPatch) -> None:

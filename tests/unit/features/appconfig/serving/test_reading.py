@@ -239,7 +239,7 @@ async def test_a_file_is_served_whole_and_never_as_a_page(
 
 async def test_a_file_with_values_does_not_show_another_profile(agent: Guarded) -> None:
     text = "a: 1\n---\nspring.config.activate.on-profile: prod\na: hunter2\n"
-    await release(agent, {"registry.yaml": "layout: spring", "orders.yml": text})
+    await release(agent, {"registry.yaml": "layout: spring", "orders.yml": text}, TakeOver=True)
     token = await agent.token(key=":read config/orders/profile/prod/:deny")
     assert (await get(agent, "orders?file=orders.yml")).text == text
     assert (await get(agent, "orders?file=orders.yml", token)).status_code == 403

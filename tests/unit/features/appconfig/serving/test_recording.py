@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from registry.features.appconfig.serving.query import ReadSources
-from registry.features.appconfig.serving.recording import APPLICATIONS_MAX, Notice, StoreReports
+from registry.features.appconfig.serving.recording import Notice, StoreReports
 from registry.features.appconfig.serving.status import ReleaseStatus
 from registry.features.appconfig.store.reports import REPORTERS, REPORTS
 from registry.state.catalog.commands import Deregister, Register
@@ -55,12 +55,13 @@ def test_one_report_after_another(first: Any, second: Any, expected: object) -> 
 @pytest.mark.parametrize(
     "end", [Deregister(node="n"), Deregister(node="n", service_id="w1"), registration("other")]
 )
-def test_reports_are_bounded_and_end_with_their_instance(end: Deregister | Register) -> None:
+def test_a_report_needs_an_instance_of_the_application_and_ends_with_it(
+    end: Deregister | Register,
+) -> None:
     replica = newest_replica()
     assert report(replica).kind == "not-found"
     replica.apply(registration("web"))
-    *accepted, last = (report(replica, f"app{number}") for number in range(APPLICATIONS_MAX + 1))
-    assert (any(accepted), last.kind) == (False, "bad-request")
-    assert len(replica.ask(ReleaseStatus(app="app0")).reports) == 1
+    assert (report(replica), report(replica, "shop").kind) == (None, "not-found")
+    assert len(list(REPORTS.scan(replica.machine.reader))) == 1
     replica.apply(end)
     assert not [*REPORTS.scan(replica.machine.reader), *REPORTERS.scan(replica.machine.reader)]

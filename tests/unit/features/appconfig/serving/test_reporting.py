@@ -13,7 +13,7 @@ import pytest
 
 from registry.errors import NoLeader
 from registry.features.appconfig.serving import reporting
-from registry.features.appconfig.serving.recording import StoreReports
+from registry.features.appconfig.serving.recording import APPLICATIONS_MAX, StoreReports
 from registry.features.appconfig.serving.reporting import Outbox
 from registry.state.base import Refused
 from support.access.configured import after, client_of, get, release
@@ -232,6 +232,16 @@ async def test_reports_share_entries_and_each_has_its_own_result(
     assert all(each.is_success and "X-Registry-Waiting" not in each.headers for each in others)
     assert await states(agent) == {f"far/{each}": "applied 1" for each in own}
     assert sorted(writes) == [2, 32]
+
+
+async def test_an_instance_reports_about_a_limited_number_of_applications(agent: Guarded) -> None:
+    apps = [f"app{number}" for number in range(APPLICATIONS_MAX + 1)]
+    listed = {f"{app}/default.yaml": "a: 1" for app in apps}
+    await release(agent, files(1) | listed | {"registry.yaml": "rollout: {services: [front]}"})
+    await register(agent, "w1", service="front")
+    body = {"Instance": "w1", "Release": 2}
+    statuses = [await agent.status(f"PUT appconfig/{app}/running", body=body) for app in apps]
+    assert statuses == [200] * APPLICATIONS_MAX + [400]
 
 
 async def test_a_known_instance_needs_the_permission_again(agent: Guarded) -> None:
