@@ -11,7 +11,7 @@ from registry.agent.clock import ScheduledCall, Wakeup
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.hooks import CheckRunner, SourcedService
 from registry.state.base import WriteOrigin
-from registry.values.catalog import CRITICAL, PASSING
+from registry.values.catalog import CRITICAL
 
 #: The source of a record.
 FROM_API, FROM_FILE, FROM_PLUGIN = "api", "file", "plugin"
@@ -54,7 +54,7 @@ class CheckProgress:
     successes: int = 0
     failures: int = 0
     extensions: int = 0  # restarts that have extended its TTL since the last report
-    #: When the last run began or the last heartbeat came, if that has passed. It is not stored.
+    #: When the last run began or the last heartbeat came; None if it was critical. Not stored.
     passed_at: float | None = None
 
 
@@ -112,12 +112,19 @@ class LocalCheck:
             if self.wakeup is not None:
                 self.wakeup.set()
 
+    @property
+    def has_runs(self) -> bool:
+        """False for a check that follows something, as an alias does: its result is current."""
+        return bool(self.definition.ttl_ns) or not (
+            self.runner is None or hasattr(self.runner, "follow")
+        )
+
     def has_passed_since(self, since: float) -> bool:
-        """A check that follows something, as an alias does, has no runs: its result is current."""
-        if not self.definition.ttl_ns and (self.runner is None or hasattr(self.runner, "follow")):
-            return self.status == PASSING and self.has_result
+        """A warning counts as a pass."""
+        if not self.has_runs:
+            return self.status != CRITICAL and self.has_result
         passed_at = self.progress.passed_at
-        return self.status == PASSING and passed_at is not None and passed_at > since
+        return self.status != CRITICAL and passed_at is not None and passed_at > since
 
     @property
     def has_verdict(self) -> bool:

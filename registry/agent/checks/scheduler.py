@@ -21,7 +21,7 @@ from registry.agent.records import CheckProgress, LocalCheck
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.redaction import redact_url
-from registry.values.catalog import CRITICAL, PASSING, WARNING
+from registry.values.catalog import CRITICAL, WARNING
 from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
@@ -141,7 +141,7 @@ async def run_check(
         result, has_failed = _without_credentials(result, definition), result.status == CRITICAL
         logger.debug("Check status updated: check=%s status=%s", definition.id, result.status)
         counters = progress.successes, progress.failures
-        progress.passed_at = began if result.status == PASSING else None
+        progress.passed_at = None if result.status == CRITICAL else began
         if (counted := counted_result(check, result)) is not None:
             report(counted)
         progress.ran_at = clock.monotonic() - head_start_s

@@ -1,4 +1,4 @@
-"""Tells whether the checks of a service have passed since some time, and makes them run early.
+"""Tells whether a check of a service has passed since some time, and makes its checks run early.
 
 A status does not tell: it may be restored, given in a definition, or kept by a threshold.
 """
@@ -9,19 +9,23 @@ from collections.abc import Iterator
 
 from registry.agent.local.state import LocalState
 from registry.agent.records import LocalCheck
-from registry.values.catalog import PASSING, fold
+from registry.values.catalog import CRITICAL, fold
 
 
 def demand_passes(local: LocalState, service_id: str, since: float) -> bool:
-    """Whether the service has checks, and each has passed since this monotonic time.
+    """Whether no check of the service is critical, and one has passed since this monotonic time.
 
-    The others run early, and their results wake `LocalState.waiting_for_any`.
+    If not, its checks run early, and their results wake `LocalState.waiting_for_any`.
     """
     checks = list(_with_aliased(local, service_id))
-    missing = [each for each in checks if not each.has_passed_since(since)]
-    for check in missing:
-        check.run_early(since)
-    return bool(checks) and not missing
+    witnesses = [each for each in checks if each.has_runs] or checks
+    is_serving = all(each.status != CRITICAL for each in checks)
+    if is_serving and any(each.has_passed_since(since) for each in witnesses):
+        return True
+    for check in checks:
+        if not check.has_passed_since(since):
+            check.run_early(since)
+    return False
 
 
 def _with_aliased(local: LocalState, service_id: str) -> Iterator[LocalCheck]:
@@ -33,6 +37,6 @@ def _with_aliased(local: LocalState, service_id: str) -> Iterator[LocalCheck]:
             target = local.service_ids.of(check.definition.alias_service)
             is_here = fold(check.definition.alias_node) in ("", fold(local.node_name))
             # An alias that may not read its target is critical.
-            if target and is_here and check.status == PASSING and target not in seen:
+            if target and is_here and check.status != CRITICAL and target not in seen:
                 seen.add(target)
                 left.append(target)

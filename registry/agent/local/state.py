@@ -751,7 +751,7 @@ class LocalState:
         check.awaits_state = False
         self._set_state(check, status, output)
         check.progress.ran_at, check.progress.extensions = self.clock.monotonic(), 0
-        check.progress.passed_at = check.progress.ran_at if status == PASSING else None
+        check.progress.passed_at = None if status == CRITICAL else check.progress.ran_at
         self._states.note(check_id)
         self._note_run(check)
 

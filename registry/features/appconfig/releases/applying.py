@@ -10,10 +10,9 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.releases.proposals import Plan, Proposal
 from registry.features.appconfig.releases.retention import make_room
+from registry.features.appconfig.rollouts.lifecycle import begin_rollout, end_activity, end_rollout
 from registry.features.appconfig.rollouts.records import Rollout, State
 from registry.features.appconfig.rollouts.storage import (
-    begin_rollout,
-    end_rollout,
     get_rollout,
     put_rollout,
     unfinished_rollout,
@@ -61,6 +60,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     makes_release: bool = True  # False if it only ends rollouts
     is_rollback: bool = False
     person: str = ""  # of the author, whose token may be gone by the time of `apply`
+    is_immediate: bool = False  # whether the instances of an ended rollout return together
 
     name: str = ""  # of the repository
     repository: Repository | None = None  # with its new claims
@@ -161,6 +161,8 @@ def _end_rollouts(tx: Transaction, prepared: Prepared, message: str) -> None:
     for app in prepared.ended:
         if (rollout := unfinished_rollout(tx, app)) is not None:
             end_rollout(tx, rollout, State.ABORTED, reason, withdraws=is_rollback)
+            if prepared.is_immediate:
+                end_activity(tx, app)
 
 
 def _used_objects(prepared: Prepared) -> list[str]:

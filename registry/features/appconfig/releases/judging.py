@@ -145,19 +145,15 @@ class Judge:
             is_removal=draft.is_removal,
             rollback_of=draft.rollback_of,
             changes=found.undone if draft.rollback_of else found.fingerprints,
+            is_immediate=proposal.is_immediate,
+            unchanged=tuple(found.unchanged),
         )
-        if reason := self._reason_to_skip(draft, found):
-            return Planned(replace(rollout, reason=reason), [])
         terms = (proposal.terms or Terms()).over(case.new.content.terms).over(DEFAULT_TERMS)
+        if reason := self._reason_to_skip(draft, found):
+            return Planned(replace(rollout, reason=reason, terms=replace(terms, steps=())), [])
         for service in terms.services:  # the verdict shows its health
             attempt.permissions.validate("service", service, "read")
-        rollout = replace(
-            rollout,
-            terms=terms,
-            unchanged=tuple(found.unchanged),
-            salt=self.salt,
-            judges=self.judges,
-        )
+        rollout = replace(rollout, terms=terms, salt=self.salt, judges=self.judges)
         profiles = sorted(each[0] for each in found.changed if len(each) == 1)
         return await attempt.read(plan_rollout, rollout, profiles, self.attesting)
 

@@ -118,6 +118,7 @@ async def _prepare(
         name=plan.repository,
         is_rollback=bool(proposal.rollback),
         person=person_of(attempt.snapshot, attempt.permissions.accessor),
+        is_immediate=proposal.is_immediate,
     )
     return replace(command, proposal=None, prepared=prepared)
 

@@ -15,7 +15,12 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.errors import NotFound
 from registry.features.appconfig.rollouts.records import Rollout
-from registry.features.appconfig.rollouts.storage import forget_rollout, get_rollout, put_rollout
+from registry.features.appconfig.rollouts.storage import (
+    ACTIVITIES,
+    forget_rollout,
+    get_rollout,
+    put_rollout,
+)
 from registry.features.appconfig.store.current import CURRENT
 from registry.features.appconfig.store.objects import discard
 from registry.features.appconfig.store.releases import (
@@ -62,6 +67,7 @@ def make_room(tx: Transaction) -> None:
         return
     rows = list(CURRENT.scan(tx))
     unfinished, served = {each.rollout for each in rows}, {each.number for each in rows}
+    unfinished.update(each.number for each in ACTIVITIES.scan(tx))
     ended = [each for each in older if each.number not in unfinished]
     excess_bytes = sum(map(_weight, (*ended, new))) - STORED_BYTES_MAX
     # A burst of failed rollouts must not push out the release that they have left in place.

@@ -5,7 +5,8 @@
     planning    how a new release begins: at once, or in which steps
     choosing    which instances a step takes next. Pure
     deciding    what the evidence means, and what the leader does next. Pure
-    storage     the rollouts in the state; how one begins and ends
+    storage     the rollouts in the state, and which instances are served which release
+    lifecycle   how a rollout begins and ends, and how its instances return
     evidence    records checks and reports, inside `apply`
     attesting   each agent's task that confirms that checks have run; `confirmations` has its calls
     renewals    the same for leased instances, on the leader

@@ -7,8 +7,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Final, NamedTuple, TypeVar
 
 from registry.features.appconfig.rollouts.fleet import Candidate
-from registry.features.appconfig.rollouts.records import Instance, Trial, is_failure
-from registry.values.catalog import PASSING, fold
+from registry.features.appconfig.rollouts.records import LEFT, Instance, Rollout, Trial
 
 T = TypeVar("T")
 K = TypeVar("K", bound=Hashable)
@@ -25,85 +24,76 @@ def grouped(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
 
 
 class Group(NamedTuple):
-    """Instances that are alike (`Instance.group`)."""
+    """The instances of a service with the same profiles."""
 
-    trials: Sequence[Trial]
-    others: Sequence[Candidate]  # without a trial, in the order in which they are taken
-    reserve: Sequence[Candidate]  # those of the others that are down, but better than no evidence
-
-    @property
-    def sample(self) -> Instance:
-        return (self.trials or self.others)[0].instance
-
-    @property
-    def tried(self) -> int:
-        return sum(not each.has_left for each in self.trials)
-
-    @property
-    def eligible(self) -> list[Candidate]:
-        passing = [each for each in self.others if each.health == PASSING]
-        return passing if passing or self.tried else list(self.reserve)
+    service: str
+    present: Sequence[Trial]  # those that have got the release, and have not left
+    departed: Sequence[Trial]  # those that have left in this step
+    eligible: Sequence[Candidate]  # those that a step may take, in the order in which it does
 
     @property
     def size(self) -> int:
-        return self.tried + len(self.eligible)
+        return len(self.present) + len(self.eligible)
 
-    def lacking(self, step: str) -> list[Instance]:
-        """The instances that a step still needs. It has at least one of each group that follows."""
-        eligible = self.eligible
+    @property
+    def is_deserted(self) -> bool:
+        """Whether so many have left that they may have exited on the release."""
+        is_settled = any(each.instance.is_new and each.runs_release for each in self.present)
+        return len(self.departed) > max(1, len(self.present)) and not is_settled
+
+    def lacking(self, step: str) -> list[Candidate]:
+        """The instances that a step still needs."""
+        if self.is_deserted:
+            return [each for each in self.eligible if each.instance.is_new][:1]
         if step == "all":
-            return [each.instance for each in eligible]
-        if not (step and self.sample.follows):
-            return []
-        if named := [each.instance for each in eligible if step in each.labels]:
+            return list(self.eligible)
+        if named := [each for each in self.eligible if step in each.labels]:
             return named
         count = 1 if ":" in step else int(step.rstrip("%"))
         if ":" not in step and step.endswith("%"):
             count = -(-self.size * count // 100)
-        return [each.instance for each in eligible[: max(0, count - self.tried)]]
+        return list(self.eligible[: max(0, count - len(self.present))])
 
 
-def groups_of(trials: Sequence[Trial], fleet: Iterable[Candidate], salt: str) -> list[Group]:
-    """The best evidence comes first. Among equals, each release has another order.
+def groups_of(rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]) -> list[Group]:
+    """The groups of a rollout. `trials` may have those of releases that it has replaced."""
+    changed = (each for each in trials if each.instance.profiles not in rollout.unchanged)
+    by_group = grouped(changed, lambda each: each.instance.group)
+    eligible = grouped(_eligible(rollout, trials, fleet), lambda each: each.instance.group)
+    groups = []
+    for key in {**by_group, **eligible}:
+        own = [each for each in by_group.get(key, ()) if each.number == rollout.number]
+        present = [each for each in own if not each.has_left]
+        departed = [each for each in own if each.has_left and each.has_served]
+        groups.append(Group(key[0], present, departed, eligible.get(key, ())))
+    return groups
 
-    An instance that fails now and then comes late, when its step is large enough to tolerate that.
+
+def _eligible(
+    rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
+) -> list[Candidate]:
+    """The instances of a replaced release come first, and of these the ones that it has harmed.
+
+    A new instance is the least likely to be replaced by a deployment. Among equals, each release
+    has another order.
     """
+    earlier = {it.instance.place: it for it in trials if it.number != rollout.number}
+    taken = {it.instance.place for it in trials if it.number == rollout.number}
+    found = {it.instance.place: it for it in fleet if it.is_serving and it.instance.follows}
+    for place, each in earlier.items():
+        if each.is_critical or (each.has_left and each.has_served):
+            found[place] = Candidate(each.instance, each.health)
 
-    def rank(each: Candidate) -> tuple[bool, bool, bool, int, bytes]:
+    def rank(each: Candidate) -> tuple[bool | bytes, ...]:
         it = each.instance
-        order = hashlib.sha256(f"{salt} {it.node} {it.id}".encode()).digest()
-        return not it.has_checks, it.is_flapping, not it.is_attested, each.changes, order
+        order = hashlib.sha256(f"{rollout.salt} {it.node} {it.id}".encode()).digest()
+        harm = each.is_serving, each.health in LEFT, it.place not in earlier
+        return *harm, not it.has_checks, not it.is_attested, not it.is_new, order
 
-    taken = {each.instance.place for each in trials}
-    free = [each for each in fleet if each.instance.place not in taken]
-    tried = grouped(trials, lambda each: each.instance.group)
-    others = grouped(sorted(free, key=rank), lambda each: each.instance.group)
-    seen = [it.instance for it in trials if not it.has_left]
-    seen += (it.instance for it in free if it.health == PASSING)
-    services = {fold(each.service) for each in seen}
-    has_life = bool(seen) or any(each.is_newly_down for each in free)
-
-    def is_reserve(each: Candidate) -> bool:
-        """A short failure must not exempt a group, nor any failure a whole application.
-
-        Beside healthy instances, one that does not follow may only be too broken to report.
-        """
-        it = each.instance
-        is_missed = each.is_newly_down and (it.follows or fold(it.service) not in services)
-        return is_failure(each.health) and (is_missed or it.is_flapping or not has_life)
-
-    pairs = ((tried.get(key, ()), others.get(key, ())) for key in {**tried, **others})
-    return [Group(own, rest, list(filter(is_reserve, rest))) for own, rest in pairs]
+    return sorted((each for place, each in found.items() if place not in taken), key=rank)
 
 
-def is_weakened(groups: Sequence[Group]) -> bool:
-    """Whether some of these serve, while as many have just gone down as may restart at a time."""
-    others = [each for group in groups for each in group.others]
-    down, up = sum(it.is_newly_down for it in others), sum(it.health == PASSING for it in others)
-    return up > 0 and down >= max(1, (down + up) // PACE)
-
-
-def paced(lacking: Sequence[tuple[Group, list[Instance]]]) -> list[Instance]:
-    """Those of one service that may restart together. `lacking` has each of its groups."""
-    batch = [each for group, own in lacking for each in own[: max(1, group.size // PACE)]]
-    return batch[: max(1, sum(group.size for group, _ in lacking) // PACE)]
+def paced(groups: Sequence[tuple[int, Sequence[Instance]]]) -> list[Instance]:
+    """Those of one service that may restart together, from the size and the queue of each group."""
+    batch = [each for size, queue in groups for each in queue[: max(1, size // PACE)]]
+    return batch[: max(1, sum(size for size, _ in groups) // PACE)]

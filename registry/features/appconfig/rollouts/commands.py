@@ -8,29 +8,34 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.errors import NotFound, PermissionDenied
-from registry.features.appconfig.rollouts.evidence import asked_again, new_trial
+from registry.features.appconfig.rollouts.lifecycle import (
+    begin_rollout,
+    end_activity,
+    end_rollout,
+    take,
+)
+from registry.features.appconfig.rollouts.planning import with_first_state
 from registry.features.appconfig.rollouts.records import (
     BAKING,
     CONFIRMING,
+    RETURNING,
+    STARTING,
     Gap,
     Instance,
+    Place,
     Rollout,
     State,
+    Step,
+    Trial,
 )
 from registry.features.appconfig.rollouts.storage import (
-    TAKEN,
-    Taken,
-    begin_rollout,
-    end_rollout,
+    TRIALS,
+    attended_rollout,
     get_rollout,
     in_phase,
     note_rollout,
-    place_hash,
     put_rollout,
     put_trial,
-    running_rollout,
-    taken_of,
-    taken_topic,
     trials_of,
     unfinished_rollout,
 )
@@ -111,9 +116,16 @@ class ResumeRollout(_Steering, tag="config-rollout-resume", frozen=True, kw_only
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         if rollout.is_paused:
-            rollout = in_phase(tx, rollout, BAKING) if rollout.phase == CONFIRMING else rollout
+            rollout = _afresh(tx, rollout)
             put_rollout(tx, replace(rollout, is_paused=False))
             note_rollout(tx, rollout, "resumed", self.reason)
+
+
+def _afresh(tx: Transaction, rollout: Rollout) -> Rollout:
+    """After a standstill, the time limit begins again, and so do the confirmations."""
+    if rollout.phase == BAKING:
+        return rollout
+    return in_phase(tx, rollout, STARTING if rollout.phase == STARTING else BAKING)
 
 
 def is_second_person(permissions: Permissions, reader: Reader, release: Release) -> bool:
@@ -147,7 +159,9 @@ class ApproveRelease(Command, tag="config-release-approve", frozen=True, kw_only
             return Refused(f"release {self.number} is not waiting for this approval", "conflict")
         for rollout in waiting:
             note_rollout(tx, rollout, "approved", self.reason)
-            begin_rollout(tx, replace(rollout, state=rollout.after_approval))
+            approved = replace(rollout, state=State.APPLIED)
+            # The instances may be others than when it was planned.
+            begin_rollout(tx, with_first_state(tx, approved) if rollout.steps else approved)
         return None
 
 
@@ -165,11 +179,16 @@ class LeaderCommand(Command, frozen=True, kw_only=True):
     authorize = servers_only
 
     def apply(self, tx: Transaction) -> Refused | None:
-        rollout = running_rollout(tx, self.app, self.number)
-        if rollout is None or self.judged_index not in (0, rollout.modify_index):
+        rollout = attended_rollout(tx, self.app)
+        if rollout is None or rollout.number != self.number or not self.fits(rollout):
+            return OVERTAKEN
+        if self.judged_index not in (0, rollout.modify_index):
             return OVERTAKEN
         self.change(tx, rollout)
         return None
+
+    def fits(self, rollout: Rollout) -> bool:
+        return True
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         raise NotImplementedError
@@ -180,51 +199,83 @@ class EndRollout(LeaderCommand, tag="config-rollout-end", frozen=True, kw_only=T
 
     state: State
 
+    def fits(self, rollout: Rollout) -> bool:
+        return rollout.phase != RETURNING
+
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         withdraws = self.state in (State.FAILED, State.UNCONFIRMED)
         end_rollout(tx, rollout, self.state, self.reason, withdraws=withdraws)
 
 
+class AbandonRollout(LeaderCommand, tag="config-rollout-abandon", frozen=True, kw_only=True):
+    """Serve the current release to all instances at once, and abort a running rollout."""
+
+    def change(self, tx: Transaction, rollout: Rollout) -> None:
+        running = unfinished_rollout(tx, self.app)
+        if running is not None and running.state is State.RUNNING:
+            end_rollout(tx, running, State.ABORTED, self.reason)
+        end_activity(tx, self.app)
+
+
 class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, kw_only=True):
-    """Go to a step or a phase, or take instances. With a `reason`, the rollout is held."""
+    """Go to a step or a phase, or change trials, as in `Advance`. With a `reason`, it is held."""
 
     step: Unsigned
     phase: str
     taken: tuple[Instance, ...] = ()
-    gaps: tuple[Gap, ...] | None = None
+    baked: tuple[Place, ...] = ()
+    freed: tuple[Place, ...] = ()
+    steps: tuple[Step, ...] = ()  # the new forecast, if it has one
+    gaps: tuple[Gap, ...] = ()
+
+    def fits(self, rollout: Rollout) -> bool:
+        """After its verdict, a rollout only stays in its phase, or ends it."""
+        if rollout.state is State.RUNNING:
+            return self.phase in (STARTING, BAKING, CONFIRMING)
+        return self.phase in (rollout.phase, "")
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
-        gaps = rollout.gaps if self.gaps is None else self.gaps
-        new = replace(rollout, step=self.step, held=self.reason, gaps=gaps)
+        if not self.phase:
+            end_activity(tx, self.app)
+            return
+        new = replace(rollout, step=self.step, held=self.reason)
+        if self.steps:
+            new = replace(new, planned_steps=self.steps, gaps=self.gaps)
+        if new.step != rollout.step:
+            _forget_departures(tx, self.app)
         if (rollout.step, rollout.phase) != (self.step, self.phase):
             new = _begin_phase(tx, in_phase(tx, new, self.phase))
         if bool(new.held) != bool(rollout.held):
             note_rollout(tx, new, "held" if new.held else "resumed", new.held)
-        if self.taken:
-            if all(each.step < new.step for each in trials_of(tx, new.app)):
-                note_rollout(tx, new, "step", f"step {new.step + 1} of {new.steps} begins")
-            _take(tx, new, self.taken)
+        if self.taken or self.freed:
+            self._take(tx, new)
+        for trial in filter(None, [TRIALS.get(tx, *place, self.app) for place in self.baked]):
+            put_trial(tx, trial, _asked_again(tx, new, trial))
         put_rollout(tx, new)
+
+    def _take(self, tx: Transaction, rollout: Rollout) -> None:
+        freed = set(self.freed)
+        trials = [each for each in trials_of(tx, self.app) if each.instance.place not in freed]
+        is_first = all(it.step < rollout.step for it in trials if it.number == rollout.number)
+        if self.taken and is_first and rollout.phase == STARTING:
+            note_rollout(tx, rollout, "step", f"step {rollout.step + 1} of {rollout.steps} begins")
+        take(tx, rollout, list(self.taken), trials)
+
+
+def _forget_departures(tx: Transaction, app: str) -> None:
+    for trial in trials_of(tx, app):
+        if trial.has_left and trial.has_served:
+            put_trial(tx, trial, replace(trial, has_served=False))
+
+
+def _asked_again(tx: Transaction, rollout: Rollout, trial: Trial) -> Trial:
+    asked_index = tx.index if trial.instance.is_attested else 0
+    return replace(trial, baked_index=rollout.phase_index, asked_index=asked_index)
 
 
 def _begin_phase(tx: Transaction, rollout: Rollout) -> Rollout:
-    if rollout.phase == CONFIRMING:
-        for trial in trials_of(tx, rollout.app):
-            put_trial(tx, trial, asked_again(tx, trial))
     if rollout.phase != BAKING or rollout.is_open or not rollout.is_last_step:
         return rollout
     put_current(tx, replace(current_of(tx, rollout.app), is_open=True))
     note_rollout(tx, rollout, "step", "released to all instances; watching their health")
-    return replace(rollout, is_open=True)
-
-
-def _take(tx: Transaction, rollout: Rollout, instances: tuple[Instance, ...]) -> None:
-    """Begin the trials of some instances."""
-    app, until_ms = rollout.app, tx.now_ms + rollout.terms.grace_ms
-    for each in instances:
-        put_trial(tx, None, replace(new_trial(tx, rollout, each), restart_until_ms=until_ms))
-    old = taken_of(tx, app)
-    hashes = {place_hash(node, it.id) for it in instances if it.follows for node in (it.node, "")}
-    places = (*old.places, *(each.place for each in instances))
-    TAKEN.put(tx, Taken(places, tuple(sorted(hashes.union(old.hashes))), tx.index), app)
-    tx.touch(taken_topic(app))
+    return replace(rollout, open_index=tx.index)

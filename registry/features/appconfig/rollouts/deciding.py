@@ -1,40 +1,35 @@
 """What the evidence about a rollout means, and what the leader does next. It does no I/O.
 
-A wrong abort costs another try, and a wrong promotion an outage. So nothing advances without
-evidence, and the failures of others never excuse those of an instance that has the release.
+The rules are those of "Rollouts" in `registry/docs/config-reference.md`.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.rollouts.choosing import (
-    Group,
-    grouped,
-    groups_of,
-    is_weakened,
-    paced,
-)
+from registry.features.appconfig.rollouts.choosing import Group, grouped, groups_of, paced
 from registry.features.appconfig.rollouts.fleet import Candidate
+from registry.features.appconfig.rollouts.planning import NEXT_START, UNTRIED_REASON
 from registry.features.appconfig.rollouts.records import (
     BAKING,
     CONFIRMING,
-    GONE,
+    RETURNING,
     STARTING,
     Instance,
+    Place,
     Rollout,
     State,
     Trial,
-    is_failure,
 )
-from registry.values.catalog import PASSING, fold
 from registry.values.durations import MILLISECOND, format_duration
 
 #: One of this many instances of a group may fail for reasons of its own.
 TOLERANCE: Final = 10
-#: Without an agent that confirms checks, this is the time in which a restart has to show.
+#: After a mere fetch, or without an agent, a check may pass by the old process. A restart shows
+#: within this time.
 SETTLE_MS: Final = 10_000
 #: The instances in one command.
 TAKEN_MAX: Final = 200
@@ -69,24 +64,19 @@ class Judgement(NamedTuple):
 
 
 class Advance(NamedTuple):
-    """The next state of a rollout."""
+    """The next state of a rollout. Without a phase, nothing is left to do for it."""
 
     step: int
     phase: str
-    taken: Sequence[Instance] = ()
+    taken: Sequence[Instance] = ()  # they get the release, or while returning the current one
+    baked: Sequence[Place] = ()  # they have served for a bake, and have to pass a check again
+    freed: Sequence[Place] = ()  # they lose a replaced release
     held: str = ""
 
 
 class Verdict(NamedTuple):
     state: State
     reason: str  # it names no instance, because all readers of the release see it
-
-
-class _Finding(NamedTuple):
-    """About one group."""
-
-    failure: str = ""
-    is_waiting: bool = False
 
 
 def decide(
@@ -98,202 +88,191 @@ def decide(
     now_ms: int,
 ) -> Advance | Verdict | None:
     """What is due at this time of a monotonic clock. After None, `watch.due_ms` is the next."""
-    marks = [index for each in trials for index in (each.changed_index, each.unready_index)]
+    marks = [index for each in trials for index in (each.changed_index, each.taken_index)]
     watch.begin(now_ms, [rollout.phase_index, *marks])
-    groups, waiting = groups_of(trials, fleet, rollout.salt), set[str]()
-    for group in groups:
-        found = _assess(group, rollout.terms, watch, rollout.is_open)
-        if found.failure:
-            return Verdict(State.FAILED, f"{found.failure}, in step {rollout.step + 1}")
-        if found.is_waiting:
-            waiting.add(fold(group.sample.service))
-    if judgement.verdict == "fail":
-        return Verdict(State.FAILED, f"in step {rollout.step + 1}, {judgement.reason}")
-    if trials and (verdict := _harm_to_others(rollout, groups)):
-        return verdict
-    if rollout.is_paused:
-        return None
-    if judgement.verdict == "error":
-        return _hold(rollout, judgement.reason)
-    if not trials and _awaits_recovery(rollout, groups, watch):
-        return None
-    if advance := _take_more(rollout, groups, waiting) or _take_joiners(rollout, groups, watch):
-        return advance
-    if waiting:
-        return None
-    return _next_phase(rollout, trials, judgement, watch)
-
-
-# Evidence
-
-
-def _assess(group: Group, terms: Terms, watch: Stopwatch, is_open: bool) -> _Finding:
-    if rejecting := sum(bool(each.error) for each in group.trials):
-        return _Finding(f"{_some(rejecting, group.trials)} rejected it")
-    # One that is only watched does not have the release yet, and may need it to recover.
-    trials = [it for it in group.trials if is_open or it.instance.follows or not it.is_recovering]
-    # A flapping instance proves little either way, unless its group has no other.
-    has_steady = any(not (each.instance.is_flapping or each.has_left) for each in trials)
-    restarts = any(each.has_restarted for each in trials)
-    failures, pending, noisy, noisy_pending = [], 0, 0, 0
-    for each in trials:
-        is_noisy = has_steady and each.instance.is_flapping
-        if failure := _failure(each, terms, watch, is_noisy):
-            failures.append(failure)
-            noisy += is_noisy
-        elif _is_pending(each, terms, watch, restarts):
-            pending += 1
-            noisy_pending += is_noisy
-    tolerance = len(trials) // TOLERANCE
-    if len(failures) - min(noisy, 1) > tolerance:
-        return _Finding(f"{_some(len(failures), trials)} {failures[0]}")
-    ignored = min(noisy_pending, max(0, tolerance - len(failures)))
-    return (
-        _departures(group, terms, watch, is_open)
-        or _lasting_failures(trials, terms, watch)
-        or _Finding(is_waiting=pending > ignored)
-    )
-
-
-def _departures(group: Group, terms: Terms, watch: Stopwatch, is_open: bool) -> _Finding | None:
-    """A program that exits looks like one that was scaled in, but only the former does so again.
-
-    The last instance that serves replaces only one that had passed its checks with the release.
-    """
-    trials = [each for each in group.trials if not each.has_joined]
-    absent = [each for each in trials if each.has_left]
-    gone = sum(each.health == GONE for each in absent)
-    spared = any(each.health == GONE and not each.was_ready for each in absent)
-    is_lost = absent and not group.tried and (is_open or len(group.eligible) <= spared)
-    if not (is_lost or gone > max(1, len(trials) // 2)):
-        return None
-    if not watch.has_passed(terms.grace_ms, max(each.changed_index for each in absent)):
-        return _Finding(is_waiting=True)  # they may be restarting
-    return _Finding(
-        f"{_some(len(absent), trials)} deregistered or went into maintenance after getting it"
-    )
-
-
-def _lasting_failures(trials: Sequence[Trial], terms: Terms, watch: Stopwatch) -> _Finding | None:
-    """An instance that reports nothing may be the only one of its profile, so it has to recover."""
-    steady = (it for it in trials if it.instance.profiles is None and not it.instance.is_flapping)
-    down = [each for each in steady if not (each.is_ready or each.has_left)]
-    if late := [text for each in down if (text := _lateness(each, terms, watch))]:
-        return _Finding(f"{_some(len(late), trials)} {late[0]}")
-    return _Finding(is_waiting=True) if down else None
-
-
-def _failure(trial: Trial, terms: Terms, watch: Stopwatch, is_noisy: bool) -> str:
-    if trial.failures and not is_noisy:
-        return "failed a check"
-    if trial.is_ready or trial.has_left:
-        return ""
-    has_fallen = is_failure(trial.health) and not trial.is_recovering
-    if has_fallen and watch.has_passed(terms.grace_ms, trial.changed_index):
-        return f"failed a check for longer than the grace period ({duration_text(terms.grace_ms)})"
-    return _lateness(trial, terms, watch)
-
-
-def _lateness(trial: Trial, terms: Terms, watch: Stopwatch) -> str:
-    limit_ms = terms.timeout_ms + terms.grace_ms * trial.has_restarted
-    if not watch.has_passed(limit_ms, trial.unready_index):
-        return ""
-    within = f"within the timeout ({duration_text(terms.timeout_ms)})"
-    if not trial.is_recovering:
-        return f"did not {'apply it' if trial.awaits_report else 'pass all health checks'} {within}"
-    if trial.has_joined:
-        return f"started with it, and did not become healthy {within}"
-    return f"did not recover from an earlier failure {within}; -now skips the checks"
-
-
-def _is_pending(trial: Trial, terms: Terms, watch: Stopwatch, restarts: bool) -> bool:
-    """If its group `restarts`, a check that passes before that may be the old process's."""
-    if trial.has_left:  # a program may deregister in order to restart
-        may_return = restarts or not trial.was_ready
-        return may_return and not watch.has_passed(terms.grace_ms, trial.changed_index)
-    if not (trial.is_ready and trial.instance.follows):
-        return not trial.is_ready
-    wait_ms = 0 if trial.instance.is_attested else min(SETTLE_MS, terms.bake_ms)
-    if restarts and not (trial.has_restarted or trial.has_joined):
-        wait_ms = max(wait_ms, min(terms.grace_ms, terms.bake_ms))
-    return not watch.has_passed(wait_ms, trial.changed_index)
-
-
-def _harm_to_others(rollout: Rollout, groups: Sequence[Group]) -> Verdict | None:
-    """An instance may pass its own checks while it overloads what the others need."""
-    for own in grouped(groups, lambda each: fold(each.sample.service)).values():
-        others = [it for group in own for it in group.others if not it.instance.is_flapping]
-        fallen = sum(each.failed_ms > rollout.began_ms for each in others)
-        standing = sum(group.tried for group in own) + sum(it.health == PASSING for it in others)
-        if fallen and fallen >= standing:
-            text = f"{fallen} of {fallen + standing} instances failed before it reached them"
-            return Verdict(State.FAILED, f"{text}, in step {rollout.step + 1}")
-    return None
-
-
-# Progress
-
-
-def _take_more(rollout: Rollout, groups: Sequence[Group], waiting: set[str]) -> Advance | None:
-    """Give the release to the next instances of each service whose last ones are ready."""
-    if rollout.is_open:
-        return None
-    step, is_confirming = rollout.terms.steps[rollout.step], rollout.phase == CONFIRMING
-    lacking = [(it, [] if is_confirming and it.tried else it.lacking(step)) for it in groups]
-    following = (each for each in lacking if each[0].sample.follows)
-    by_service = grouped(following, lambda each: fold(each[0].sample.service))
-    taken = [it for name, own in by_service.items() if name not in waiting for it in paced(own)]
-    if not (taken or waiting):  # the others are watched from now on, and get it all at once
-        taken = [each for _, own in lacking for each in own]
-    # The first instance of a group needs a whole bake. Others only join it.
-    untried = {group.sample.group for group in groups if not group.tried}
-    phase = STARTING if any(each.group in untried for each in taken) else rollout.phase
-    return Advance(rollout.step, phase, taken[:TAKEN_MAX]) if taken else None
-
-
-def _take_joiners(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> Advance | None:
-    """Watch those that start during the last bake. Later ones must not put off the end forever."""
-    since = rollout.phase_index
-    if (
-        not rollout.is_open
-        or rollout.phase != BAKING
-        or watch.has_passed(rollout.terms.bake_ms, since)
-    ):
-        return None
-    new = [it.instance for group in groups for it in group.others if it.create_index > since]
-    return Advance(rollout.step, BAKING, new[:TAKEN_MAX], rollout.held) if new else None
-
-
-def _awaits_recovery(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> bool:
-    """Instances may still be restarting, as after a release that was just rolled back."""
-    following = [each for each in groups if each.sample.follows]
-    services = grouped(following, lambda each: fold(each.sample.service)).values()
-    if rollout.step or not any(map(is_weakened, (*services, *([each] for each in following)))):
-        return False
-    return not watch.has_passed(rollout.terms.grace_ms, rollout.phase_index)
-
-
-def _next_phase(
-    rollout: Rollout, trials: Sequence[Trial], judgement: Judgement, watch: Stopwatch
-) -> Advance | Verdict | None:
-    step, since = rollout.step, rollout.phase_index
+    if rollout.phase == RETURNING:
+        return _return_more(rollout, trials, fleet, watch)
+    groups = groups_of(rollout, trials, fleet)
+    harms = (_harm_in(each, rollout.terms, watch) for each in groups)
+    if harm := next(filter(None, harms), judgement.reason if judgement.verdict == "fail" else ""):
+        where = "after all had got it" if rollout.state is State.UNTRIED else _in_step(rollout)
+        return Verdict(State.FAILED, f"{where}, {harm}")
+    if rollout.state is State.UNTRIED:
+        return _watch_untried(rollout, trials, fleet, groups, watch)
+    is_stopped = rollout.is_paused or judgement.verdict == "error"
+    if not is_stopped and (taken := _next_instances(rollout, trials, fleet, groups, watch)):
+        return Advance(rollout.step, rollout.phase, taken[:TAKEN_MAX], held=rollout.held)
+    if freed := [
+        it.instance.place for it in trials if it.number != rollout.number and it.is_critical
+    ]:
+        return Advance(rollout.step, rollout.phase, freed=freed[:TAKEN_MAX], held=rollout.held)
+    if is_stopped:
+        return None if rollout.is_paused else _hold(rollout, judgement.reason)
+    if any(_is_abandoned(each, rollout.terms, watch) for each in groups):
+        return _unconfirmed(rollout, "the instances that had it left, and no new one passed")
     if rollout.phase == STARTING:
-        if rollout.is_last_step and not trials:
-            return Verdict(State.UNCONFIRMED, "no healthy instance was left to try it on")
-        is_empty = not rollout.is_last_step and all(each.step < step for each in trials)
-        return Advance(step + 1, STARTING) if is_empty else Advance(step, BAKING)
-    if judgement.verdict != "pass":
-        limit_ms = rollout.terms.bake_ms + rollout.terms.timeout_ms
-        is_late = rollout.held or watch.has_passed(limit_ms, since)
-        return _hold(rollout, judgement.reason if is_late else "")
-    if rollout.phase == BAKING and not watch.has_passed(rollout.terms.bake_ms, since):
-        return _hold(rollout, "")
+        return _start(rollout, groups, watch)
     if rollout.phase == BAKING:
-        return Advance(step, CONFIRMING)
-    if not rollout.is_open:
-        return Advance(step + 1, STARTING)
-    reasons = filter(None, (_success(rollout, trials), judgement.reason))
+        is_baked = watch.has_passed(rollout.terms.bake_ms, rollout.phase_index)
+        if judgement.verdict != "pass":
+            return _await_judges(rollout, judgement, watch)
+        return Advance(rollout.step, CONFIRMING) if is_baked else _hold(rollout, "")
+    return _confirm(rollout, groups, judgement, watch)
+
+
+# Harm and departures
+
+
+def _harm_in(group: Group, terms: Terms, watch: Stopwatch) -> str:
+    harms = [text for each in group.present if (text := _harm(each, terms, watch))]
+    if len(harms) <= _tolerance(group):
+        return ""
+    return f"{_some(len(harms), len(group.present))} {harms[0]}"
+
+
+def _harm(trial: Trial, terms: Terms, watch: Stopwatch) -> str:
+    if trial.error:
+        return "rejected it"
+    limit_ms = max(terms.timeout_ms, terms.grace_ms) if trial.is_starting else terms.grace_ms
+    if not (trial.is_critical and watch.has_passed(limit_ms, trial.changed_index)):
+        return ""
+    if trial.is_starting:
+        return f"started with it and did not pass within the timeout ({duration_text(limit_ms)})"
+    return f"failed a check for longer than the grace period ({duration_text(limit_ms)})"
+
+
+def _tolerance(group: Group) -> int:
+    return len(group.present) // TOLERANCE
+
+
+def _lacks_witnesses(group: Group) -> bool:
+    return group.is_deserted or bool(group.departed and not group.present)
+
+
+def _is_abandoned(group: Group, terms: Terms, watch: Stopwatch) -> bool:
+    if not _lacks_witnesses(group):
+        return False
+    last_index = max(each.changed_index for each in group.departed)
+    return watch.has_passed(max(terms.timeout_ms, terms.grace_ms), last_index)
+
+
+# Giving the release to instances
+
+
+def _next_instances(
+    rollout: Rollout,
+    trials: Sequence[Trial],
+    fleet: Sequence[Candidate],
+    groups: Sequence[Group],
+    watch: Stopwatch,
+) -> list[Instance]:
+    if rollout.is_open:
+        return _unwatched(rollout, trials, fleet)
+    step, taken, is_complete = rollout.terms.steps[rollout.step], [], True
+    for own in grouped(groups, lambda each: each.service).values():
+        if _is_restarting(own, rollout.terms, watch):
+            is_complete = False
+        else:
+            taken += paced([(it.size, [each.instance for each in it.lacking(step)]) for it in own])
+    if taken or not (is_complete and rollout.is_last_step) or any(map(_lacks_witnesses, groups)):
+        return taken
+    return _unwatched(rollout, trials, fleet) if any(each.present for each in groups) else []
+
+
+def _unwatched(
+    rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
+) -> list[Instance]:
+    """Those that count once all readers get the release: they serve, or have started with it."""
+    watched = {each.instance.place for each in trials if each.number == rollout.number}
+    found = (it for it in fleet if it.is_serving or 0 < rollout.open_index < it.create_index)
+    return [each.instance for each in found if each.instance.place not in watched]
+
+
+def _is_restarting(groups: Sequence[Group], terms: Terms, watch: Stopwatch) -> bool:
+    """Whether instances of one service that have got the release are not back yet."""
+    last_index = max(
+        (it.taken_index for g in groups for it in (*g.present, *g.departed)), default=0
+    )
+    for group in groups:
+        unsettled = sum(not _is_settled(each, terms, watch) for each in group.present)
+        away = (each for each in group.departed if each.taken_index == last_index)
+        unsettled += sum(not watch.has_passed(terms.grace_ms, each.changed_index) for each in away)
+        if unsettled > _tolerance(group):
+            return True
+    return False
+
+
+def _is_settled(trial: Trial, terms: Terms, watch: Stopwatch) -> bool:
+    instance = trial.instance
+    if not trial.is_ready:
+        return False
+    if not instance.follows or (trial.has_applied and instance.is_attested):
+        return True
+    return watch.has_passed(min(SETTLE_MS, terms.bake_ms), trial.changed_index)
+
+
+# The phases of a step
+
+
+def _start(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> Advance | Verdict | None:
+    """The step has no further instance to take for now."""
+    terms, trials = rollout.terms, [it for group in groups for it in group.present]
+    services = grouped(groups, lambda each: each.service).values()
+    if any(map(_lacks_witnesses, groups)):
+        return None
+    if any(_is_restarting(each, terms, watch) for each in services):
+        taken = (it.taken_index for group in groups for it in (*group.present, *group.departed))
+        if not watch.has_passed(_limit_ms(terms), max(rollout.phase_index, *taken)):
+            return None
+        return _unconfirmed(rollout, _delay(trials))
+    if not trials:
+        return Verdict(State.UNTRIED, UNTRIED_REASON)
+    is_empty = not rollout.is_last_step and all(each.step < rollout.step for each in trials)
+    return Advance(rollout.step + 1, STARTING) if is_empty else Advance(rollout.step, BAKING)
+
+
+def _confirm(
+    rollout: Rollout, groups: Sequence[Group], judgement: Judgement, watch: Stopwatch
+) -> Advance | Verdict | None:
+    terms, trials = rollout.terms, [it for group in groups for it in group.present]
+    if not all(_is_confirmed(rollout, each) for each in groups):
+        running = (it for it in trials if it.runs_release and it.baked_index != rollout.phase_index)
+        baked = [it for it in running if watch.has_passed(terms.bake_ms, it.changed_index)]
+        if places := [each.instance.place for each in baked[:TAKEN_MAX]]:
+            return Advance(rollout.step, CONFIRMING, baked=places)
+        is_late = watch.has_passed(terms.bake_ms + _limit_ms(terms), rollout.phase_index)
+        return _unconfirmed(rollout, _delay(trials)) if is_late else None
+    if judgement.verdict != "pass":
+        return _await_judges(rollout, judgement, watch)
+    if not rollout.is_last_step:
+        return Advance(rollout.step + 1, STARTING)
+    reasons = filter(None, (_observations(trials, terms), judgement.reason))
     return Verdict(State.PROMOTED, "; ".join(reasons))
+
+
+def _is_confirmed(rollout: Rollout, group: Group) -> bool:
+    """Instances that came after the bake are not waited for, unless the group has no other."""
+
+    def is_proven(trial: Trial) -> bool:
+        return trial.is_ready and trial.baked_index == rollout.phase_index
+
+    due = [each for each in group.present if each.taken_index < rollout.phase_index]
+    if not (due or group.departed or (group.present and not rollout.is_open)):
+        return True
+    missing = sum(not is_proven(each) for each in due)
+    has_proof = any(map(is_proven, group.present))
+    return has_proof and missing <= _tolerance(group) and not group.is_deserted
+
+
+def _limit_ms(terms: Terms) -> int:
+    """The time for one restart, and for the evidence after it."""
+    return terms.grace_ms + terms.timeout_ms
+
+
+def _await_judges(rollout: Rollout, judgement: Judgement, watch: Stopwatch) -> Advance | None:
+    limit_ms = rollout.terms.bake_ms + rollout.terms.timeout_ms
+    is_late = rollout.held or watch.has_passed(limit_ms, rollout.phase_index)
+    return _hold(rollout, judgement.reason if is_late else "")
 
 
 def _hold(rollout: Rollout, reason: str) -> Advance | None:
@@ -304,27 +283,98 @@ def _hold(rollout: Rollout, reason: str) -> Advance | None:
     return Advance(rollout.step, phase, held=reason)
 
 
-def _success(rollout: Rollout, trials: Sequence[Trial]) -> str:
-    present = [each for each in trials if not each.has_left]
-    good = [each.instance for each in present if each.is_ready and not each.failures]
-    checked = [each for each in good if each.has_checks]
-    counts = {
-        "ran the release and passed all checks": sum(
-            it.follows and it.is_attested for it in checked
-        ),
-        "ran the release and stayed healthy in the catalog": sum(
-            it.follows and not it.is_attested for it in checked
-        ),
-        "stayed healthy, but reported no release": sum(not it.follows for it in checked),
-        "had no check that could detect a failure": len(good) - len(checked),
-        "failed, which is within the tolerance": len(present) - len(good),
+# After the verdict
+
+
+def _watch_untried(
+    rollout: Rollout,
+    trials: Sequence[Trial],
+    fleet: Sequence[Candidate],
+    groups: Sequence[Group],
+    watch: Stopwatch,
+) -> Advance | None:
+    """Watch for one bake, and then only until it is clear whether those that are down recover."""
+    if not watch.has_passed(rollout.terms.bake_ms, rollout.phase_index):
+        new = _unwatched(rollout, trials, fleet)
+        return Advance(rollout.step, BAKING, new[:TAKEN_MAX]) if new else None
+    is_open = any(sum(it.is_critical for it in each.present) > _tolerance(each) for each in groups)
+    limit_ms = rollout.terms.bake_ms + _limit_ms(rollout.terms)
+    if is_open and not watch.has_passed(limit_ms, rollout.phase_index):
+        return None
+    return Advance(rollout.step, "")
+
+
+def _return_more(
+    rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate], watch: Stopwatch
+) -> Advance | None:
+    """An instance that is down returns at once. The others wait until it is back, up to `grace`."""
+    terms, target = rollout.terms, rollout.returns_to
+    known = {each.instance.place: each.instance for each in fleet}
+    sizes = Counter(each.instance.group for each in fleet if each.is_serving)
+    staying = [each for each in trials if each.number != target]
+    restarting = {
+        each.instance.group[0]
+        for each in trials
+        if each.number == target
+        and not (
+            _is_settled(each, terms, watch) or watch.has_passed(terms.grace_ms, each.taken_index)
+        )
     }
-    found = "; ".join(f"{_some(count, present)} {text}" for text, count in counts.items() if count)
-    return f"{found} (watched for {duration_text(rollout.terms.bake_ms)} per step)"
+    taken = [each.instance for each in staying if not each.runs_release]
+    restarting.update(each.group[0] for each in taken)
+    for service, own in grouped((it.instance for it in staying), lambda it: it.group[0]).items():
+        if service not in restarting:
+            queues = grouped(own, lambda each: each.group)
+            taken += paced([(sizes[key], queue) for key, queue in queues.items()])
+    if taken:
+        return Advance(
+            rollout.step, RETURNING, [known.get(it.place, it) for it in taken[:TAKEN_MAX]]
+        )
+    return None if restarting else Advance(rollout.step, "")
 
 
-def _some(count: int, trials: Sequence[Trial]) -> str:
-    return "1 instance" if len(trials) == 1 else f"{count} of {len(trials)} instances"
+# Words
+
+
+def _unconfirmed(rollout: Rollout, reason: str) -> Verdict:
+    return Verdict(State.UNCONFIRMED, f"{_in_step(rollout)}, {reason}")
+
+
+def _in_step(rollout: Rollout) -> str:
+    return f"in step {rollout.step + 1}"
+
+
+def _delay(trials: Sequence[Trial]) -> str:
+    """Why a step has run out of time."""
+    counts = {
+        "did not report the release in time": sum(
+            each.is_serving and not each.runs_release for each in trials
+        ),
+        "passed no new check in time": sum(it.runs_release and not it.is_ready for it in trials),
+        "kept failing and recovering": sum(each.failures > 1 for each in trials),
+    }
+    found = (f"{_some(count, len(trials))} {text}" for text, count in counts.items() if count)
+    return next(found, "the instances did not serve for a whole bake in time")
+
+
+def _observations(trials: Sequence[Trial], terms: Terms) -> str:
+    healthy = [each for each in trials if each.runs_release]
+    applied = sum(each.has_applied for each in healthy)
+    fetched = sum(each.has_release for each in healthy) - applied
+    counts = {
+        "applied it and stayed healthy": applied,
+        "fetched it and stayed healthy": fetched,
+        "stayed healthy, but did not report it": len(healthy) - applied - fetched,
+        "had no check that could show a failure": sum(not it.instance.has_checks for it in healthy),
+        "did not serve with it at the end": len(trials) - len(healthy),
+    }
+    found = (f"{_some(count, len(trials))} {text}" for text, count in counts.items() if count)
+    text = f"{'; '.join(found)} (watched for {duration_text(terms.bake_ms)} per step)"
+    return f"{text}; {NEXT_START}" if applied < len(healthy) else text
+
+
+def _some(count: int, total: int) -> str:
+    return "1 instance" if total == 1 else f"{count} of {total} instances"
 
 
 def duration_text(duration_ms: int) -> str:

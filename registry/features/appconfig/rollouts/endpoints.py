@@ -64,7 +64,7 @@ class RolloutBody(ApiObject, frozen=True, forbid_unknown_fields=True):
 
 
 class RolloutInstanceObject(ApiObject, frozen=True):
-    """`State` is what it reports about this release. `Ready`: its checks have also passed since.
+    """`State` is what it reports about this release. `Ready`: a check has also passed since.
 
     One that never `Follows` is only watched. `Problem` is its last failure, `Error` its rejection.
     """
@@ -111,9 +111,10 @@ class RolloutTermsObject(ApiObject, frozen=True):
 class RolloutObject(ApiObject, frozen=True):
     """What became of one release for one application. It has had its `State` since `Time`.
 
-    `Former` is the release that it follows. `Steps` are those that take instances; after a failure,
-    the step that failed stays `current`. `Phase` is `returning` while instances go back, and
-    otherwise empty unless it runs. `Until` is the end of a bake. `Held` says why a judge holds it.
+    `Former` is the release that it follows. `Steps` are those that take instances, and the last
+    one; after a failure, the step that failed stays `current`. `Phase` is `baking` also while an
+    untried release is watched, `returning` while instances go back, and empty at the end. `Until`
+    is the end of a bake. `Held` says why a judge holds it.
 
     `Ready` of the `Taken` instances have the release and pass their checks. `Instances` has up to
     200, those with problems first. `RequestedBy` is the author, for those who may approve.

@@ -9,12 +9,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from registry.features.appconfig.rollouts.fleet import health_of
-from registry.features.appconfig.rollouts.records import GONE, Instance, Rollout, Trial, is_failure
+from registry.features.appconfig.rollouts.fleet import own_health
+from registry.features.appconfig.rollouts.records import GONE, SERVING, Instance, Trial
 from registry.features.appconfig.rollouts.storage import (
     TRIALS,
-    get_rollout,
-    is_any_running,
+    attended_rollout,
+    has_any_trial,
     put_rollout,
     put_trial,
 )
@@ -22,14 +22,14 @@ from registry.features.appconfig.store.reports import APPLIED, REPORTS, Report
 from registry.state.base import Listener, Transaction
 from registry.state.catalog.records import checks_of_instance, fold, get_service, node_level_checks
 from registry.storage.store import Reader
-from registry.values.catalog import PASSING, Check, Service
+from registry.values.catalog import CRITICAL, Check, Service
 
 _PROBLEM_MAX: Final = 200
 
 
 @Listener
 def after_command(tx: Transaction) -> None:
-    if tx.catalog_changes and is_any_running(tx):
+    if tx.catalog_changes and has_any_trial(tx):
         for key in _touched(tx):
             for trial in list(TRIALS.scan(tx, *key)):
                 _record(tx, trial, _with_health(tx, trial))
@@ -51,85 +51,97 @@ def _effect(check: Check) -> tuple[str, str]:
     return check.status, check.service_id
 
 
+def new_trial(tx: Transaction, instance: Instance, number: int, step: int = 0) -> Trial:
+    """The trial of an instance that is served a release from now on. It may have it already."""
+    checks = _checks_of(tx, instance)
+    health = GONE if checks is None else own_health(checks)
+    trial = Trial(
+        instance=instance,
+        number=number,
+        step=step,
+        taken_index=tx.index,
+        changed_index=tx.index,
+        health=health,
+        problem=_problem(checks),
+        is_starting=health not in SERVING,
+        has_served=health in SERVING,
+    )
+    report = REPORTS.get(tx, instance.app, *instance.place)
+    return _with_report(trial, report, is_new_error=False) if report else trial
+
+
 def note_report(tx: Transaction, app: str, report: Report, *, is_repeated: bool) -> None:
     """Record that an instance runs a release, and perhaps has just rejected a newer one."""
-    if not is_any_running(tx):
+    if (old := TRIALS.get(tx, fold(report.node), fold(report.instance), app)) is None:
         return
-    old = TRIALS.get(tx, fold(report.node), fold(report.instance), app)
-    if old is not None and old.health != GONE:
-        # In doubt, a new error without a number is about this release.
-        is_meant = report.rejected == old.number if report.rejected else not is_repeated
-        error = old.error or (report.error if is_meant else "")
-        has_release = report.release == old.number
-        has_applied = has_release and report.state == APPLIED
-        new = replace(old, has_release=has_release, has_applied=has_applied, error=error)
-        _record(tx, old, new if new.has_release == old.has_release else asked_again(tx, new))
+    new = _with_report(old, report, is_new_error=not is_repeated)
+    if new.has_release != old.has_release:
+        asked_index = tx.index if new.has_release and new.instance.is_attested else 0
+        new = replace(new, changed_index=tx.index, asked_index=asked_index, baked_index=0)
+    _record(tx, old, new)
 
 
-def new_trial(reader: Reader, rollout: Rollout, instance: Instance) -> Trial:
-    """One that joins may have reported the release, or rejected it, before it is taken."""
-    health, problem = _health_now(reader, instance)
-    report = REPORTS.get(reader, instance.app, *instance.place) if rollout.is_open else None
-    is_reported = report is not None and report.release == rollout.number
-    return Trial(
-        instance=instance,
-        number=rollout.number,
-        step=rollout.step,
-        health=health,
-        problem=problem,
-        has_release=is_reported,
-        has_applied=is_reported and report is not None and report.state == APPLIED,
-        error=report.error if report and report.rejected == rollout.number else "",
-        is_recovering=is_failure(health),
-        has_joined=rollout.is_open,
+def _with_report(trial: Trial, report: Report, *, is_new_error: bool) -> Trial:
+    """In doubt, a new error without a number is about the release of the trial."""
+    is_meant = report.rejected == trial.number if report.rejected else is_new_error
+    has_release = report.release == trial.number
+    # An instance that has started with the release may report only after it was taken.
+    follows = trial.instance.follows or (report.follows and has_release)
+    return replace(
+        trial,
+        instance=replace(trial.instance, profiles=report.profiles, follows=follows),
+        has_release=has_release,
+        has_applied=has_release and report.state == APPLIED,
+        error=trial.error or (report.error if is_meant else ""),
     )
 
 
-def asked_again(tx: Transaction, trial: Trial) -> Trial:
-    """The trial without its confirmation. Its agent is asked for one once it has the release."""
-    is_asked = trial.instance.is_attested and not (trial.awaits_report or trial.has_left)
-    return replace(trial, asked_index=tx.index if is_asked else 0)
+def _with_health(tx: Transaction, old: Trial) -> Trial:
+    checks = _checks_of(tx, old.instance)
+    new = replace(old, health=GONE if checks is None else own_health(checks))
+    if checks is None:  # its report has ended, and whatever takes its place is a new process
+        instance = replace(old.instance, is_new=True)
+        new = replace(new, instance=instance, has_release=False, has_applied=False, asked_index=0)
+    if (new.is_serving, new.has_left) == (old.is_serving, old.has_left):
+        return new
+    has_fallen = old.is_serving and new.is_critical
+    return replace(
+        new,
+        changed_index=tx.index,
+        is_starting=not new.is_serving and not has_fallen,
+        has_served=old.has_served or new.is_serving,
+        failures=old.failures + has_fallen,
+        problem=_problem(checks) or old.problem,
+        baked_index=0 if old.asked_index or checks is None else old.baked_index,
+    )
 
 
 def _record(tx: Transaction, old: Trial, new: Trial) -> None:
     if new == old:
         return
     put_trial(tx, old, new)
-    # A decision that is on its way has not seen this. Flapping must not void each one.
-    is_news = new.error != old.error or (old.is_ready and not new.instance.is_flapping)
-    if is_news and (rollout := get_rollout(tx, new.instance.app, new.number)) is not None:
-        put_rollout(tx, rollout)
+    is_bad_news = old.runs_release and not new.runs_release
+    if is_bad_news and (rollout := attended_rollout(tx, new.instance.app)) is not None:
+        put_rollout(tx, rollout)  # a decision that is on its way has not seen this
 
 
-def _health_now(reader: Reader, instance: Instance) -> tuple[str, str]:
-    """The health of an instance, and the description of a check that does not pass."""
+def _checks_of(reader: Reader, instance: Instance) -> list[Check] | None:
+    """The checks of an instance and of its node; None if it is not registered."""
     service = get_service(reader, instance.node, instance.id)
     if service is None or fold(service.name) != fold(instance.service):
-        return GONE, "it was deregistered"
-    checks = [*node_level_checks(reader, service.node), *checks_of_instance(reader, service)]
-    failing = (each for each in checks if each.status != PASSING)
-    texts = (f"{_title(it)} was {it.status}: {it.output}" for it in failing)
-    return health_of(checks), next(texts, "").rstrip(": \n")[:_PROBLEM_MAX]
+        return None
+    return [*checks_of_instance(reader, service), *node_level_checks(reader, service.node)]
 
 
-def _title(check: Check) -> str:
+def _problem(checks: list[Check] | None) -> str:
+    """Why an instance does not serve; "" if it does."""
+    if checks is None:
+        return "it was deregistered"
+    failing = (each for each in checks if each.status == CRITICAL)
+    check = None if own_health(checks) in SERVING else next(failing, None)
+    if check is None:
+        return ""
     name = check.name or check.check_id
-    return name if name.endswith(" check") else f"check {name}"
-
-
-def _with_health(tx: Transaction, old: Trial) -> Trial:
-    health, problem = _health_now(tx, old.instance)
-    if health == old.health or (is_failure(health) and is_failure(old.health)):
-        return old
-    new = replace(old, health=health, problem=problem or old.problem)
-    if health == GONE:
-        new = replace(new, has_release=False, has_applied=False)
-        # One that fails and then leaves was not just scaled in. Its grace time runs on.
-        return asked_again(tx, replace(new, health=old.health) if is_failure(old.health) else new)
-    if health == PASSING and old.health != GONE:
-        return new if is_failure(old.health) else asked_again(tx, new)
-    if is_failure(health) or (old.health == GONE and not new.has_left):
-        is_early = not old.was_ready or tx.now_ms < old.restart_until_ms
-        is_restart = is_early and not old.has_restarted
-        new = replace(new, has_restarted=True, failures=old.failures + (not is_restart))
-    return asked_again(tx, new)
+    title = name if name.endswith(" check") else f"check {name}"
+    text = f"{title} was {check.status}: {check.output}".rstrip(": \n")
+    return text if len(text) <= _PROBLEM_MAX else f"{text[: _PROBLEM_MAX - 1]}…"

@@ -2,27 +2,20 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from registry.features.appconfig.rollouts.records import (
-    Gap,
-    Instance,
-    Place,
-    Rollout,
-    is_failure,
-)
+from registry.features.appconfig.rollouts.records import GONE, SERVING, Instance, Place, Rollout
 from registry.features.appconfig.store.reports import REPORTS, Report
 from registry.features.appconfig.store.revisions import Profiles
 from registry.membership.agent_tags import is_consul
 from registry.state.catalog.health import ServiceHealth
-from registry.state.catalog.history import HOUR_MS, history_of
 from registry.storage.store import Reader
 from registry.values.capacity import MAINTENANCE
 from registry.values.catalog import (
     CRITICAL,
     PASSING,
+    SERF_CHECK_ID,
     WARNING,
     Check,
     InstanceHealth,
@@ -33,20 +26,18 @@ from registry.values.leases import lease_node
 from registry.values.members import Member
 from registry.values.traffic import locality_of
 
-#: An instance that has been down for less time than this is expected back.
-_RECENT_MS: Final = 10 * 60 * 1000
-
 
 class Candidate(NamedTuple):
     """An instance whose configuration changes, or may change."""
 
     instance: Instance
-    health: str = PASSING
+    health: str = PASSING  # see `own_health`
     labels: frozenset[str] = frozenset()  # the steps that name it, such as "zone:a"
-    failed_ms: int = 0  # when a check of its own, which still fails, stopped passing
-    changes: int = 0  # of the status of its checks, in the last hour
-    is_newly_down: bool = False
     create_index: int = 0  # of its registration
+
+    @property
+    def is_serving(self) -> bool:
+        return self.health in SERVING
 
 
 def health_of(checks: Iterable[Check]) -> str:
@@ -55,6 +46,13 @@ def health_of(checks: Iterable[Check]) -> str:
     found.discard(PASSING)
     worst = next((each for each in (MAINTENANCE, CRITICAL) if each in found), WARNING)
     return worst if found else PASSING
+
+
+def own_health(checks: Sequence[Check]) -> str:
+    """The health that a rollout sees. Of the node, only maintenance and a failed agent count."""
+    if any(each.check_id == SERF_CHECK_ID and each.status == CRITICAL for each in checks):
+        return GONE
+    return health_of(each for each in checks if each.service_id or is_maintenance_id(each.check_id))
 
 
 def health_by_place(reader: Reader, service: str) -> dict[Place, str]:
@@ -82,15 +80,16 @@ def services_of(rollout: Rollout) -> list[str]:
 
 
 def read_fleet(
-    reader: Reader, rollout: Rollout, attesting: Collection[str], now_ms: int
-) -> Iterator[Candidate]:
-    """Yield the instances of an application, except those whose configuration stays as it is."""
-    app, unchanged = rollout.app, set(rollout.unchanged)
+    reader: Reader, rollout: Rollout, attesting: Collection[str] = ()
+) -> list[Candidate]:
+    """The instances of an application, except those whose configuration stays as it is."""
+    fleet, unchanged = [], set(rollout.unchanged)
     for service in services_of(rollout):
         for each in _instances(reader, service):
-            report = REPORTS.get(reader, app, *_place(each))
+            report = REPORTS.get(reader, rollout.app, *_place(each))
             if report is None or report.profiles not in unchanged:
-                yield _candidate(reader, app, each, report, _place(each)[0] in attesting, now_ms)
+                fleet.append(_candidate(rollout, each, report, _place(each)[0] in attesting))
+    return fleet
 
 
 def reported_profiles(reader: Reader, app: str) -> list[Profiles]:
@@ -99,19 +98,12 @@ def reported_profiles(reader: Reader, app: str) -> list[Profiles]:
 
 
 def _candidate(
-    reader: Reader,
-    app: str,
-    found: InstanceHealth,
-    report: Report | None,
-    has_agent: bool,
-    now_ms: int,
+    rollout: Rollout, found: InstanceHealth, report: Report | None, has_agent: bool
 ) -> Candidate:
     service = found.service
-    checks = [it for it in found.checks if not is_maintenance_id(it.check_id)]
-    histories = [(each, past) for each in checks if (past := history_of(reader, each))]
-    has_checks = any(each.service_id for each in checks)
+    has_checks = any(it.service_id and not is_maintenance_id(it.check_id) for it in found.checks)
     instance = Instance(
-        app=app,
+        app=rollout.app,
         node=service.node,
         id=service.id,
         service=service.name,
@@ -119,20 +111,10 @@ def _candidate(
         follows=report is not None and report.follows,
         has_checks=has_checks,
         is_attested=has_checks and (has_agent or service.node == lease_node(service.name)),
-        is_flapping=any(past.is_flapping(now_ms) for _, past in histories),
+        is_new=service.create_index > rollout.began_index,
     )
-    # A check without any change has never passed.
-    failing = (past for each, past in histories if each.service_id and each.status != PASSING)
-    failed_ms = min((past.since_ms if past.changes_ms else 0 for past in failing), default=0)
-    changes = sum(len(past.changes_within(HOUR_MS, now_ms)) for _, past in histories)
-    health, labels = health_of(found.checks), frozenset(_labels(found, report))
-    # One that has only ever failed is broken, but one without any result may be about to pass.
-    down = ((past, each.output) for each, past in histories if each.status != PASSING)
-    down_ms = min((it.since_ms if it.changes_ms or not said else 0 for it, said in down), default=0)
-    is_newly_down = is_failure(health) and down_ms > now_ms - _RECENT_MS
-    return Candidate(
-        instance, health, labels, failed_ms, changes, is_newly_down, service.create_index
-    )
+    labels = frozenset(_labels(found, report))
+    return Candidate(instance, own_health(found.checks), labels, service.create_index)
 
 
 def _labels(found: InstanceHealth, report: Report | None) -> Iterator[str]:
@@ -142,22 +124,3 @@ def _labels(found: InstanceHealth, report: Report | None) -> Iterator[str]:
     yield from (f"profile:{each}" for each in (report.profiles if report else ()))
     if zone := locality_of(node, service).zone:
         yield f"zone:{zone}"
-
-
-def gaps_of(fleet: Collection[Candidate]) -> list[Gap]:
-    """What a rollout cannot show about these instances."""
-    counts = Counter(filter(None, map(_weakness, fleet)))
-    return [Gap(count, reason) for reason, count in sorted(counts.items())]
-
-
-def _weakness(candidate: Candidate) -> str:
-    instance = candidate.instance
-    if candidate.health != PASSING:
-        return "already unhealthy, so used only if its profile has no healthy instance"
-    if not instance.has_checks:
-        return "no health check, so a bad release would go unnoticed"
-    if instance.profiles is None:
-        return "not reporting a release, so only monitored in the last step"
-    if not instance.follows:
-        return "the configuration is read only at startup, so the release cannot be tested"
-    return "" if instance.is_attested else "no agent confirms that the checks have run again"

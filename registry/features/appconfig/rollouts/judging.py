@@ -11,14 +11,12 @@ from registry.errors import RegistryError
 from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
 from registry.features.appconfig.rollouts.fleet import read_fleet
 from registry.features.appconfig.rollouts.records import BAKING, CONFIRMING, Instance, Rollout
-from registry.features.appconfig.rollouts.storage import running_rollout, trials_of
+from registry.features.appconfig.rollouts.storage import attended_rollout, trials_of
 from registry.hooks import RolloutInstance, RolloutJudge, RolloutStep
-from registry.runtime.wall_clock import now_ms
 from registry.server.extensions import ServerParts
 from registry.server.long_reads import read_on_snapshot
 from registry.state.catalog.records import get_node, get_service
 from registry.storage.store import Reader
-from registry.values.catalog import PASSING
 
 #: After this time, a reload may have brought a missing judge.
 MISSING_S: Final = 5.0
@@ -135,14 +133,14 @@ async def _judgement(judge: RolloutJudge, step: RolloutStep) -> Judgement | None
 
 def _step(app: str, number: int, question: Question, reader: Reader) -> RolloutStep | None:
     """The step to judge, if an instance has the release. Runs in the background."""
-    rollout = running_rollout(reader, app, number)
-    if rollout is None or rollout.phase_index != question.phase_index:
+    rollout = attended_rollout(reader, app)
+    if rollout is None or (rollout.number, rollout.phase_index) != (number, question.phase_index):
         return None
     trials = trials_of(reader, app)
     taken = {each.instance.place for each in trials}
-    own = [each.instance for each in trials if not each.has_left]
-    fleet = () if rollout.is_open else read_fleet(reader, rollout, (), now_ms())
-    healthy = (each.instance for each in fleet if each.health == PASSING)
+    own = [each.instance for each in trials if each.number == number and not each.has_left]
+    fleet = () if rollout.is_open else read_fleet(reader, rollout)
+    healthy = (each.instance for each in fleet if each.is_serving)
     step = RolloutStep(
         release=number,
         application=app,

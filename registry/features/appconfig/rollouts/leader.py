@@ -1,4 +1,4 @@
-"""The leader's task that looks at each running rollout, and proposes what is due.
+"""The leader's task that looks at each rollout that has a phase, and proposes what is due.
 
 It measures with its own monotonic clock, and a new leader begins each wait again. So the clocks of
 two servers are never compared, and time in which no failure could be recorded does not count.
@@ -8,35 +8,42 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from registry.errors import NotLeader, RegistryError, StorageError
-from registry.features.appconfig.rollouts.commands import AdvanceRollout, EndRollout, LeaderCommand
+from registry.features.appconfig.rollouts.commands import (
+    AbandonRollout,
+    AdvanceRollout,
+    EndRollout,
+    LeaderCommand,
+)
 from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
 from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch, Verdict, decide
 from registry.features.appconfig.rollouts.fleet import (
     Candidate,
     attesting_nodes,
-    gaps_of,
     read_fleet,
     services_of,
 )
 from registry.features.appconfig.rollouts.judging import Answers, Judges, Question
-from registry.features.appconfig.rollouts.records import BAKING, Gap, Rollout, State, Trial
+from registry.features.appconfig.rollouts.planning import forecast, gaps_of
+from registry.features.appconfig.rollouts.records import Rollout, State, Trial
 from registry.features.appconfig.rollouts.renewals import Renewals, lease_confirmations
 from registry.features.appconfig.rollouts.storage import (
+    ACTIVITIES,
     TOPIC,
+    activity_of,
+    attended_rollout,
     get_rollout,
     rollout_topic,
-    running_rollout,
-    running_rollouts,
     trials_of,
 )
 from registry.features.appconfig.store.reports import reports_topic
 from registry.runtime.tasks import is_set_within, task_group
-from registry.runtime.wall_clock import now_ms
 from registry.server.extensions import ServerParts
 from registry.server.long_reads import read_on_snapshot
 from registry.state.catalog.records import service_topic
@@ -49,6 +56,8 @@ logger = logging.getLogger("registry.appconfig")
 
 #: After a look at a rollout, the leader rests this many times as long, within these bounds.
 _REST_FACTOR, _REST_MS_MIN, _REST_MS_MAX = 4, 20, 2000
+#: The rollouts that are looked at together, so that a thousand leave room for other work.
+_LOOKS_MAX: Final = 2
 #: A leader that wakes this much too late was stalled, so the evidence may still be on its way.
 _LATE_MS_MAX: Final = 5000
 
@@ -56,27 +65,34 @@ _RESTORED: Final = "a snapshot was restored, so its evidence is out of date"
 
 
 async def run_rollouts(server: ServerParts) -> None:
-    """Run until cancelled, with one task for each running rollout."""
-    machine, attended = server.state.machine, set[tuple[str, int]]()
+    """Run until cancelled, with one task for each application that has an activity."""
+    machine, attended, turn = server.state.machine, set[str](), asyncio.Semaphore(_LOOKS_MAX)
 
-    async def attend(app: str, number: int) -> None:
-        judges = Judges(server, app, number, group)
-        await _Attendant(server, app, number).run(judges, group)
-        judges.ask(Question())
-        attended.remove((app, number))
+    async def attend(app: str) -> None:
+        while rollout := attended_rollout(machine.reader, app):
+            judges = Judges(server, app, rollout.number, group)
+            await _Attendant(server, app, rollout.number, turn).run(judges, group)
+            judges.ask(Question())
+        attended.remove(app)
 
     async with task_group() as group:
         while True:
             with machine.topics.waiting((TOPIC,)) as changed:
-                running = await read_on_snapshot(machine.snapshot(), _running)
-                for key in sorted(running - attended):
-                    attended.add(key)
-                    group.create_task(attend(*key))
+                began_ms = _monotonic_ms()
+                active = await read_on_snapshot(machine.snapshot(), _active_applications)
+                for app in sorted(active - attended):
+                    attended.add(app)
+                    group.create_task(attend(app))
+                await _rest(_monotonic_ms() - began_ms)
                 await changed.event.wait()
 
 
-def _running(reader: Reader) -> set[tuple[str, int]]:
-    return {(each.app, each.number) for each in running_rollouts(reader)}
+def _active_applications(reader: Reader) -> set[str]:
+    return {each.app for each in ACTIVITIES.scan(reader)}
+
+
+async def _rest(worked_ms: int) -> None:
+    await asyncio.sleep(min(max(_REST_MS_MIN, worked_ms * _REST_FACTOR), _REST_MS_MAX) / 1000)
 
 
 class _Look(NamedTuple):
@@ -87,31 +103,33 @@ class _Look(NamedTuple):
 
 
 class _Attendant:
-    def __init__(self, server: ServerParts, app: str, number: int) -> None:
+    def __init__(self, server: ServerParts, app: str, number: int, turn: asyncio.Semaphore) -> None:
         self._server, self._app, self._number, self._watch = server, app, number, Stopwatch()
+        self._turn = turn
 
     async def run(self, judges: Judges, group: asyncio.TaskGroup) -> None:
-        """Run until the rollout has ended. Sleeps until it changes or something is due."""
+        """Run while the rollout has a phase. Sleeps until it changes or something is due."""
         machine, topics = self._server.state.machine, tuple[Topic, ...]()
         renewals = Renewals(machine.topics, group, self._propose)
-        while running_rollout(machine.reader, self._app, self._number):
+        while activity_of(machine.reader, self._app).number == self._number:
             with machine.topics.waiting((rollout_topic(self._app), *topics)) as changed:
-                began_ms = _monotonic_ms()
-                members = self._server.members.pool.members()
-                answers = judges.answers(changed.event)
-                look = partial(self._look, members, answers, began_ms)
-                found = await read_on_snapshot(machine.snapshot(), look)
+                async with self._turn:
+                    began_ms = _monotonic_ms()
+                    members = self._server.members.pool.members()
+                    look = partial(self._look, members, judges.answers(changed.event), began_ms)
+                    found = await read_on_snapshot(machine.snapshot(), look)
+                    worked_ms = _monotonic_ms() - began_ms
                 judges.ask(found.question)
                 renewals.expect(found.confirmations)
-                rest_ms = max(_REST_MS_MIN, (_monotonic_ms() - began_ms) * _REST_FACTOR)
                 if found.command is not None:
                     await self._propose(found.command)
-                await asyncio.sleep(min(rest_ms, _REST_MS_MAX) / 1000)
+                await _rest(worked_ms)
                 if found.command is None and found.topics == topics:
                     await self._sleep(changed.event)
                 topics = found.topics
         renewals.expect(())
-        if (ended := get_rollout(machine.reader, self._app, self._number)) is not None:
+        ended = get_rollout(machine.reader, self._app, self._number)
+        if ended is not None and ended.began_index:
             self._server.recorder.count("release.rollouts", result=ended.state.value)
             text = "rollout ended: application=%s release=%d state=%s reason=%r"
             logger.info(text, ended.app, ended.number, ended.state, ended.reason)
@@ -135,32 +153,31 @@ class _Attendant:
         self, members: Sequence[Member], answers: Answers, at_ms: int, reader: Reader
     ) -> _Look:
         """Runs in the background."""
-        app, number = self._app, self._number
-        if (rollout := running_rollout(reader, app, number)) is None:
+        rollout = attended_rollout(reader, self._app)
+        if rollout is None or rollout.number != self._number:
             return _Look(None)
-        if rollout.began_index < last_indexes(reader).restore_index:
-            return _Look(EndRollout(app=app, number=number, state=State.ABORTED, reason=_RESTORED))
-        fleet = list(read_fleet(reader, rollout, attesting_nodes(members), now_ms()))
-        topics = (*map(service_topic, services_of(rollout)), reports_topic(app))
-        trials = trials_of(reader, app)
-        command = next_command(
-            rollout, trials, fleet, answers.judgement(rollout), self._watch, at_ms
-        )
-        return _Look(
-            command, topics, Question.of(rollout, self._watch), lease_confirmations(trials)
-        )
+        judgement, attesting = answers.judgement(rollout), attesting_nodes(members)
+        command = next_command(reader, rollout, attesting, judgement, self._watch, at_ms)
+        topics = (*map(service_topic, services_of(rollout)), reports_topic(self._app))
+        if isinstance(command, AbandonRollout):
+            return _Look(command, topics)
+        confirmations = lease_confirmations(trials_of(reader, self._app))
+        return _Look(command, topics, Question.of(rollout, self._watch), confirmations)
 
 
 def next_command(
+    reader: Reader,
     rollout: Rollout,
-    trials: list[Trial],
-    fleet: list[Candidate],
+    attesting: Collection[str],
     judgement: Judgement,
     watch: Stopwatch,
     at_ms: int,
 ) -> LeaderCommand | None:
     """The command for what `decide` finds. Only going back holds whatever has happened since."""
     app, number, index = rollout.app, rollout.number, rollout.modify_index
+    if activity_of(reader, app).began_index < last_indexes(reader).restore_index:
+        return AbandonRollout(app=app, number=number, reason=_RESTORED)
+    trials, fleet = trials_of(reader, app), read_fleet(reader, rollout, attesting)
     if (due := decide(rollout, trials, fleet, judgement, watch, at_ms)) is None:
         return None
     if isinstance(due, Verdict):
@@ -168,24 +185,33 @@ def next_command(
         return EndRollout(
             app=app, number=number, judged_index=index, state=due.state, reason=due.reason
         )
-    opens = due.phase == BAKING and rollout.is_last_step and not rollout.is_open
-    return AdvanceRollout(
+    command = AdvanceRollout(
         app=app,
         number=number,
         judged_index=index,
         step=due.step,
         phase=due.phase,
         taken=tuple(due.taken),
+        baked=tuple(due.baked),
+        freed=tuple(due.freed),
         reason=due.held,
-        gaps=_final_gaps(rollout, trials, fleet) if opens else None,
+    )
+    return (
+        _with_forecast(command, rollout, trials, fleet)
+        if rollout.state is State.RUNNING
+        else command
     )
 
 
-def _final_gaps(rollout: Rollout, trials: list[Trial], fleet: list[Candidate]) -> tuple[Gap, ...]:
-    """The gaps when all have got the release. Those of the plan about whole profiles stay."""
+def _with_forecast(
+    command: AdvanceRollout, rollout: Rollout, trials: list[Trial], fleet: list[Candidate]
+) -> AdvanceRollout:
+    """Instances come and go, so the steps and the gaps of the plan are brought up to date."""
+    steps = forecast(replace(rollout, step=command.step), trials, fleet)
     taken = (Candidate(each.instance) for each in trials if not each.has_left)
     known = {each.instance.place: each for each in (*fleet, *taken)}
-    return (*(each for each in rollout.gaps if not each.count), *gaps_of(known.values()))
+    unmatched = (each for each in rollout.gaps if not each.count)
+    return replace(command, steps=tuple(steps), gaps=(*gaps_of(known.values()), *unmatched))
 
 
 def _monotonic_ms() -> int:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -10,15 +11,17 @@ from msgspec.structs import replace
 from registry.features.appconfig.rollouts.choosing import groups_of
 from registry.features.appconfig.rollouts.fleet import (
     Candidate,
-    gaps_of,
     health_by_place,
     read_fleet,
     services_of,
 )
 from registry.features.appconfig.rollouts.records import Gap, Instance, Rollout, State, Step, Trial
-from registry.runtime.wall_clock import now_ms
+from registry.features.appconfig.rollouts.storage import trials_of
 from registry.storage.store import Reader
 from registry.values.quote import first_few
+
+NEXT_START: Final = "a program may use a value only at its next start"
+UNTRIED_REASON: Final = f"no serving instance follows changes; {NEXT_START}"
 
 _NAMED_MAX: Final = 10
 
@@ -32,41 +35,83 @@ def plan_rollout(
     rollout: Rollout, changed_profiles: Collection[str], attesting: Collection[str], reader: Reader
 ) -> Planned:
     """Plan a rollout that has its terms, if its instances stay as they are."""
-    fleet = list(read_fleet(reader, rollout, attesting, now_ms()))
-    if not fleet:
-        if any(health_by_place(reader, each) for each in services_of(rollout)):
-            return _at_once(rollout, State.APPLIED, "no instance has a profile that changes")
-        return _at_once(rollout, State.APPLIED, "no instance is known; nothing will roll this back")
-    rollout = replace(rollout, gaps=tuple(_gaps(rollout, fleet, changed_profiles)))
-    steps = list(_steps(rollout, fleet))
-    if not any(each.follows for _, taken in steps for each in taken):
-        return _at_once(rollout, State.UNTRIED, "no serving instance follows changes")
-    planned = tuple(step for step, _ in steps)
-    rollout = replace(rollout, state=State.RUNNING, planned_steps=planned)
-    return Planned(rollout, [taken for _, taken in steps])
+    fleet, trials = read_fleet(reader, rollout, attesting), trials_of(reader, rollout.app)
+    gaps = (*gaps_of(fleet), *_unmatched(reader, rollout, fleet, changed_profiles))
+    rollout = with_first_state(reader, replace(rollout, gaps=gaps))
+    steps = forecast(rollout, trials, fleet) if rollout.state is State.RUNNING else {}
+    return Planned(replace(rollout, planned_steps=tuple(steps)), list(steps.values()))
 
 
-def _at_once(rollout: Rollout, state: State, reason: str) -> Planned:
-    return Planned(replace(rollout, state=state, reason=reason), [])
+def with_first_state(reader: Reader, rollout: Rollout) -> Rollout:
+    """An instance that an earlier release has brought down can still try this one."""
+    fleet, trials = read_fleet(reader, rollout), trials_of(reader, rollout.app)
+    followers = [each.instance for each in fleet if each.is_serving and each.instance.follows]
+    followers += (each.instance for each in trials if each.instance.follows)
+    if any(each.profiles not in rollout.unchanged for each in followers):
+        return replace(rollout, state=State.RUNNING, reason="")
+    if fleet:
+        return replace(rollout, state=State.UNTRIED, reason=UNTRIED_REASON)
+    has_instances = any(health_by_place(reader, each) for each in services_of(rollout))
+    reason = (
+        "no instance has a profile that changes"
+        if has_instances
+        else "no instance is known; nothing will roll this back"
+    )
+    return replace(rollout, state=State.APPLIED, reason=reason)
 
 
-def _gaps(
-    rollout: Rollout, fleet: list[Candidate], changed_profiles: Collection[str]
+def forecast(
+    rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
+) -> dict[Step, list[Instance]]:
+    """The steps that take instances, and the last one, with those that they have or will take."""
+    own = [each for each in trials if each.number == rollout.number and not each.has_left]
+    earlier = [each for each in trials if each.number != rollout.number and not each.has_left]
+    steps = {}
+    for position, name in enumerate(rollout.terms.steps):
+        if name == "all":
+            places = {each.instance.place for each in own}
+            new = [it for it in fleet if it.is_serving and it.instance.place not in places]
+        else:
+            groups = groups_of(rollout, own + earlier, fleet) if position >= rollout.step else []
+            new = [each for group in groups for each in group.lacking(name)]
+        own += (Trial(instance=it.instance, number=rollout.number, step=position) for it in new)
+        taken = [each.instance for each in own if each.step == position]
+        if taken or name == "all":
+            steps[Step(position, name, len(taken))] = taken
+    return steps
+
+
+def gaps_of(fleet: Collection[Candidate]) -> list[Gap]:
+    """What a rollout cannot show about these instances."""
+    counts = Counter(filter(None, map(_weakness, fleet)))
+    return [Gap(count, reason) for reason, count in sorted(counts.items())]
+
+
+def _weakness(candidate: Candidate) -> str:
+    instance = candidate.instance
+    if not candidate.is_serving:
+        return "not serving, so not counted"
+    if not instance.has_checks:
+        return "no health check, so a bad release would go unnoticed"
+    if instance.profiles is None:
+        return "not reporting a release, so only watched once all readers get it"
+    if not instance.follows:
+        return "the configuration is read only at startup, so the release cannot be tested"
+    return "" if instance.is_attested else "no agent confirms that the checks have run again"
+
+
+def _unmatched(
+    reader: Reader, rollout: Rollout, fleet: list[Candidate], changed_profiles: Collection[str]
 ) -> Iterator[Gap]:
-    yield from gaps_of(fleet)
+    """The services, steps and profiles without any instance, which may be mistyped."""
+    for service in rollout.terms.services:
+        if not health_by_place(reader, service):
+            yield Gap(0, f"the service {service} has no instance")
+    if not fleet:
+        return
     labels = {name for each in fleet for name in each.labels}
     for step in (each for each in rollout.terms.steps if ":" in each and each not in labels):
         yield Gap(0, f"the step {step} names no instance whose result changes")
     used = {name for each in fleet for name in each.instance.profiles or ()}
     if unused := [name for name in changed_profiles if name not in used]:
         yield Gap(0, f"no instance reports the profile {first_few(unused, _NAMED_MAX)}")
-
-
-def _steps(rollout: Rollout, fleet: list[Candidate]) -> Iterator[tuple[Step, list[Instance]]]:
-    """Yield the steps that take instances."""
-    trials: list[Trial] = []
-    for position, name in enumerate(rollout.terms.steps):
-        groups = groups_of(trials, fleet, rollout.salt)
-        if taken := [each for group in groups for each in group.lacking(name)]:
-            trials += (Trial(instance=each, number=0, step=position) for each in taken)
-            yield Step(position, name, len(taken)), taken

@@ -10,6 +10,7 @@ from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.commands import is_second_person
 from registry.features.appconfig.rollouts.records import (
     BAKING,
+    RETURNING,
     Gap,
     Instance,
     Rollout,
@@ -19,6 +20,7 @@ from registry.features.appconfig.rollouts.records import (
 from registry.features.appconfig.rollouts.storage import (
     RESULTS,
     Evidence,
+    activity_of,
     get_rollout,
     last_rollout,
     rollout_topic,
@@ -59,7 +61,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     time_ms: int
     message: str
     steps: list[StepProgress]
-    phase: str  # "" unless it runs
+    phase: str  # "" once nothing more happens to its instances
     until_ms: int  # the time of day at which a bake ends, unless the leader changes; else 0
     paused: bool
     held: str
@@ -78,10 +80,12 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> P
     assert release is not None, "a rollout is removed with its release"
     is_running, is_listed = rollout.state is State.RUNNING, may_list(permissions, app)
     evidence = RESULTS.get(reader, app, part_of(rollout.number)) or Evidence.of(
-        trials_of(reader, app) if is_running else ()
+        trials_of(reader, app) if rollout.phase not in ("", RETURNING) else (), rollout.number
     )
     trials = (it for it in evidence.trials if may_read_instance(permissions, it.instance))
-    phase = rollout.phase if is_running else ""
+    # The leader also waits for the last ones to restart, but those have returned.
+    has_returned = rollout.phase == RETURNING and not activity_of(reader, app).pins
+    phase = "" if has_returned else rollout.phase
     return Progress(
         application=app,
         release=rollout.number,

@@ -3,7 +3,9 @@
 A rollout is what became of one release for one application, also if it was served at once.
 
 Each step has three phases. While it is *starting*, its instances get the release, a few at a time.
-Then it is *baking*. At last it is *confirming*: each of their checks has to run and pass once more.
+Then it is *baking*. At last it is *confirming*: each instance that has served for a whole bake has
+to pass a check once more. Two phases outlast the verdict: an untried release is still *baking*, and
+the instances of a release that was taken back are *returning*.
 """
 
 from __future__ import annotations
@@ -16,13 +18,14 @@ import msgspec
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.store.revisions import Profiles
 from registry.values.capacity import MAINTENANCE
-from registry.values.catalog import PASSING, fold
+from registry.values.catalog import PASSING, WARNING, fold
 
-#: The health of an instance that is no longer registered.
+#: The health of an instance that is no longer registered, or whose agent has failed.
 GONE: Final = "gone"
+#: The health of an instance that serves, and of one that has left. Any other is critical.
+SERVING, LEFT = (PASSING, WARNING), (GONE, MAINTENANCE)
 
-#: The phases of a step.
-STARTING, BAKING, CONFIRMING = "starting", "baking", "confirming"
+STARTING, BAKING, CONFIRMING, RETURNING = "starting", "baking", "confirming", "returning"
 
 #: The node and the id of an instance, in lower case.
 Place = tuple[str, str]
@@ -49,10 +52,6 @@ class State(enum.StrEnum):
         return self in (State.APPLIED, State.PROMOTED, State.UNTRIED)
 
 
-def is_failure(health: str) -> bool:
-    return health not in (PASSING, MAINTENANCE, GONE)
-
-
 class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """A service instance that uses the configuration of an application."""
 
@@ -63,52 +62,60 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     profiles: Profiles | None = None  # None if it reports nothing
     follows: bool = False  # whether it reports, and takes a new configuration while it runs
     has_checks: bool = False  # of its own
-    is_attested: bool = False  # whether its agent or its lease can confirm that these have run
-    is_flapping: bool = False
+    is_attested: bool = False  # whether its agent or its lease can confirm that a check has run
+    is_new: bool = False  # whether it has registered since the rollout began
 
     @property
     def place(self) -> Place:
         return fold(self.node), fold(self.id)
 
     @property
-    def group(self) -> tuple[str, Profiles | None, bool]:
+    def group(self) -> tuple[str, Profiles | None]:
         """Instances of one group are alike, so one is evidence for the others."""
-        return fold(self.service), self.profiles, self.follows
+        return fold(self.service), self.profiles
 
 
 class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """The evidence about one instance. One that does not follow is only watched."""
+    """The release that one instance is served, and what has become of the instance since."""
 
     instance: Instance
     number: int  # of the release
-    step: int  # that has taken it
-    restart_until_ms: int = 0  # its first failure before this time is a restart
+    step: int = 0  # that has taken it
+    taken_index: int = 0
     has_release: bool = False  # by its last report
     has_applied: bool = False  # whether that report says more than that it has fetched it
-    health: str = PASSING
-    #: While not 0, each of its checks has to begin a run after this index, and pass.
-    asked_index: int = 0
-    was_ready: bool = False
-    is_recovering: bool = False  # it was down when it was taken, and has not passed since
-    has_joined: bool = False  # it has registered when each reader got the release already
-    has_restarted: bool = False
-    failures: int = 0  # without that restart
-    problem: str = ""  # its last failure
     error: str = ""  # why it has rejected the release
-    changed_index: int = 0  # of the last change of its health or its release
-    unready_index: int = 0  # since which it is not ready
+    health: str = PASSING
+    is_starting: bool = False  # it has not served since it has registered, or left maintenance
+    has_served: bool = True  # in this step. Only then is its departure a loss of evidence
+    failures: int = 0  # how often it has turned critical
+    problem: str = ""  # its last failure
+    changed_index: int = 0  # at which it got the release, or began or stopped to serve
+    #: While not 0, one of its checks has to begin a run after this index, and pass.
+    asked_index: int = 0
+    baked_index: int = 0  # the `phase_index` in which it has completed a bake
 
     @property
-    def awaits_report(self) -> bool:
-        return self.instance.follows and not self.has_release
-
-    @property
-    def is_ready(self) -> bool:
-        return self.health == PASSING and not (self.awaits_report or self.asked_index or self.error)
+    def is_serving(self) -> bool:
+        return self.health in SERVING
 
     @property
     def has_left(self) -> bool:
-        return self.health in (GONE, MAINTENANCE)
+        return self.health in LEFT
+
+    @property
+    def is_critical(self) -> bool:
+        return not (self.is_serving or self.has_left)
+
+    @property
+    def runs_release(self) -> bool:
+        """Whether it serves with the release. One that does not follow counts as having it."""
+        has_release = self.has_release or not self.instance.follows
+        return self.is_serving and has_release and not self.error
+
+    @property
+    def is_ready(self) -> bool:
+        return self.runs_release and not self.asked_index
 
 
 class Gap(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -119,7 +126,7 @@ class Gap(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A step that takes instances, as it was planned."""
+    """A step that takes instances, or the last one."""
 
     position: int  # in `Terms.steps`
     name: str  # such as "25%"
@@ -144,15 +151,15 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: A sample of the fingerprints of its changes. A rollback has those of the changes it undoes.
     changes: tuple[int, ...] = ()
     is_withdrawn: bool = False  # whether it was taken back, in its rollout or later
+    is_immediate: bool = False  # all instances get it together, as with `-now`
 
     # The plan
-    after_approval: State = State.APPLIED  # the state in which it begins, if it has to wait first
-    terms: Terms = Terms()
-    unchanged: tuple[
-        Profiles, ...
-    ] = ()  # any others count as changed, also those that appear later
+    after_approval: State = State.APPLIED  # the state in which it would begin, if it has to wait
+    terms: Terms = Terms()  # without steps if it is served at once, whatever instances there are
+    #: The sets of profiles whose result stays. Any others count as changed.
+    unchanged: tuple[Profiles, ...] = ()
     salt: str = ""  # for the order of instances
-    planned_steps: tuple[Step, ...] = ()
+    planned_steps: tuple[Step, ...] = ()  # the leader keeps these and the gaps up to date
     gaps: tuple[Gap, ...] = ()
     judges: tuple[str, ...] = ()  # those that the leader had when the release was made
 
@@ -160,10 +167,11 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     began_index: int = 0  # at which its first step began
     began_ms: int = 0
     step: int = 0
-    phase: str = STARTING
+    phase: str = ""  # "" while the leader has nothing to do for it
     phase_index: int = 0  # at which the phase began
     phase_ms: int = 0  # the time of day at that index; it is only shown
-    is_open: bool = False  # whether each reader gets the release, at the end of the last step
+    open_index: int = 0  # since which each reader gets the release; 0 before
+    returns_to: int = 0  # the current release, while instances return to it
     is_paused: bool = False
     ready_ms: int = 0  # the time of day at which the step began to bake, for the judges
     held: str = ""  # why a judge holds it
@@ -175,3 +183,7 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def is_last_step(self) -> bool:
         return self.step >= self.steps - 1
+
+    @property
+    def is_open(self) -> bool:
+        return self.open_index > 0

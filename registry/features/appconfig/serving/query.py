@@ -15,9 +15,9 @@ from registry.features.appconfig.files.content import DEFAULT, digest_of
 from registry.features.appconfig.releases.history import revision_as_of
 from registry.features.appconfig.rollouts.storage import (
     TRIALS,
-    Taken,
-    taken_of,
-    taken_topic,
+    Activity,
+    activity_of,
+    pins_topic,
 )
 from registry.features.appconfig.serving.instances import (
     bucket_indexes,
@@ -94,9 +94,8 @@ class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     file: bytes = b""
     #: Of the sources or the file.
     digest: str = ""
-    #: These instances may get another result: `Taken.hashes` of the running rollout.
-    canaries: tuple[int, ...] = ()
-    rollout: int = 0
+    #: These instances may get another release: `Pin.hashes`, by the number of that release.
+    pinned: dict[int, tuple[int, ...]] = {}
     release: int = 0
     repository: str = ""
     is_canary: bool = False
@@ -108,13 +107,13 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     """What a selection is served.
 
     Most instances get the same. They all share the query without `instance`, which tells the
-    canaries that they need another: the one that they share, or their own if their node is unknown.
+    pinned ones that they need another: one that they share, or their own if their node is unknown.
     """
 
     app: str
     profiles: Annotated[tuple[str, ...], Bound(max_length=PROFILES_MAX)] = ()
     file: str = ""
-    rollout: int = 0  # while this one runs, answer as to its canaries
+    pin: int = 0  # while instances are pinned to this release, answer as to them
     instance: str = ""
     node: str = ""  # of the instance; without it, there is no canary
     is_node_guessed: bool = False  # then the instance may be on another node
@@ -131,24 +130,24 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         named = (each for each in self.profiles if each != DEFAULT)  # some clients must name one
         if denial := _denial(permissions, (prefix_of(self.app, each) for each in ("", *named))):
             return 0, denial
-        current, taken = current_of(reader, self.app), taken_of(reader, self.app)
+        current, activity = current_of(reader, self.app), activity_of(reader, self.app)
         floor = last_indexes(reader).restore_index  # a restore may change the number of the release
-        index = max(served_index(reader, current), taken.modify_index, floor)
-        running = current.rollout if current.rollout_revision else 0
-        is_for_all = current.is_open or 0 < self.rollout == running
-        is_canary = is_for_all or self._is_among(reader, taken)
+        index = max(served_index(reader, current), activity.modify_index, floor)
         # A restored rollout may have been rolled back since. The leader is about to abort it.
-        is_canary = is_canary and current.modify_index >= floor
+        is_valid = activity.began_index >= floor
+        pins = activity.pins if is_valid and not current.is_open else ()
+        number = self.pin or self._pin_of(reader, activity)
+        revisions = {each.number: each.revision for each in pins}
+        if is_valid and current.is_open:
+            number, revisions = current.rollout, {current.rollout: current.rollout_revision}
+        is_canary = number in revisions
         revision = (
-            get_revision(reader, current.rollout_revision)
-            if is_canary
-            else revision_of(reader, current)
+            get_revision(reader, revisions[number]) if is_canary else revision_of(reader, current)
         )
         served = replace(
             self._find(permissions, reader, revision),
-            canaries=() if self.instance or is_for_all else taken.hashes,
-            rollout=running,
-            release=running if is_canary else current.number,
+            pinned={} if self.instance else {each.number: each.hashes for each in pins},
+            release=number if is_canary else current.number,
             repository=current.repository,
             is_canary=is_canary,
             # The steps of a rollout are no news for the other instances.
@@ -158,30 +157,28 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         served = served_topics(current_of(reader, self.app))
-        return (*served, taken_topic(self.app), *map(bucket_topic, self._buckets))
+        return (*served, pins_topic(self.app), *map(bucket_topic, self._buckets))
 
     @property
     def _buckets(self) -> list[int]:
         return [bucket_of(self.instance)] if self.is_node_guessed else []
 
-    def _is_among(self, reader: Reader, taken: Taken) -> bool:
-        """With a guessed node, it is enough that all instances with the id are canaries."""
+    def _pin_of(self, reader: Reader, activity: Activity) -> int:
+        """The release of its trial, or 0. With a guessed node, all with the id have to agree."""
         wanted = fold(self.instance)
-        trials = (TRIALS.get(reader, *at, self.app) for at in taken.places if at[1] == wanted)
-        same = [each.instance for each in trials if each and each.instance.follows]
-        nodes = {fold(each.node) for each in same}
-        if fold(self.node) in nodes:
-            return True
-        if not (same and self.is_node_guessed):
-            return False
-        services = sorted({self.app, *(each.service for each in same)})
+        trials = (TRIALS.get(reader, *at, self.app) for at in activity.places if at[1] == wanted)
+        same = [each for each in trials if each and each.instance.follows]
+        numbers = {fold(each.instance.node): each.number for each in same}
+        if fold(self.node) in numbers or not (same and self.is_node_guessed):
+            return numbers.get(fold(self.node), 0)
+        services = sorted({self.app, *(each.instance.service for each in same)})
         found = (each for name in services for each in with_ids(reader, [self.instance], name))
         meant = {
-            fold(each.node)
+            numbers.get(fold(each.node), 0)
             for each in found
             if not (self.is_loopback and is_on_other_host(reader, each, self.node))
         }
-        return bool(meant) and meant <= nodes
+        return meant.pop() if len(meant) == 1 else 0
 
     def _find(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
         # Spring's server answers each name, if need be with no values.

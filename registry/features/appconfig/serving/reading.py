@@ -47,6 +47,9 @@ _ENTRY_BYTES: Final = 1024
 #: How long a failed rendering is kept. Not for ever: the host may have killed the child.
 FAILURE_KEPT_S: Final = 60.0
 
+#: How long a read waits for one view to learn what another view has told.
+_CATCH_UP_MS: Final = 1000
+
 #: How often the sources are read again because a secret has been removed since.
 _READINGS_MAX: Final = 3
 
@@ -160,13 +163,15 @@ def _report(request: ApiRequest, selection: Selection, form: Form, reading: Read
 def _narrower(
     request: ApiRequest, selection: Selection, query: ReadSources, served: Served
 ) -> ReadSources | None:
-    """The query that the instance needs in place of this shared one, if any."""
-    if not (selection.instance and served.canaries):
+    """The query that the instance needs in place of this one, if any."""
+    if not (selection.instance and served.pinned and request.agent.is_home):
         return None
     node = known_node(request.agent, selection)
-    if not (request.agent.is_home and _has(served.canaries, place_hash(node, selection.instance))):
+    wanted = place_hash(node, selection.instance)
+    pin = next((number for number, hashes in served.pinned.items() if _has(hashes, wanted)), 0)
+    if pin == query.pin:
         return None
-    return replace(query, rollout=served.rollout) if node else _own_query(request, selection, query)
+    return replace(query, pin=pin) if node else _own_query(request, selection, query)
 
 
 def _has(hashes: tuple[int, ...], wanted: int) -> bool:
@@ -178,6 +183,7 @@ def _own_query(request: ApiRequest, selection: Selection, shared: ReadSources) -
     """For an instance whose node is not known. The servers find out whether it is a canary."""
     return replace(
         shared,
+        pin=0,
         instance=selection.instance,
         node=request.agent.node_name,
         is_node_guessed=True,
@@ -216,8 +222,12 @@ class Renderer:
         query = ReadSources(app=selection.app, profiles=selection.profiles, file=form.file)
         result = await ask(request, query, options)
         while narrower := _narrower(request, selection, query, result.value):
+            told_index = result.index
             query, result = narrower, await ask(request, narrower, options)
-            if result.value.rollout < query.rollout:  # it has ended, or this view is behind
+            if result.index < told_index:  # this view is behind, and would send the instance back
+                catching_up = replace(options, min_index=told_index - 1, wait_ms=_CATCH_UP_MS)
+                result = await ask(request, query, catching_up)
+            if result.index < told_index:
                 break
         return query, await self._rendered(request, query, form, result)
 

@@ -67,7 +67,10 @@ class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
         rollout = unfinished_rollout(reader, self.app)
         progress = None if rollout is None else progress_of(permissions, reader, rollout)
         trials = (rollout and TRIALS.get(reader, *place, self.app) for place in sorted(found))
-        is_canary = [served.is_open or bool(each and each.instance.follows) for each in trials]
+        is_canary = [
+            served.is_open or bool(it and it.instance.follows and it.number == served.rollout)
+            for it in trials
+        ]
         is_behind = stays_behind(reader, served)
         return 0, Status(
             served.number, reports, health, progress, is_canary, served.repository, is_behind

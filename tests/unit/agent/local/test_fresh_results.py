@@ -61,6 +61,13 @@ async def test_a_run_that_has_begun_before_does_not_count(program: Program) -> N
     assert (program.runs, has_passed()) == (2, True)
 
 
+async def test_a_warning_counts_as_a_pass(program: Program) -> None:
+    program.status = "warning"
+    has_passed = await program.asked()
+    await program.clock.advance(EARLY_RUN_S + 1)
+    assert (program.runs, has_passed()) == (2, True)
+
+
 async def test_a_threshold_does_not_hide_a_failed_run(program: Program) -> None:
     has_passed = await program.asked(failures_before_critical=3)
     program.status = "critical"
@@ -78,10 +85,10 @@ async def test_early_runs_slow_down_and_go_on_until_the_check_passes(program: Pr
     assert (program.runs, has_passed()) == (failed + 2, True)
 
 
-async def test_a_ttl_needs_a_heartbeat_also_behind_an_alias(
+async def test_one_of_two_ttls_needs_a_heartbeat_also_behind_an_alias(
     clock: ManualClock, tmp_path: Path
 ) -> None:
-    since, web = clock.monotonic(), service("web", ttl("a", status="passing"), ttl("b"))
+    since, web = clock.monotonic(), service("web", *(ttl(it, status="passing") for it in "ab"))
     await clock.advance(1)
     for _ in ("start", "restart"):
         local = make_local(clock, data_dir=tmp_path)
@@ -89,8 +96,9 @@ async def test_a_ttl_needs_a_heartbeat_also_behind_an_alias(
         async with running(local):
             await local.add_service(web)
             await local.add_service(service("proxy", CheckDefinition(id="p", alias_service="WEB")))
-            for beating, expected in ("b", False), ("a", True):
-                local.update_ttl(beating, "passing", "")
+            for beating, expected in (None, False), ("b", True):
+                if beating:
+                    local.update_ttl(beating, "passing", "")
                 await clock.advance(1)
                 assert {each.status for each in local.checks.values()} == {"passing"}
                 assert {demand_passes(local, it, since) for it in ("web", "proxy")} == {expected}

@@ -1,0 +1,276 @@
+"""How a rollout begins and ends, and what that does to the instances of its application."""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.features.appconfig.rollouts.evidence import new_trial
+from registry.features.appconfig.rollouts.fleet import read_fleet
+from registry.features.appconfig.rollouts.records import (
+    BAKING,
+    RETURNING,
+    STARTING,
+    Instance,
+    Rollout,
+    State,
+    Trial,
+)
+from registry.features.appconfig.rollouts.storage import (
+    ACTIVITIES,
+    RESULTS,
+    TOPIC,
+    Evidence,
+    activity_of,
+    attended_rollout,
+    in_phase,
+    note_rollout,
+    put_rollout,
+    put_trials,
+    rollouts_of,
+    trials_of,
+    unfinished_rollout,
+)
+from registry.features.appconfig.store.current import (
+    Current,
+    current_of,
+    delete_current,
+    put_current,
+)
+from registry.features.appconfig.store.objects import discard, retain
+from registry.features.appconfig.store.releases import (
+    get_release,
+    part_of,
+    put_release,
+    touch_release,
+)
+from registry.state.base import Transaction
+
+
+def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
+    """Store a rollout in its first state, or in its first state after approval.
+
+    The application has a row, and the revision is retained. An earlier rollout is replaced.
+    """
+    earlier = unfinished_rollout(tx, rollout.app)
+    if earlier is not None and earlier.number != rollout.number:
+        reason = f"release {rollout.number} has replaced it"
+        if rollout.state is earlier.state is State.RUNNING:
+            # The instances of the earlier one have to be taken, also if their result is as before.
+            unchanged = tuple(each for each in rollout.unchanged if each in earlier.unchanged)
+            rollout = replace(rollout, unchanged=unchanged)
+            _put_verdict(tx, earlier, State.REPLACED, reason)
+        else:
+            end_rollout(tx, earlier, State.REPLACED, reason)
+    if rollout.state is State.RUNNING:
+        rollout = _run(tx, rollout)
+    elif rollout.state is State.WAITING:
+        put_current(tx, replace(current_of(tx, rollout.app), rollout=rollout.number))
+    else:
+        rollout = _publish(tx, rollout)
+    put_rollout(tx, replace(rollout, state_ms=tx.now_ms))
+    touch_release(tx, rollout.number)
+    note_rollout(tx, rollout, rollout.state.value, rollout.reason)
+
+
+def end_rollout(
+    tx: Transaction, rollout: Rollout, state: State, reason: str, *, withdraws: bool = False
+) -> None:
+    """End a rollout that is unfinished, or untried and still watched.
+
+    If it `withdraws` the changes, they need `-retry` from now on.
+    """
+    ended = _put_verdict(tx, replace(rollout, is_withdrawn=withdraws), state, reason)
+    if state.is_published:
+        ended = _publish(tx, ended)
+    elif rollout.state is State.UNTRIED:
+        ended = _fall_back(tx, ended)
+    else:
+        current = current_of(tx, rollout.app)
+        if rollout.state is State.RUNNING:
+            ended = _begin_return(tx, ended, trials_of(tx, rollout.app), current.number)
+        put_current(tx, _without_rollout(current))
+    put_rollout(tx, ended)
+
+
+def end_activity(tx: Transaction, app: str) -> None:
+    """Serve the current release to all instances now. A rollout that has waited for that begins."""
+    if not (activity := activity_of(tx, app)).number:
+        return
+    _hand_over(tx, app, 0, [], 0)
+    ACTIVITIES.delete(tx, app)
+    tx.touch(TOPIC)
+    current, waiting = current_of(tx, app), unfinished_rollout(tx, app)
+    if activity.modify_index:  # the index of a read must not fall
+        put_current(tx, current)
+    if waiting is not None and waiting.state is State.RUNNING:
+        put_rollout(tx, _run(tx, waiting))
+
+
+def take(tx: Transaction, rollout: Rollout, instances: list[Instance], trials: list[Trial]) -> None:
+    """Add the trials of some instances. Those of an earlier release keep their earlier health."""
+    number = rollout.returns_to if rollout.phase == RETURNING else rollout.number
+    taken = _taken_over(tx, trials, instances, number, rollout.step)
+    served = current_of(tx, rollout.app).number
+    put_trials(tx, activity_of(tx, rollout.app), trials + taken, served)
+
+
+def _taken_over(
+    tx: Transaction, trials: list[Trial], instances: list[Instance], number: int, step: int = 0
+) -> list[Trial]:
+    earlier, taken = {each.instance.place: each for each in trials}, []
+    for instance in instances:
+        new = new_trial(tx, instance, number, step)
+        if (old := earlier.get(instance.place)) is not None:
+            new = replace(new, is_starting=old.is_starting, has_served=old.has_served)
+        taken.append(new)
+    return taken
+
+
+def _put_verdict(tx: Transaction, rollout: Rollout, state: State, reason: str) -> Rollout:
+    """Store the state, and a summary of the trials, which counts towards the release's size."""
+    if rollout.phase:
+        _put_evidence(tx, rollout)
+    ended = replace(rollout, state=state, reason=reason, state_ms=tx.now_ms, phase="")
+    put_rollout(tx, ended)
+    touch_release(tx, rollout.number)
+    note_rollout(tx, rollout, state.value, reason)
+    return ended
+
+
+def _put_evidence(tx: Transaction, rollout: Rollout) -> None:
+    evidence = Evidence.of(trials_of(tx, rollout.app), rollout.number)
+    release = get_release(tx, rollout.number)
+    assert release is not None, "the release of a rollout with a phase is never removed"
+    if evidence.trials:
+        RESULTS.put(tx, evidence, rollout.app, part_of(rollout.number))
+        size_bytes = release.size_bytes + len(msgspec.msgpack.encode(evidence))
+        put_release(tx, replace(release, size_bytes=size_bytes))
+
+
+def _hand_over(
+    tx: Transaction,
+    app: str,
+    number: int,
+    trials: list[Trial],
+    served: int,
+    fallback: Current | None = None,
+) -> None:
+    """From now on, the leader attends to the rollout with this number and these trials."""
+    activity, earlier = activity_of(tx, app), attended_rollout(tx, app)
+    if earlier is not None and earlier.number != number and earlier.phase:
+        if earlier.phase != RETURNING:
+            _put_evidence(tx, earlier)
+        put_rollout(tx, replace(earlier, phase=""))
+    if fallback is not None:
+        retain(tx, fallback.revision, {})
+    if activity.fallback is not None:
+        discard(tx, activity.fallback.revision)
+    put_trials(tx, replace(activity, number=number, fallback=fallback), trials, served)
+
+
+def _run(tx: Transaction, rollout: Rollout) -> Rollout:
+    """The leader then takes its first instances, unless those of an earlier one still return."""
+    app, earlier = rollout.app, attended_rollout(tx, rollout.app)
+    current = current_of(tx, app)
+    if earlier is None or earlier.phase != RETURNING:
+        kept = [
+            it for it in trials_of(tx, app) if it.instance.follows and it.number != current.number
+        ]
+        _hand_over(tx, app, rollout.number, kept, current.number)
+    put_current(
+        tx,
+        replace(current, rollout=rollout.number, rollout_revision=rollout.revision, is_open=False),
+    )
+    return in_phase(tx, replace(rollout, began_index=tx.index, began_ms=tx.now_ms), STARTING)
+
+
+def _publish(tx: Transaction, rollout: Rollout) -> Rollout:
+    """Make it the current release of its application."""
+    app = rollout.app
+    if rollout.is_removal or rollout.is_immediate or rollout.state is State.PROMOTED:
+        end_activity(tx, app)
+    elif rollout.state is State.UNTRIED:
+        rollout = _begin_watch(tx, rollout)
+    else:
+        rollout = _begin_return(tx, rollout, _holders(tx, rollout), rollout.number)
+    if rollout.is_removal:
+        delete_current(tx, app)
+        return rollout
+    if rollout.rollback_of:
+        _withdraw_since(tx, app, rollout.rollback_of)
+    _serve(tx, _without_rollout(current_of(tx, app)), rollout)
+    return rollout
+
+
+def _serve(tx: Transaction, old: Current, new: Rollout | Current) -> None:
+    if old.revision != new.revision:
+        retain(tx, new.revision, {})
+    put_current(
+        tx, replace(old, number=new.number, revision=new.revision, files_number=new.files_number)
+    )
+
+
+def _without_rollout(current: Current) -> Current:
+    return replace(current, rollout=0, rollout_revision="", is_open=False)
+
+
+def _withdraw_since(tx: Transaction, app: str, number: int) -> None:
+    """Going back withdraws the releases after its target, unless they have returned to it."""
+    for each in rollouts_of(tx, app):
+        is_later = (each.rollback_of or each.number) > number
+        if is_later and each.state.is_published and not each.is_withdrawn:
+            put_rollout(tx, replace(each, is_withdrawn=True))
+            touch_release(tx, each.number)
+
+
+# An untried release
+
+
+def _begin_watch(tx: Transaction, rollout: Rollout) -> Rollout:
+    """If the release before is still watched, its instances and its way back are kept."""
+    app = rollout.app
+    fallback = activity_of(tx, app).fallback
+    earlier = trials_of(tx, app) if fallback else []
+    instances = [each.instance for each in earlier]
+    instances += (each.instance for each in read_fleet(tx, rollout) if each.is_serving)
+    trials = _taken_over(tx, earlier, instances, rollout.number)
+    _hand_over(tx, app, rollout.number, trials, rollout.number, fallback or current_of(tx, app))
+    rollout = replace(rollout, began_index=tx.index, began_ms=tx.now_ms, ready_ms=tx.now_ms)
+    return in_phase(tx, replace(rollout, open_index=tx.index, planned_steps=()), BAKING)
+
+
+def _fall_back(tx: Transaction, rollout: Rollout) -> Rollout:
+    app = rollout.app
+    fallback = activity_of(tx, app).fallback
+    assert fallback is not None, "a release that is watched has one"
+    retain(tx, fallback.revision, {})  # the activity is about to lose it
+    rollout = _begin_return(tx, rollout, trials_of(tx, app), fallback.number)
+    _serve(tx, current_of(tx, app), fallback)
+    discard(tx, fallback.revision)
+    _withdraw_since(tx, app, fallback.number)
+    return rollout
+
+
+# Going back
+
+
+def _holders(tx: Transaction, rollout: Rollout) -> list[Trial]:
+    """The instances that a release without steps must not restart together."""
+    trials = trials_of(tx, rollout.app)
+    if not rollout.rollback_of:
+        return trials
+    number = current_of(tx, rollout.app).number
+    return [new_trial(tx, each.instance, number) for each in read_fleet(tx, rollout)] + trials
+
+
+def _begin_return(tx: Transaction, rollout: Rollout, trials: list[Trial], number: int) -> Rollout:
+    """Instances that serve with their release keep it for now. The others get `number` at once."""
+    following = [each for each in trials if each.instance.follows]
+    if not following:
+        end_activity(tx, rollout.app)
+        return rollout
+    moved = [it.instance for it in following if not it.runs_release and it.number != number]
+    following += _taken_over(tx, following, moved, number)
+    _hand_over(tx, rollout.app, rollout.number, following, number)
+    return in_phase(tx, replace(rollout, returns_to=number), RETURNING)
