@@ -142,10 +142,9 @@ def _put_evidence(tx: Transaction, rollout: Rollout) -> None:
     evidence = Evidence.of(trials_of(tx, rollout.app), rollout.number)
     release = get_release(tx, rollout.number)
     assert release is not None, "the release of a rollout with a phase is never removed"
-    if evidence.trials:
-        RESULTS.put(tx, evidence, rollout.app, part_of(rollout.number))
-        size_bytes = release.size_bytes + len(msgspec.msgpack.encode(evidence))
-        put_release(tx, replace(release, size_bytes=size_bytes))
+    RESULTS.put(tx, evidence, rollout.app, part_of(rollout.number))
+    size_bytes = release.size_bytes + len(msgspec.msgpack.encode(evidence))
+    put_release(tx, replace(release, size_bytes=size_bytes))
 
 
 def _hand_over(

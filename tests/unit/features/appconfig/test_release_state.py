@@ -14,9 +14,9 @@ from registry.features.appconfig.releases import retention
 from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, Outcome
 from registry.features.appconfig.releases.queries import GetRelease, ListReleases
 from registry.features.appconfig.releases.retention import PurgeRelease
-from registry.features.appconfig.rollouts.commands import EndRollout
-from registry.features.appconfig.rollouts.records import State
-from registry.features.appconfig.rollouts.storage import ROLLOUTS
+from registry.features.appconfig.rollouts.commands import AdvanceRollout, EndRollout
+from registry.features.appconfig.rollouts.records import BAKING, State
+from registry.features.appconfig.rollouts.storage import ACTIVITIES, ROLLOUTS
 from registry.features.appconfig.serving.query import ReadSources
 from registry.features.appconfig.serving.recording import APPLICATIONS_MAX
 from registry.features.appconfig.serving.status import ReleaseStatus
@@ -65,6 +65,8 @@ def assert_exactly_the_used_objects(reader: Reader) -> None:
     uses.update(each.tree for each in REPOSITORIES.scan(reader))
     uses.update(each.revision for each in ROLLOUTS.scan(reader))
     uses.update(each.revision for each in CURRENT.scan(reader))
+    for activity in ACTIVITIES.scan(reader):
+        uses.update(each.revision for each in (*activity.pins, activity.fallback) if each)
     del uses[""]
     stored = [(get_tree if it.startswith(TREE) else get_revision)(reader, it) for it in uses]
     uses.update(part for each in stored for part in each.parts)
@@ -259,12 +261,13 @@ def test_a_cancelled_preparation_does_not_refuse_the_release() -> None:
 
 
 def test_a_restored_rollout_is_served_to_nobody() -> None:
-    replica, as_canary = newest_replica(), ReadSources(app="web", rollout=2)
+    replica, read = newest_replica(), ReadSources(app="web")
     release(replica, web={"a": 1})
     replica.apply(release_of({"web": {"a": 2}}, terms=Terms()))
-    assert values_of(replica.ask(as_canary)) == {"a": 2}
+    replica.apply(AdvanceRollout(app="web", number=2, step=2, phase=BAKING))
+    assert values_of(replica.ask(read)) == {"a": 2}
     assert replica.restore(replica.dump()) is None
-    served = replica.ask(as_canary)
+    served = replica.ask(read)
     assert (values_of(served), served.release, served.is_canary) == ({"a": 1}, 1, False)
 
 

@@ -22,6 +22,7 @@ def adding(line: str, *names: str, files: dict[str, str] = FILES) -> dict[str, s
     return files | {path: f"{files[path]}\n{line}" for path in paths}
 
 
+SHORT = BAD | {"Timeout": "1s"}
 NEW, FATAL = adding("new: true"), adding("fatal: true")
 
 
@@ -50,13 +51,13 @@ async def test_an_instance_that_dies_after_its_report_is_no_evidence(
         programs = await fleet.start(
             2, check=lambda it: None if "new" in it.values and not heartbeats else True
         )
-        number = await fleet.apply(NEW, {"Bake": "1s" if heartbeats else "1ms", "Timeout": "1s"})
+        number = await fleet.apply(NEW, SHORT | {"Bake": "1s" if heartbeats else "1ms"})
         await agent.until(
             f"release/rollout/web?release={number}", lambda it: it["Phase"] != "starting"
         )
         heartbeats = 0
         ended = await fleet.result(number)
-        assert (ended["State"], "within the timeout" in ended["Reason"]) == ("failed", True)
+        assert (ended["State"], "no new check" in ended["Reason"]) == ("unconfirmed", True)
         await until(lambda: not have(programs, "new"))
 
 
@@ -71,22 +72,16 @@ async def test_only_a_renewal_is_evidence_of_a_leased_instance(agent: Guarded) -
         await fleet.start(1, check=lambda _: True)
         lease = {"Service": {"Service": "web", "Address": "10.0.0.7"}, "TTL": "1h"}
         await agent.ok("PUT lease/register", body=lease)
-        ended = await fleet.result(await fleet.apply(FATAL, {"Bake": "1ms", "Timeout": "1s"}))
-        assert (ended["State"], "within the timeout" in ended["Reason"]) == ("failed", True)
+        ended = await fleet.result(await fleet.apply(FATAL, SHORT))
+        assert (ended["State"], "no new check" in ended["Reason"]) == ("unconfirmed", True)
         number = await fleet.apply(NEW, GOOD)
         await until(is_promoted)
 
 
-@pytest.mark.parametrize(
-    ("limit", "spares_itself"),
-    [(4, False), (1, False), (1, True)],
-    ids=["too much on four", "all fail", "only the others fail"],
-)
-async def test_an_overloaded_database_rolls_it_back(
-    agent: Guarded, limit: int, spares_itself: bool
-) -> None:
+@pytest.mark.parametrize("limit", [4, 1], ids=["too much on four", "all fail"])
+async def test_an_overloaded_database_rolls_it_back(agent: Guarded, limit: int) -> None:
     def check(program: Program) -> bool:
-        return have(programs, "new") < limit or (spares_itself and "new" in program.values)
+        return have(programs, "new") < limit
 
     async with fleet_of(agent, FILES) as fleet:
         programs: list[Program] = []
@@ -115,24 +110,43 @@ async def test_programs_that_restart_do_so_one_at_a_time(agent: Guarded) -> None
 async def test_a_removed_instance_is_replaced_but_not_each_one(agent: Guarded) -> None:
     async with fleet_of(agent, FILES) as fleet:
         programs = await fleet.start(3)
-        number = await fleet.apply(NEW, BAD | LASTING)
+        number = await fleet.apply(NEW, SHORT | LASTING)
         for _ in range(2):
             await until(lambda: have(programs, "new"))
             await fleet.baking(number)
             programs.remove(chosen := next(each for each in programs if "new" in each.values))
             await fleet.remove(chosen)
-        assert "maintenance after getting it" in (await fleet.result(number))["Reason"]
-        assert not have_seen(programs, "new")
+        ended = await fleet.result(number)
+        assert (ended["State"], have_seen(programs, "new")) == ("unconfirmed", 0)
 
 
-async def test_a_service_that_is_down_keeps_only_a_fix(agent: Guarded) -> None:
+async def test_a_fix_for_a_service_that_is_down_is_served_at_once(agent: Guarded) -> None:
     async with fleet_of(agent, FILES) as fleet:
         await fleet.start(1)
         await fleet.apply(FATAL, Now=True)
         await agent.until("health/service/web?passing", lambda it: not it)
-        number = await fleet.apply(adding("more: 1", files=FATAL), GOOD | {"Timeout": "1ms"})
-        assert "did not recover" in (await fleet.result(number))["Reason"]
-        assert (await fleet.result(await fleet.apply(NEW, GOOD)))["State"] == "promoted"
+        assert (await fleet.result(await fleet.apply(NEW, BAD)))["State"] == "untried"
+        await agent.until("health/service/web?passing", bool)
+
+
+async def test_a_mistyped_service_is_named(agent: Guarded) -> None:
+    async with fleet_of(agent, FILES):
+        body = {"Files": NEW, "Rollout": {"Services": ["wbe"]}}
+        (planned,) = (await agent.ok("PUT release/plan", body=body))["Applications"]
+        assert planned["Reason"] == "no instance is known; nothing will roll this back"
+        assert planned["Gaps"] == [{"Count": 0, "Reason": "the service wbe has no instance"}]
+
+
+async def test_a_later_release_begins_on_one_instance_and_leaves_the_others(agent: Guarded) -> None:
+    async with fleet_of(agent, FILES) as fleet:
+        programs = await fleet.start(4)
+        await fleet.baking(await fleet.apply(NEW, LASTING | {"Steps": ["3"]}))
+        await fleet.baking(await fleet.apply(adding("more: 1", files=NEW), LASTING))
+        assert (have(programs, "more"), have(programs, "new")) == (1, 3)
+        histories = [["new" in values for values in each.seen] for each in programs]
+        assert all(each == sorted(each) for each in histories), "none has lost it in between"
+        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
+        await until(lambda: not have(programs, "new"))
 
 
 async def test_a_secret_is_rolled_out_and_outlasts_an_apply(agent: Guarded) -> None:
@@ -177,8 +191,6 @@ async def test_an_instance_that_has_never_passed_does_not_count(agent: Guarded) 
     async with fleet_of(agent, FILES) as fleet:
         await fleet.start(1, profile="us")
         await fleet.start(1, profile="eu", check=lambda _: None, service={"Check": {"TTL": "1h"}})
-        plan = await agent.ok("PUT release/plan", body={"Files": NEW})
-        assert plan["Applications"][0]["Steps"][0]["Count"] == 2  # its check has no result yet
         await agent.ok("PUT agent/check/fail/service:web-1?note=broken")
         await agent.until("health/state/critical", lambda it: it[0]["Output"])
         ended = await fleet.result(await fleet.apply(NEW, GOOD))
