@@ -26,7 +26,7 @@ REQUESTS_PER_TOKEN = 50
 #: Requests whose answer tells whether the object exists. security.md gives the reasons.
 TELLS_EXISTENCE = re.compile(
     r"<local_id>|<local_check>|/session/(destroy|renew)|/query/|'Verb': 'get'|near=|/acl/clone/"
-    r"|SkipNodeUpdate"
+    r"|SkipNodeUpdate|'Repository'|'Remove'"
 )
 #: Part of a request -> the names that it shows to each client that knows the name in it.
 OPENS = {"/execute": ("service",)}
