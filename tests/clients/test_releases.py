@@ -274,10 +274,10 @@ class Fleet(NamedTuple):
         assert reason in bad["Reason"]
         self.wait(lambda: self.has(5), "the former release")
 
-    def completes(self, change: dict[str, str], serving_min: int) -> None:
+    def completes(self, change: dict[str, str], serving_min: int, report: str = "applied") -> None:
         good = self.roll_out(change, serving_min, Bake="200ms", Grace="1h")
         assert (
-            f"{self.size} of {self.size} instances ran the release and passed" in good["Reason"]
+            f"{self.size} of {self.size} instances {report} it and stayed healthy" in good["Reason"]
         ), good
         self.wait(lambda: self.has(7), "the new release")
 
@@ -310,7 +310,7 @@ def test_rollouts_to_spring(spring_application: Path, site: Site) -> None:
         urls = [f"http://127.0.0.1:{each}/actuator/health/readiness" for each in ports]
         fleet.wait(lambda: all(fleet.client.get(it).is_success for it in urls), "readiness")
         fleet.rolls_back("many", "failed a check")
-        fleet.completes(CHANGE, serving_min=2)
+        fleet.completes(CHANGE, serving_min=2, report="fetched")
 
 
 WSGI = """

@@ -34,7 +34,7 @@ _STATES: Final = {
     "promoted": ("rolled out", 0, "is rolled out to {}"),
     "untried": ("untried", UNTRIED, "is served to {}, but untried"),
     "failed": ("failed", TAKEN_BACK, "failed, and was taken back from {}"),
-    "unconfirmed": ("could not tell", TAKEN_BACK, "was taken back from {}"),
+    "unconfirmed": ("could not tell", TAKEN_BACK, "was taken back from {} (could not tell)"),
     "aborted": ("taken back", TAKEN_BACK, "was taken back from {}"),
     "withdrawn": ("rolled back", TAKEN_BACK, "was served to {}, and later rolled back"),
     "replaced": ("replaced", UNFINISHED, "was replaced for {}"),

@@ -70,6 +70,7 @@ def show(call: Invocation) -> None:
         "Author": author,
         "Message": release["Message"],
         "Commit": release["Commit"],
+        "Commit by": release["CommitAuthor"],
     }
     screen.say_table([("", (f"{name}:", text)) for name, text in facts.items() if text])
     _print_overrides(found["Overrides"])
