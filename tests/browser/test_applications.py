@@ -102,11 +102,15 @@ def test_a_value_is_edited_in_its_row_and_is_drift_until_it_is_dropped(
     page: Page, admin: Client, inspect: Callable[[str], None]
 ) -> None:
     release(admin, "cart", "First release", 10)
-    secret = {"Application": "cart", "Name": "db.password", "Value": "hunter2", "Secret": True}
-    apply(admin, Set=[secret])
     main, dialog = open_as(page, "applications/cart?profile=prod"), page.get_by_role("dialog")
     expect(row(main, "account")).to_contain_text(str(2**63 - 1))
     expect(row(main, "smtp.host")).to_contain_text("_shared/default.yaml")
+    press(main, "Add a value")
+    main.get_by_label("Name", exact=True).fill("db.password")
+    main.get_by_label("Value", exact=True).fill("hunter2")
+    main.get_by_label("Secret").check()
+    press(main, "Review the change")
+    press(dialog, "Release")
     expect(row(main, "db.password")).to_contain_text("secret")
     expect(main).not_to_contain_text("hunter2")
 
@@ -213,7 +217,9 @@ def test_an_approver_is_told_and_sees_who_asks_for_what(
     policy = "rollout: {approval: true}"
     start_instances(admin, "bank", 2, release(admin, "bank", "First release", 10))
     release(admin, "bank", "Raise the pool size", 20, policy)
-    rules = 'key_prefix "config/bank/" { policy = "read" } key "approvals/bank" { policy = "write" }'
+    rules = (
+        'key_prefix "config/bank/" { policy = "read" } key "approvals/bank" { policy = "write" }'
+    )
     main = open_as(page, "overview", create_token(admin, "approver", rules)["SecretID"])
     badge, dialog = page.get_by_role("img", name="1 to approve"), page.get_by_role("dialog")
     expect(badge).to_be_visible()
@@ -235,6 +241,22 @@ def test_an_approver_is_told_and_sees_who_asks_for_what(
     press(dialog, "Approve")
     expect(main.get_by_role("region", name="Rollout", exact=True)).to_contain_text("rolling out")
     expect(badge).to_be_hidden()
+
+
+def test_a_rollback_ends_a_rollout_or_goes_to_a_chosen_release(page: Page, admin: Client) -> None:
+    first, _, third = (release(admin, "orders", "Resize the pool", pool) for pool in (1, 2, 3))
+    start_instances(admin, "orders", 1, third)
+    running = release(admin, "orders", "Resize it again", 4)
+    main, dialog = open_as(page, "applications/orders?tab=releases"), page.get_by_role("dialog")
+    press(main.get_by_role("region", name="Rollout", exact=True), "Roll back")
+    expect(dialog).to_contain_text(f"This ends release {running}")
+    press(dialog, "Roll back")
+    expect(main).to_contain_text(f"Release {running} was taken back")
+    press(main, f"Roll back to release {first}")
+    expect(row(dialog, "db.pool")).to_contain_text("3 → 1")
+    press(dialog, "Roll back")
+    expect(dialog).to_be_hidden()
+    assert pool_of(admin, "orders") == 1
 
 
 def test_the_list_has_repositories_and_finds_any_name_of_spring(

@@ -341,7 +341,9 @@ def _unconfirmed(rollout: Rollout, reason: str) -> Verdict:
 
 
 def _in_step(rollout: Rollout) -> str:
-    return f"in step {rollout.step + 1}"
+    """Only planned steps count, as in the command line and the console."""
+    reached = sum(each.position <= rollout.step for each in rollout.planned_steps)
+    return f"in step {max(1, reached)}"
 
 
 def _delay(trials: Sequence[Trial]) -> str:

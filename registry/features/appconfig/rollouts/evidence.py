@@ -24,7 +24,7 @@ from registry.state.catalog.records import checks_of_instance, fold, get_service
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL, Check, Service
 
-_PROBLEM_MAX: Final = 200
+_PROBLEM_MAX: Final = 500
 
 
 @Listener
@@ -144,4 +144,6 @@ def _problem(checks: list[Check] | None) -> str:
     name = check.name or check.check_id
     title = name if name.endswith(" check") else f"check {name}"
     text = f"{title} was {check.status}: {check.output}".rstrip(": \n")
-    return text if len(text) <= _PROBLEM_MAX else f"{text[: _PROBLEM_MAX - 1]}…"
+    if len(text) <= _PROBLEM_MAX:
+        return text
+    return f"{text[: _PROBLEM_MAX - 1].rsplit(maxsplit=1)[0]} …"

@@ -4,17 +4,16 @@
   import type { Editor, Options } from "./editor";
   import type { Format } from "../../lib/value";
 
-  /** A viewer or editor with syntax highlighting. `mistake` is a line to mark. */
+  /** A viewer or editor with syntax highlighting. */
   const {
     text,
     format,
     label,
-    mistake = 0,
     authors,
     onEdit,
     onProblem,
     takesFocus = true,
-  }: { text: string; format: Format; label: string; mistake?: number } & Pick<Options, "authors" | "onEdit" | "onProblem" | "takesFocus"> = $props();
+  }: { text: string; format: Format; label: string } & Pick<Options, "authors" | "onEdit" | "onProblem" | "takesFocus"> = $props();
 
   const t = words(
     { failed: "The editor could not be loaded. Reload the page; drafts are kept." },
@@ -50,7 +49,6 @@
     untrack(() => shown?.replace(wanted, !onEdit)); // it calls `onEdit`
   });
   $effect(() => editor?.setAuthors(authors));
-  $effect(() => editor?.markMistake(mistake));
 
   export function goTo(offset: number): void {
     editor?.goTo(offset);

@@ -16,7 +16,7 @@ import { lineEndOf, type Format } from "../../lib/value";
 import { hcl } from "./hcl";
 import { json } from "./json";
 import { looks } from "./looks";
-import { findMistakes, marks as mistakeMarks, setLine, type LineProblem } from "./mistakes";
+import { findMistakes, type LineProblem } from "./mistakes";
 
 export interface Options {
   label: string;
@@ -128,7 +128,7 @@ export class Editor {
     const mistakes = options.onProblem ? findMistakes(options.format, options.onProblem) : [];
     // Escape and then Tab leaves the editor. Escape closes a dialog, so in `compare` Tab has to leave.
     const tab = options.onEdit ? keymap.of([indentWithTab]) : [];
-    const extensions = [this.#authors.of(authorsOf(options.authors)), common(options), tab, mistakeMarks, mistakes, news];
+    const extensions = [this.#authors.of(authorsOf(options.authors)), common(options), tab, mistakes, news];
     const state = EditorState.create({ doc: options.text, extensions });
     this.#view = new EditorView({ state, parent: root, root });
     if (options.onEdit && options.takesFocus) this.#view.focus();
@@ -156,12 +156,6 @@ export class Editor {
 
   setAuthors(names: readonly string[] | undefined): void {
     this.#view.dispatch({ effects: this.#authors.reconfigure(authorsOf(names)) });
-  }
-
-  /** Marks a line, counted from 1; with 0, none. */
-  markMistake(line: number): void {
-    const { doc } = this.#view.state;
-    this.#view.dispatch({ effects: setLine.of(line ? doc.line(Math.min(line, doc.lines)).from : null) });
   }
 
   /** Moves the cursor to this offset. */

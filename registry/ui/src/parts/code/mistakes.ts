@@ -7,10 +7,10 @@ import { check, type Problem } from "./problems";
 
 const PAUSE_MS = 250;
 
-export const setLine = StateEffect.define<number | null>();
+const setLine = StateEffect.define<number | null>();
 const mark = Decoration.line({ class: "cm-mistake" });
 
-export const marks = StateField.define<DecorationSet>({
+const marks = StateField.define<DecorationSet>({
   create: () => Decoration.none,
   update(shown, change) {
     const set = change.effects.find((each) => each.is(setLine));
@@ -43,5 +43,5 @@ export function findMistakes(format: Format, report: (problem: LineProblem) => v
       destroy: () => clearTimeout(timer),
     };
   });
-  return plugin;
+  return [marks, plugin];
 }
