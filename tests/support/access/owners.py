@@ -99,10 +99,17 @@ def _application(row: Row) -> set[Owner]:
     return {("config", row.parts[0])}
 
 
-def _rollout(row: Row, app: str) -> set[Owner]:
+def _trial(trial: Any) -> set[Owner]:
+    instance = trial["instance"]
+    return {("config", instance["app"]), ("service", instance["service"]), *_node(instance["node"])}
+
+
+def _rollout(row: Row) -> set[Owner]:
     """The instances that try a release give evidence about it."""
-    places = row.find("config-rollout-taken", app).get("places", ())
-    return {("config", app)}.union(*(_instance(row, *place) for place in places))
+    app = row.parts[0]
+    places = row.find("config-rollout-activity", app).get("places", ())
+    trials = filter(None, (row.find("config-trials", *place, app) for place in places))
+    return {("config", app)}.union(*map(_trial, trials))
 
 
 def _entry(row: Row) -> set[Owner]:
@@ -158,10 +165,10 @@ OWNERS: Final[dict[str, Callable[[Row], set[Owner]]]] = {
     "plugin-usage": lambda row: {("key", f"_plugins/{row.parts[0]}/")},
     "config-claims": _application,
     "config-current": _application,
+    "config-rollout-activity": _rollout,
     "config-rollout-results": _application,
-    "config-rollout-taken": _application,
-    "config-rollouts": lambda row: _rollout(row, row.parts[0]),
-    "config-trials": lambda row: {("config", row.parts[2]), *_instance(row, *row.parts[:2])},
+    "config-rollouts": _rollout,
+    "config-trials": lambda row: _trial(row.record),
     "config-reports": lambda row: _instance(row, *row.parts[1:3]),
     "config-reporters": lambda row: _instance(row, *row.parts[:2]),
     "config-releases": lambda row: {
@@ -176,7 +183,7 @@ SHARED: Final = frozenset(
         *("applied", "index", "lease-changes", "kv-expiry", "versions-queue", "versions-status"),
         *("availability", "availability.healthy", "availability.removals"),
         *("timeline", "timeline-folds", "timeline-lanes", "timeline-rates", "times", "times-last"),
-        *("config-objects", "config-uses", "config-rollout-running"),
+        *("config-objects", "config-uses"),
     )
 )
 

@@ -25,7 +25,7 @@ LOST: Final = {
         "releases",
         "`registry release export` saves their files, but not their overrides and secrets",
     ),
-    "config-rollout-running": ("rollouts", "they end without a result"),
+    "config-rollout-activity": ("rollouts", "they end without a result"),
     "plugin-keys": ("data of plugins", "Consul has no plugins"),
     "change-sinks": ("change sinks", "Consul sends them nothing"),
     "authority": ("authorities of auto_encrypt", "Consul makes a new one for its clients"),
@@ -48,7 +48,7 @@ BOOKKEEPING: Final = _names(
     kv-tombstones kv-trees kv-expiry kv-locks session-nodes session-checks session-renewals
     query-names query-templates query-sessions plugin-usage drains.expiries lease-changes
     config-objects config-uses config-releases config-reports config-reporters config-rollouts
-    config-rollout-results config-rollout-taken config-trials config-repositories config-claims
+    config-rollout-results config-trials config-repositories config-claims
     versions-status versions-heads versions-values versions-live versions-queue versions-trees
     availability.healthy availability.removals
     times times-last timeline-lanes timeline-folds timeline-rates"""
