@@ -7,7 +7,7 @@
   const { rollout }: { rollout: Rollout } = $props();
 
   const LISTED_MAX = 5;
-  const TONES = { stepPassed: "good", stepRunning: "accent", stepStopped: "bad", stepPending: "" };
+  const TONES = { stepPassed: "good", stepRunning: "accent", stepStopped: "warn", stepFailed: "bad", stepPending: "" };
 
   const isUnfinished = $derived(rollout.State === "running" || rollout.State === "waiting");
   const sum = (steps: Rollout["Steps"]) => steps.reduce((count, each) => count + each.Count, 0);
@@ -24,7 +24,7 @@
   const steps = $derived(rollout.Steps.map(detailsOf).filter((each) => isUnfinished || each.hasBegun));
 
   function stateOf({ State }: Rollout["Steps"][number]): keyof typeof TONES {
-    if (State === "current") return isUnfinished ? "stepRunning" : "stepStopped";
+    if (State === "current") return isUnfinished ? "stepRunning" : rollout.State === "failed" ? "stepFailed" : "stepStopped";
     return State === "done" ? "stepPassed" : "stepPending";
   }
 
@@ -71,6 +71,7 @@
   .step { --tone: var(--faint); display: flex; flex-wrap: wrap; gap: 0.2rem 1.5rem; }
   .step.good { --tone: var(--good); }
   .step.accent { --tone: var(--accent); }
+  .step.warn { --tone: var(--warn); }
   .step.bad { --tone: var(--bad); }
   .progress { display: grid; gap: 0.3rem; align-content: start; width: 15rem; }
   .bar { height: 6px; overflow: hidden; border-radius: 3px; background: var(--line); }

@@ -18,8 +18,8 @@
   const edits = new Feed(() => ({ rangeMs: DAY_MS, kind: "key,release" }), { limit: 200 });
   const all = new Feed(() => ({ rangeMs: DAY_MS }), { limit: 200 });
 
-  /** Each release has one row, with its latest state. */
-  const releases = $derived(grouped(edits.entries.filter((entry) => entry.Kind === "release" && entry.Action !== "step"), (entry) => subjectOf(entry).name));
+  /** Each release has one row, with its latest state. If it was simply served, the entry with its message says more. */
+  const releases = $derived(grouped(edits.entries.filter((entry) => entry.Kind === "release" && !["step", "applied"].includes(entry.Action)), (entry) => subjectOf(entry).name));
   const groups = $derived([
     [...releases.values()].flatMap((own) => rowsOf(own.slice(-1))).sort(byAge),
     rowsOf(edits.entries.filter((entry) => entry.Kind === "key")),
