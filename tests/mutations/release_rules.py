@@ -6,8 +6,8 @@ from registry.features.appconfig.rollouts import (
     choosing,
     commands,
     deciding,
-    evidence,
     fleet,
+    lifecycle,
 )
 from registry.features.appconfig.serving.query import ReadSources
 
@@ -22,13 +22,7 @@ RELEASE_RULES = {
     ),
     "release-header": Rule(
         "a canary is served under the number of the release before it",
-        [
-            (
-                ReadSources.run_as,
-                "running if is_canary else current.number",
-                "current.number",
-            )
-        ],
+        [(ReadSources.run_as, "number if is_canary else current.number", "current.number")],
         Seed(0, _FLEET),
     ),
     "rollout-profiles": Rule(
@@ -36,83 +30,79 @@ RELEASE_RULES = {
         [
             (
                 choosing.groups_of,
-                "trials, lambda each: each.instance.group",
-                "trials, lambda each: each.instance.follows",
-            ),
-            (
-                choosing.groups_of,
-                "rank), lambda each: each.instance.group",
-                "rank), lambda each: each.instance.follows",
-            ),
+                "fleet), lambda each: each.instance.group)",
+                "fleet)[:1], lambda each: each.instance.group)",
+            )
         ],
-        Seed(135, _FLEET),
+        Seed(0, _FLEET),
     ),
     "rollout-changed": Rule(
         "a step takes the instances whose configuration stays as it is",
         [(fleet.read_fleet, " not in unchanged", " in unchanged or not unchanged")],
-        Seed(40, _FLEET),
+        Seed(0, _FLEET),
     ),
     "rollout-step-size": Rule(
         "a step takes ever more instances",
-        [(choosing.Group.lacking, "count - self.tried", "count")],
-        Seed(18, _FLEET),
+        [(choosing.Group.lacking, "count - len(self.present)", "count")],
+        Seed(0, _FLEET),
     ),
     "rollout-pace": Rule(
         "all instances of a step restart together",
-        [(deciding._take_more, " if name not in waiting", "")],
+        [(deciding._next_instances, "if _is_restarting(own, rollout.terms, watch):", "if False:")],
         Seed(0, _FLEET),
     ),
     "rollout-chosen": Rule(
         "each reader gets a release in its first step",
-        [(ReadSources.run_as, "current.is_open or", "bool(taken.places) or")],
+        [
+            (
+                ReadSources.run_as,
+                "if is_valid and current.is_open:",
+                "if is_valid and current.rollout_revision:",
+            )
+        ],
         Seed(0, _FLEET),
     ),
-    "rollout-health": Rule(
+    "rollout-quiet": Rule(
         "an instance may fail again and again if it recovers in between",
-        [(evidence._with_health, "old.failures + (not is_restart)", "0")],
-        Seed(8, _FLEET),
+        [
+            (
+                deciding._confirm,
+                "has_passed(terms.bake_ms, it.changed_index)",
+                "has_passed(0, it.changed_index)",
+            )
+        ],
+        Seed(0, _FLEET),
     ),
     "rollout-grace": Rule(
         "an instance may be down for the whole timeout",
-        [(deciding._failure, "if has_fallen and", "if False and")],
-        Seed(4, _FLEET),
+        [(deciding._harm, "if trial.is_starting else terms.grace_ms", "if True else 0")],
+        Seed(0, _FLEET),
     ),
     "rollout-rejection": Rule(
         "the refusal of an instance is ignored",
-        [(deciding._assess, "bool(each.error)", "False")],
-        Seed(41, _FLEET),
+        [(deciding._harm, "if trial.error:", "if False:")],
+        Seed(0, _FLEET),
     ),
     "rollout-confirmation": Rule(
         "a check that has stopped running during the bake counts as passing",
-        [(commands._begin_phase, "asked_again(tx, trial)", "trial")],
-        Seed(10, _FLEET),
+        [(commands._asked_again, "tx.index if trial.instance.is_attested else 0", "0")],
+        Seed(0, _FLEET),
     ),
     "rollout-exits": Rule(
         "instances that exit on a release are replaced until none is left",
-        [(deciding._departures, "gone > max(1, len(trials) // 2)", "False")],
-        Seed(21, _FLEET),
-    ),
-    "rollout-bake": Rule(
-        "a step ends before a late failure shows",
-        [
-            (
-                deciding._next_phase,
-                "has_passed(rollout.terms.bake_ms, since)",
-                "has_passed(0, since)",
-            )
-        ],
-        Seed(4, _FLEET),
+        [(choosing.Group.lacking, "if self.is_deserted:", "if False:")],
+        Seed(0, _FLEET),
     ),
     "rollout-last-step": Rule(
         "the last step is not watched",
         [
             (
-                deciding._next_phase,
-                "has_passed(rollout.terms.bake_ms, since)",
-                "has_passed(0 if rollout.is_open else rollout.terms.bake_ms, since)",
+                commands._begin_phase,
+                "return replace(rollout, open_index=tx.index)",
+                'end_rollout(tx, rollout, State.PROMOTED, "")\n    return replace(rollout, state=State.PROMOTED, phase="")',
             )
         ],
-        Seed(10, _FLEET),
+        Seed(0, _FLEET),
     ),
     "rollout-silent": Rule(
         "programs that name no instance get a release only after its promotion",
@@ -123,16 +113,32 @@ RELEASE_RULES = {
                 "current_of(tx, rollout.app)",
             )
         ],
-        Seed(10, _FLEET),
+        Seed(0, _FLEET),
+    ),
+    "rollout-untried": Rule(
+        "an untried release is not watched",
+        [
+            (
+                deciding._watch_untried,
+                "if not watch.has_passed(rollout.terms.bake_ms, rollout.phase_index):",
+                "if False:",
+            )
+        ],
+        Seed(0, _FLEET),
+    ),
+    "rollout-replaced": Rule(
+        "each further release harms another instance",
+        [(lifecycle._run, "rollout.number, kept,", "rollout.number, [],")],
+        Seed(0, _FLEET),
+    ),
+    "rollout-return": Rule(
+        "all instances restart together to go back",
+        [(deciding._return_more, "if service not in restarting:", "if True:")],
+        Seed(0, _FLEET),
     ),
     "rollout-rollback": Rule(
         "a rollout goes on after a rollback",
         [(_end_rollouts, "in prepared.ended:", "in ():")],
-        Seed(10, _FLEET),
-    ),
-    "rollout-verdict": Rule(
-        "a release that was aborted can still be promoted",
-        [(commands.LeaderCommand.apply, "running_rollout(", "get_rollout(")],
         Seed(0, _FLEET),
     ),
 }

@@ -108,7 +108,7 @@ def _workloads(cluster: Cluster, options: Options) -> list[Workload]:
     is_plain = options.seconds >= Options.seconds and not (options.faults or options.drills)
     if not (options.fleet or (is_plain and cluster.scheduler.rng("rollouts").random() < 0.2)):
         return [each(cluster) for each in kinds]
-    # `Releases` changes `_shared`, which no rollout may have beside it.
+    # `Releases` expects that all releases are its own.
     rollouts = Rollouts(cluster, size_max=20 if options.fleet else 8)
     return [rollouts, *(each(cluster) for each in kinds if each is not Releases)]
 

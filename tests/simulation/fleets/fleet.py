@@ -7,17 +7,21 @@ import itertools
 
 from simulation.fleets.oracle import SLACK_S, Oracle
 from simulation.fleets.programs import EXITS, FAILS, HANGS, KINDS, SYMPTOMS, Habits, Poison, Program
-from simulation.fleets.site import BAKE_S, CHECK_S, GRACE_S, Site
+from simulation.fleets.site import BAKE_S, CHECK_S, GRACE_S, Site, Tags
+from simulation.fleets.week import EVENTS, end_events
 
-SIZE_MAX = 200
+SIZE_MAX, ORDINARY_SIZE_MAX = 200, 20
 _FLAPPING_SHARE = 0.02
 _STEPS = {("1", "25%", "all"): 6, ("2", "all"): 1, ("10%", "50%", "all"): 2, ("all",): 1}
 #: No rollout takes this long under one leader.
-_ROLLOUT_S_MAX = 1800
+_ROLLOUT_S_MAX = 2400
 
 
 class Fleet:
-    def __init__(self, site: Site, size_max: int) -> None:
+    """An ordinary fleet has the default steps, and no program that flaps."""
+
+    def __init__(self, site: Site, size_max: int, *, is_ordinary: bool = False) -> None:
+        self._is_ordinary = is_ordinary
         self.site, self._note = site, site.scheduler.note
         self.rng = rng = site.scheduler.rng("fleet")
         self.programs: list[Program] = []
@@ -48,10 +52,10 @@ class Fleet:
         for profile in self.rng.choices(
             list(self._tags), (6, 3, 1)[: len(self._tags)], k=self._size
         ):
-            self._add(profile, self.rng.choice(self._habits))
+            self.add(profile, self.rng.choice(self._habits))
 
     def stop(self) -> None:
-        for each in self._living:
+        for each in self.living:
             each.remove()
 
     async def reset(self) -> None:
@@ -62,32 +66,35 @@ class Fleet:
                 return
             await self.site.sleep(CHECK_S)
 
-    def _add(self, profile: str, habits: Habits) -> None:
-        flaps = self.rng.random() < _FLAPPING_SHARE
+    def add(self, profile: str, habits: Habits) -> None:
+        flaps = self.rng.random() < _FLAPPING_SHARE and not self._is_ordinary
         self.programs.append(new := Program(self, f"p{len(self.programs)}", profile, habits, flaps))
         self.site.spawn(self.site.attend(new))
 
     @property
-    def _living(self) -> list[Program]:
+    def living(self) -> list[Program]:
         return [each for each in self.programs if not each.is_removed]
 
-    async def _scale(self) -> None:
+    def like(self, one: Program) -> list[Program]:
+        return [it for it in self.living if (it.profile, it.habits) == (one.profile, one.habits)]
+
+    def scale(self) -> None:
         """It never removes the last working program of a sort."""
-        while self._scales:
+        alike = self.like(one := self.rng.choice(self.living))
+        count = self.rng.randint(1, 1 + len(alike) // 10)
+        if self.rng.random() < 0.5:
+            self._note("scaled out", one)
+            for _ in range(count):
+                self.add(one.profile, one.habits)
+        elif sum(not each.looks for each in alike) > count:
+            for each in self.rng.sample(alike, count):
+                self._note("scaled in", each)
+                each.remove()
+
+    async def _autoscale(self) -> None:
+        while self._scales and not self._is_ordinary:
             await self.site.sleep(self.rng.expovariate(1 / 120))
-            one = self.rng.choice(self._living)
-            alike = [
-                it for it in self._living if (it.profile, it.habits) == (one.profile, one.habits)
-            ]
-            count = self.rng.randint(1, 1 + len(alike) // 10)
-            if self.rng.random() < 0.5:
-                self._note("scaled out", one)
-                for _ in range(count):
-                    self._add(one.profile, one.habits)
-            elif sum(not each.looks for each in alike) > count:
-                for each in self.rng.sample(alike, count):
-                    self._note("scaled in", each)
-                    each.remove()
+            self.scale()
 
     def poison_for(self, program: Program, tag: int) -> Poison | None:
         poison = self.poisons.get(tag)
@@ -106,7 +113,7 @@ class Fleet:
     def _set_overloaded(self, is_overloaded: bool) -> None:
         if is_overloaded != self._is_overloaded:
             self._is_overloaded = is_overloaded
-            for each in self._living:
+            for each in self.living:
                 self.oracle.harmed(each)
                 each.changed.set()
 
@@ -115,7 +122,7 @@ class Fleet:
     def _new_poison(self, profiles: list[str]) -> Poison:
         rng = self.rng
         if rng.random() < 0.2:
-            count = max(1, int(rng.random() * sum(it.profile in profiles for it in self._living)))
+            count = max(1, int(rng.random() * sum(it.profile in profiles for it in self.living)))
             return Poison(FAILS, holders_max=count, harms_all=rng.random() < 0.5)
         # Without an agent, nothing tells a check that passes from one that no longer runs.
         may_hang = all(each.has_agent for each in self._habits)
@@ -124,35 +131,61 @@ class Fleet:
         return Poison(symptom, delay_s, rng.choice(("", rng.choice(profiles))))
 
     async def release(self, fate: str) -> None:
-        """Make a release that is "good", "fatal" or "withdrawn", and judge it."""
+        """Make a release that is "good", "fatal", "hurried" or "withdrawn", and judge it.
+
+        A hurried one is fatal. It may replace a good one, and further ones with its value follow.
+        """
         rng, site, tag = self.rng, self.site, self._next_tag()
-        profiles = list(self._tags) if rng.random() < 0.7 else [rng.choice(self._living).profile]
+        profiles = list(self._tags) if rng.random() < 0.7 else [rng.choice(self.living).profile]
         (steps,) = rng.choices(list(_STEPS), list(_STEPS.values()))
-        if fate == "fatal":
+        steps = next(iter(_STEPS)) if self._is_ordinary else steps
+        if fate in ("fatal", "hurried"):
             self.poisons[tag] = self._new_poison(profiles)
         await site.sleep(GRACE_S + SLACK_S)  # all have started
-        self.oracle = Oracle(site, self.programs, tag, profiles, steps[0], self.poisons.get(tag))
-        self._note("releases to a fleet", (fate, tag, profiles, steps, self.oracle.poison))
-        tags = self._tags | dict.fromkeys(profiles, tag)
+        tags = self._tags
+        if fate == "hurried" and rng.random() < 0.5:
+            await site.apply(tags := dict.fromkeys(tags, self._next_tag()), steps)
+            await site.sleep(rng.uniform(0, len(steps) * BAKE_S))
+        event = rng.choice(list(EVENTS)) if self._is_ordinary and fate == "good" else ""
+        poison = self.poisons.get(tag)
+        self.oracle = Oracle(site, self.programs, tag, profiles, steps[0], poison, event)
+        self._note("releases to a fleet", (fate, tag, profiles, steps, poison, event))
+        tags = tags | dict.fromkeys(profiles, tag)
         number = self.oracle.number = await site.apply(tags, steps)
         async with asyncio.TaskGroup() as group:
             if number and fate == "withdrawn":
                 group.create_task(self._withdraw(number, len(steps) * BAKE_S))
-            scaling = group.create_task(self._scale())
+            if number and fate == "hurried":
+                group.create_task(self._amend(tags, steps))
+            if event:
+                group.create_task(self._disturb(event, len(steps) * BAKE_S))
+            scaling = group.create_task(self._autoscale())
             await self._await_end()
             scaling.cancel()
         await self._await_answers()
         self.oracle.close()
         has_stayed, self.oracle = bool(self.oracle.holders), Oracle(site, self.programs)
         self._set_overloaded(False)
-        if has_stayed and fate != "fatal":
+        end_events(self)
+        if has_stayed and fate == "good":
             self._tags = tags
-        elif has_stayed or not any(it.follows for it in self._living if it.profile in profiles):
+        else:
             await self.reset()
+
+    async def _disturb(self, event: str, within_s: float) -> None:
+        await self.site.sleep(self.rng.uniform(0, self.rng.choice((10, within_s, within_s))))
+        self._note("events of an ordinary week", event)
+        await EVENTS[event](self)
+
+    async def _amend(self, tags: Tags, steps: tuple[str, ...]) -> None:
+        for _ in range(self.rng.randint(0, 5)):
+            await self.site.sleep(self.rng.uniform(1, GRACE_S + CHECK_S))
+            await self.site.amend(tags, steps)
+            self.oracle.amended_s = self.site.now_s
 
     async def _withdraw(self, number: int, within_s: float) -> None:
         await self.site.sleep(self.rng.uniform(0, self.rng.choice((2, within_s, 1.5 * within_s))))
-        verb = self.rng.choice(("abort", "rollback", "revert"))
+        verb = self.rng.choice(("rollback", "revert"))
         if await self.site.steer(verb, number):
             self._note(f"withdrawals by {verb}")
             self.oracle.withdrawn_s = self.site.now_s

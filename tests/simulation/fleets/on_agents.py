@@ -98,39 +98,55 @@ class AgentSite(Site):
 
     # Operators
 
-    async def _apply(self, tags: Tags, steps: tuple[str, ...]) -> Reply:
+    async def _apply(self, tags: Tags, steps: tuple[str, ...], edition: int = 0) -> Reply:
         files = {f"{APP}/{name}.json": json.dumps({"tag": tag}) for name, tag in tags.items()}
-        files[f"{APP}/default.json"] = '{"tag": 0}'
+        files[f"{APP}/default.json"] = json.dumps({"tag": 0})
+        if edition:  # in the files of the profiles, so that the others stay unchanged
+            changed = (name for name, tag in tags.items() if tag == max(tags.values()))
+            files |= {
+                f"{APP}/{it}.json": json.dumps({"tag": tags[it], "edition": edition})
+                for it in changed
+            }
         times = {"Bake": BAKE_S, "Grace": GRACE_S, "Timeout": TIMEOUT_S}
         terms = {name: f"{time_s / self.speed}s" for name, time_s in times.items()}
         how: dict[str, Any] = {"Rollout": {"Steps": steps, **terms}} if steps else {"Now": True}
-        return await self._put(self._cluster.victim(), "release/apply", Files=files, **how)
+        agent = self._cluster.victim()
+        return await self._put(agent, "release/apply", Repository=APP, Files=files, **how)
 
     async def apply(self, tags: Tags, steps: tuple[str, ...]) -> int:
         reply = await self._apply(tags, steps)
-        if reply.status != 200 or not reply.json():
+        if reply.status != 200 or not reply.json()["Number"]:
             self._cluster.note("releases to a fleet refused", reply)
             return 0
         self._tags[number := int(reply.json()["Number"])] = tags
         return number
 
+    async def amend(self, tags: Tags, steps: tuple[str, ...]) -> None:
+        """The servers refuse it if the changes have been rolled back."""
+        if (await self._last()).get("State") == "running":
+            await self._apply(tags, steps, edition=round(self.now_s))
+
     async def steer(self, verb: str, number: int) -> bool:
         agent = self._cluster.victim()
-        if verb in ("abort", "promote"):
-            return (await self._put(agent, f"release/{verb}/{number}")).status == 200
-        served = (it for it, state in (await self._states()).items() if state != "aborted")
-        if (former := max((it for it in served if it < number), default=0)) not in self._tags:
+        if verb == "promote":
+            return (await self._put(agent, f"release/promote/{APP}")).status == 200
+        last = await self._last()
+        if last.get("Release") != number or (former := last["Former"]) not in self._tags:
             return False
         if verb == "rollback":
-            return (await self._put(agent, "release/apply", Rollback=former)).status == 200
+            rollback = {"Application": APP, "To": former}
+            return (await self._put(agent, "release/apply", Rollback=rollback)).status == 200
         # After the promotion, a revert is a rollout like any other.
         reply = await self._apply(self._tags[former], ("all",))
-        return reply.status == 200 and (reply.json() or {}).get("State") != "running"
+        return reply.status == 200 and any(
+            it["Action"] == "ends" for it in reply.json()["Applications"]
+        )
 
-    async def _states(self) -> dict[int, str]:
-        reply = await self._cluster.http(self._cluster.victim(), "GET", "/v1/release/list")
-        return {it["Number"]: it["State"] for it in reply.json()} if reply.status == 200 else {}
+    async def _last(self) -> dict[str, Any]:
+        reply = await self._cluster.http(
+            self._cluster.victim(), "GET", f"/v1/release/rollout/{APP}"
+        )
+        return dict(reply.json()) if reply.status == 200 else {}
 
     async def is_rolling(self) -> bool:
-        states = await self._states()
-        return not states or "running" in states.values()
+        return bool((await self._last()).get("Phase", "unknown"))

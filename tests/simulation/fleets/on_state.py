@@ -12,24 +12,21 @@ from typing import Any
 from msgspec.structs import replace
 
 from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
 from registry.features.appconfig.rollouts import leader, storage
-from registry.features.appconfig.rollouts.commands import (
-    AbortRollout,
-    PromoteRollout,
-    RolloutCommand,
-)
+from registry.features.appconfig.rollouts.commands import LeaderCommand, PromoteRollout
 from registry.features.appconfig.rollouts.confirmations import AskedChecks, ConfirmChecks
 from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
-from registry.features.appconfig.rollouts.fleet import read_fleet
-from registry.features.appconfig.rollouts.records import Variant
+from registry.features.appconfig.rollouts.planning import with_first_state
+from registry.features.appconfig.rollouts.records import Rollout, State
 from registry.features.appconfig.serving.query import ReadSources, Served
+from registry.features.appconfig.store.current import current_of
 from registry.runtime.tasks import is_set_within
 from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.records import get_check
-from registry.state.indexes import last_indexes
-from registry.values.catalog import CRITICAL, PASSING, Check, Service
-from simulation.fleets.fleet import SIZE_MAX, Fleet
+from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, Service
+from simulation.fleets.fleet import ORDINARY_SIZE_MAX, SIZE_MAX, Fleet
 from simulation.fleets.programs import EXITS, FAILS, REPORTS, SILENT, Program
 from simulation.fleets.site import APP, CHECK_S, Answer, Site, Tags
 from simulation.world.process import Process
@@ -38,6 +35,7 @@ from support.inputs.releases import release_of, report_of, values_of
 
 #: After an election, each agent finds the leader within this time.
 _RECONNECT_S = 5
+_MAINTENANCE = "_node_maintenance"
 
 
 class StateSite(Site):
@@ -49,15 +47,17 @@ class StateSite(Site):
         self._attesting: set[str] = set()
         self._served: dict[int, tuple[Served, Tags]] = {}
         self._reported: dict[Program, Answer] = {}
-        self._before: Tags = {}
+        self._tags: dict[int, Tags] = {}
         self._backup = b""
-        self._fleet = Fleet(self, SIZE_MAX)
+        self._is_ordinary = self._rng.random() < 0.5
+        size_max = ORDINARY_SIZE_MAX if self._is_ordinary else SIZE_MAX
+        self._fleet = Fleet(self, size_max, is_ordinary=self._is_ordinary)
 
     async def run(self) -> None:
         self.spawn(self._elect())
         await self._fleet.start()
-        await self.sleep(self._rng.choice((60, 700, 700)))  # the checks get a history
-        fates = ["good", "fatal", *["withdrawn"] * (self._rng.random() < 0.4)]
+        fates = ["good"] * (4 if self._is_ordinary else 1)
+        fates += ["fatal", self._rng.choice(("hurried", "withdrawn"))]
         for fate in self._rng.sample(fates, len(fates)):
             await self._fleet.release(fate)
         self.scheduler.has_ended = True
@@ -95,7 +95,7 @@ class StateSite(Site):
             self.calm_s = math.inf
             self.scheduler.note("leaders lost")
             await self.sleep(rng.uniform(0, rng.choice((2, 10, 200))))
-            if self._backup and await self.is_rolling():
+            if self._backup and not self._is_ordinary and self._running():
                 self._restore()
 
     def _restore(self) -> None:
@@ -108,33 +108,29 @@ class StateSite(Site):
             each.changed.set()
 
     async def _lead(self) -> None:
-        watch = Stopwatch()
+        watch, number = Stopwatch(), 0
         while True:
             self._written.clear()
-            if command := self._decide(watch):
+            rollout = storage.attended_rollout(self._machine.reader, APP)
+            if rollout is None or rollout.number != number:
+                watch, number = Stopwatch(), rollout.number if rollout else 0
+            if rollout and (command := self._decide(rollout, watch)):
                 await self.sleep(self._rng.choice((0.005, 0.5)))  # evidence may overtake it
                 self._write(command)
                 self._announce()
-                if self._rng.random() < 0.025:
+                if self._rng.random() < 0.025 and self._running():
                     self._backup = self._replica.dump()
             await self.sleep(min(2, 0.05 * len(self._fleet.programs)))
             await is_set_within(self._written, watch.due_ms and watch.due_ms / 1000 - self.now_s)
 
-    def _decide(self, watch: Stopwatch) -> RolloutCommand | None:
+    def _decide(self, rollout: Rollout, watch: Stopwatch) -> LeaderCommand | None:
         reader, at_ms = self._machine.reader, round(self.now_s * 1000)
-        if (rollout := next(storage.running_rollouts(reader), None)) is None:
-            watch.begin(at_ms, ())
-            return None
-        if rollout.create_index < last_indexes(reader).restore_index:
-            return AbortRollout(number=rollout.number)
-        fleet = list(read_fleet(reader, rollout.targets[0], self._attesting, START_MS + at_ms))
-        trials = storage.trials_of(reader, rollout)
-        return leader.next_command(rollout, trials, fleet, Judgement(), watch, at_ms)
+        return leader.next_command(reader, rollout, self._attesting, Judgement(), watch, at_ms)
 
     # Agents. Each program has a node, and a check, of its own name.
 
     def sees(self, program: Program) -> bool:
-        return True
+        return not program.is_dead
 
     async def attend(self, program: Program) -> None:
         name, due_s, asked = program.name, math.inf, 0
@@ -148,8 +144,10 @@ class StateSite(Site):
                 due_s = math.inf
             if due_s == math.inf:
                 asked = max((it for _, it in self._replica.ask(AskedChecks(node=name))), default=0)
-                if self._new_status(program) or (asked and not program.looks):
-                    due_s = self.now_s + self._rng.uniform(0, CHECK_S - 1)
+                if asked and not program.looks:
+                    due_s = self.now_s + self._rng.uniform(0, program.heartbeat_s)
+            if self._new_status(program):
+                due_s = min(due_s, self.now_s + self._rng.uniform(0, CHECK_S - 1))
             with self._machine.topics.waiting((storage.asked_topic(name),)) as waiter:
                 program.changed = waiter.event
                 await is_set_within(waiter.event, None if due_s == math.inf else due_s - self.now_s)
@@ -159,7 +157,9 @@ class StateSite(Site):
         return check.status if check else ""
 
     def _new_status(self, program: Program) -> str:
-        status = {"": PASSING, FAILS: CRITICAL}.get(program.looks, "")
+        status = {"": WARNING if program.has_warning else PASSING, FAILS: CRITICAL}.get(
+            program.looks, ""
+        )
         return "" if status == self._status(program) else status
 
     def _register(self, program: Program) -> None:
@@ -171,6 +171,7 @@ class StateSite(Site):
             return
         if not is_registered:
             self._put_check(name, CRITICAL, Service(id=name, name=APP))
+        self._show_maintenance(program)
         if kind != SILENT and self._reported.get(program) != program.got:
             self._reported[program] = program.got
             fields = {"profiles": program.profile, "release": program.runs.release}
@@ -178,6 +179,15 @@ class StateSite(Site):
             if program.got != program.runs:
                 fields |= {"error": "it does not fit", "rejected": program.got.release}
             self._write(report_of(APP, name, name, **fields))
+
+    def _show_maintenance(self, program: Program) -> None:
+        name = program.name
+        is_shown = get_check(self._machine.reader, name, _MAINTENANCE) is not None
+        if program.is_in_maintenance and not is_shown:
+            check = Check(check_id=_MAINTENANCE, name="maintenance", status=CRITICAL)
+            self._write(Register(node=name, address="10.1.0.1", checks=(check,)))
+        elif is_shown and not program.is_in_maintenance:
+            self._write(Deregister(node=name, check_id=_MAINTENANCE))
 
     def _put_check(self, name: str, status: str, service: Service | None = None) -> None:
         check = Check(check_id=name, name=name, service_id=name, status=status)
@@ -195,44 +205,65 @@ class StateSite(Site):
         while True:
             await self._connect()
             served, tags = self._read()
-            if program.habits.kind != SILENT and own in served.canaries:
-                served, tags = self._read(served.rollout)
+            for number, hashes in served.pinned.items():
+                if program.habits.kind != SILENT and own in hashes:
+                    served, tags = self._read(number)
             if (answer := Answer(served.release, tags[program.profile])) != known:
                 return answer
             await self._news.wait()
 
-    def _read(self, rollout: int = 0) -> tuple[Served, Tags]:
-        if rollout not in self._served:
-            served = self._replica.ask(ReadSources(app=APP, rollout=rollout))
-            self._served[rollout] = served, values_of(served)
-        return self._served[rollout]
+    def _read(self, pin: int = 0) -> tuple[Served, Tags]:
+        if pin not in self._served:
+            served = self._replica.ask(ReadSources(app=APP, pin=pin))
+            self._served[pin] = served, values_of(served)
+        return self._served[pin]
 
     # Operators
 
+    def _running(self) -> bool:
+        return storage.unfinished_rollout(self._machine.reader, APP) is not None
+
+    def _release(self, tags: Tags, steps: tuple[str, ...], **fields: Any) -> int:
+        reader = self._machine.reader
+        command = release_of({APP: tags}, terms=Terms(steps=steps), state=State.APPLIED)
+        assert command.prepared is not None
+        rollout = replace(command.prepared.rollouts[0], salt=str(self._rng.random()), **fields)
+        if number := current_of(reader, APP).number:
+            before = self._tags[number]
+            same = tuple((each,) for each in before if tags.get(each) == before[each])
+            rollout = replace(rollout, unchanged=same, former=number)
+        if steps:
+            rollout = with_first_state(reader, rollout)
+        prepared = replace(command.prepared, rollouts=(rollout,))
+        number, self._backup = self._write(replace(command, prepared=prepared)).number, b""
+        self._tags[number] = tags
+        self._announce()
+        return number
+
     async def apply(self, tags: Tags, steps: tuple[str, ...]) -> int:
         await self._connect()
-        running = storage.running_numbers(self._machine.reader)
-        command = release_of(
-            {APP: tags}, aborts=running, terms=Terms(steps=steps) if steps else None
-        )
-        if (prepared := command.prepared) and (rollout := prepared.rollout):
-            self._before = self._read()[1]
-            same = tuple(Variant((each,)) for each in tags if tags[each] == self._before[each])
-            targets = (replace(rollout.targets[0], unchanged=same),)
-            rollout = replace(rollout, targets=targets, salt=str(self._rng.random()))
-            command = replace(command, prepared=replace(prepared, rollout=rollout))
-        release, self._backup = self._write(command).release, b""
-        self._announce()
-        return release.number if release else 0
+        return self._release(tags, steps, is_immediate=not steps)
+
+    async def amend(self, tags: Tags, steps: tuple[str, ...]) -> None:
+        await self._connect()
+        if self._running():
+            self.scheduler.note("fatal releases replaced")
+            self._release(tags | {"edition": len(self._tags)}, steps)
 
     async def steer(self, verb: str, number: int) -> bool:
         await self._connect()
-        if verb in ("rollback", "revert"):
-            await self.apply(self._before, ())
-            return True
-        result = self._write((AbortRollout if verb == "abort" else PromoteRollout)(number=number))
+        reader = self._machine.reader
+        command: Command = PromoteRollout(app=APP)
+        if verb != "promote" and self._running():
+            prepared = Prepared(makes_release=False, ended=(APP,), is_rollback=verb == "rollback")
+            command = ApplyRelease(prepared=prepared)
+        elif verb == "rollback" and current_of(reader, APP).number == number:
+            rollout = storage.get_rollout(reader, APP, number)
+            assert rollout is not None
+            return bool(self._release(self._tags[rollout.former], (), rollback_of=rollout.former))
+        result = self._write(command)
         self._announce()
         return not isinstance(result, Refused)
 
     async def is_rolling(self) -> bool:
-        return bool(storage.running_numbers(self._machine.reader))
+        return storage.attended_rollout(self._machine.reader, APP) is not None

@@ -7,24 +7,26 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
-from simulation.fleets.programs import EXITS, FAILS, LOOPS, ONCE, REJECTS, Poison, Program
+from simulation.fleets.programs import EXITS, FAILS, ONCE, REJECTS, SILENT, Poison, Program
 from simulation.fleets.site import BAKE_S, CHECK_S, GRACE_S, TIMEOUT_S, Site
 
 #: For the leader's next look, and the way of an answer.
 SLACK_S = 15
-#: After a check of an instance in the first step begins to fail, no program has the release.
+#: After a check of an instance in the first step begins to fail, it has lost the release.
 FAILED_BOUND_S = CHECK_S + GRACE_S + SLACK_S
-#: The same for any harm, counted from when the last program has got the release, if that is later.
-BOUND_S = BAKE_S + 2 * GRACE_S + TIMEOUT_S + CHECK_S + SLACK_S
+#: Healthy programs return in at most this time: up to seven one by one, after the harmed ones.
+RETURN_S = 8 * GRACE_S + SLACK_S
+#: After any harm, or after the last program has got the release, no program has it.
+BOUND_S = 2 * (BAKE_S + GRACE_S) + TIMEOUT_S + CHECK_S + RETURN_S
 #: An answer may have been on its way for this long.
 _IN_FLIGHT_S = 1
 
-GOOD, COMPLETED = "good releases", "good releases completed"
+GOOD, COMPLETED = "good releases in an ordinary week", "good releases in an ordinary week completed"
 
 
 def shortfall(counts: Counter[str]) -> str:
     """The one promise that needs many runs."""
-    is_short = counts[GOOD] >= 200 and counts[COMPLETED] < 0.95 * counts[GOOD]
+    is_short = counts[GOOD] >= 500 and counts[COMPLETED] < 0.99 * counts[GOOD]
     return f"only {counts[COMPLETED]} of {counts[GOOD]} {COMPLETED}" if is_short else ""
 
 
@@ -36,8 +38,10 @@ class Oracle:
     profiles: Collection[str] = ()  # that get the tag
     first_step: str = "all"
     poison: Poison | None = None
+    event: str = ""  # of an ordinary week
     number: int = 0  # as the operator was told
     withdrawn_s: float = math.inf
+    amended_s: float = 0  # when the last further release with the tag was made
     _got_s: dict[Program, float] = field(default_factory=dict)
     _harmed_s: dict[Program, float] = field(default_factory=dict)
 
@@ -73,11 +77,18 @@ class Oracle:
 
     @property
     def _must_go_back(self) -> bool:
-        """Programs that do not follow have one tolerance, but none for a failure that lasts."""
+        """Programs that name no instance share one tolerance, and only a failed check shows harm.
+
+        If they exit, they may have been scaled in. Without any that follows, nobody awaits a check.
+        """
         witnesses, symptom = self._witnesses, self.poison and self.poison.symptom
-        watched = sum(not each.follows for each in self._members)
-        tolerated = watched // 2 if symptom == EXITS else watched // 10 if symptom == LOOPS else 0
-        return any(each.follows for each in witnesses) or len(witnesses) > tolerated
+        silent = sum(each.habits.kind == SILENT for each in self._members)
+        if any(each.follows for each in witnesses):
+            return True
+        if symptom in (FAILS, REJECTS):
+            return len(witnesses) > silent // 10
+        is_tried = any(each.follows and not each.flaps for each in self._lasting)
+        return is_tried and len(witnesses) > (silent - 1 if symptom == EXITS else silent // 10) >= 0
 
     @property
     def _shows_in_first_step(self) -> bool:
@@ -91,6 +102,8 @@ class Oracle:
             self._harmed_s.setdefault(program, self.site.now_s)
 
     def answered(self, program: Program) -> None:
+        if program.got.tag != self.tag and program in self._got_s:
+            self._verify_return(program)
         if program.got.tag != self.tag or program in self._got_s:
             return
         now_s = self._got_s[program] = self.site.now_s
@@ -100,7 +113,7 @@ class Oracle:
             self._fail("release number", f"{program} has {program.got}, not {self.number}")
         if self._shows_in_first_step:
             self._verify_first_step(program)
-        if self.poison is None and program.follows and program.is_starting:
+        if not (self.poison or self.event) and program.follows and program.is_starting:
             followers = [each for each in self.programs if each.follows and not each.is_removed]
             self._verify_serving(followers)
             self._verify_serving([each for each in followers if each.profile == program.profile])
@@ -120,27 +133,39 @@ class Oracle:
         if all(restarting) and sum(each in self._lasting for each in programs) > 1:
             self._fail("service down", f"all of {programs} restart")
 
+    def _verify_return(self, program: Program) -> None:
+        """Only a restore may restart them all."""
+        steady = [each for each in self._lasting if each.follows and not each.is_removed]
+        is_calm = self.site.stale_s < self._began_s and not any(each.flaps for each in steady)
+        if self.withdrawn_s < math.inf and is_calm and program in steady and len(steady) > 1:
+            self.site.scheduler.note("paced returns")
+            if all(each.is_starting and each in self._got_s for each in steady):
+                self._fail("service down", f"all of {steady} restart to go back")
+
     # As time passes
 
     def look(self) -> None:
         site = self.site
         self._lasting = [it for it in self._lasting if not it.is_removed and site.sees(it)]
-        if site.now_s > self._deadline_s() and (holders := self.holders):
-            self._fail(
-                "not rolled back",
-                f"{holders[:5]} have it; harmed: {list(self._harmed_s.items())[:5]}",
-            )
+        self._is_due = self._must_go_back
+        if late := [each for each in self.holders if site.now_s > self._deadline_s(each)]:
+            harmed = list(self._harmed_s.items())[:5]
+            self._fail("not rolled back", f"{late[:5]} have it; harmed: {harmed}")
 
-    def _deadline_s(self) -> float:
-        """A new leader begins each wait again."""
-        calm_s = self.site.calm_s
-        deadlines = [max(self.withdrawn_s, calm_s) + SLACK_S]
+    def _deadline_s(self, holder: Program) -> float:
+        """A new leader begins each wait again, and so does a further release."""
+        calm_s = max(self.site.calm_s, self.amended_s)
+        deadlines = [max(self.withdrawn_s, calm_s) + (RETURN_S if holder.follows else SLACK_S)]
+        if self.poison is None:
+            return deadlines[0]
         harmed = [at_s for it, at_s in self._harmed_s.items() if not (it.is_removed or it.flaps)]
-        if self.poison and harmed and self._must_go_back:
+        if harmed and self._is_due:
             deadlines.append(max(min(harmed), calm_s, *self._got_s.values()) + BOUND_S)
-            is_plain = self.poison.symptom in (FAILS, REJECTS) and self._shows_in_first_step
-            if is_plain and "%" not in self.first_step:  # a large step has a tolerance
-                deadlines.append(max(min(harmed), calm_s) + FAILED_BOUND_S)
+            # A large step has a tolerance, and a program that registers anew has the timeout.
+            is_plain = self.poison.symptom in (FAILS, REJECTS) and self.first_step.isdigit()
+            is_plain = is_plain and holder.follows and holder.habits.while_starting != EXITS
+            if is_plain and holder in self._harmed_s and not self.poison.holders_max:
+                deadlines.append(max(self._harmed_s[holder], calm_s) + FAILED_BOUND_S)
         return min(deadlines)
 
     def close(self) -> None:
@@ -160,8 +185,17 @@ class Oracle:
             )
             if self._shows_in_first_step:
                 note("fatal releases stopped in the first step")
-        elif not self.poison and self._lasting and self.site.stale_s < self._began_s:
-            for counter in (GOOD, COMPLETED)[: 1 + bool(holders)]:
-                note(counter)
-                if any(each.flaps for each in self._lasting):
-                    note(f"{counter} beside a flapping instance")
+        elif not self.poison and self.site.stale_s < self._began_s:
+            self._count_good(is_completed=bool(holders))
+
+    def _count_good(self, *, is_completed: bool) -> None:
+        living = (it for it in self.programs if not it.is_dead and it.habits.kind != ONCE)
+        if not any(each.profile in self.profiles for each in living):
+            return  # no program would show that it has stayed
+        note, kind = self.site.scheduler.note, GOOD if self.event else "good releases"
+        note(kind)
+        if is_completed:
+            note(f"{kind} completed")
+        elif self.event:
+            note(f"good releases lost to {self.event}")
+            self._fail("TEMP", self.event)

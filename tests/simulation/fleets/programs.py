@@ -45,6 +45,10 @@ class Program:
         #: What it has got last, and what it runs. They differ after a refusal.
         self.got = self.runs = Answer(0, 0)
         self.is_starting, self.is_removed, self.symptom = True, False, ""
+        self.is_stopped = self.is_dead = False
+        #: Only `on_state` shows these three.
+        self.is_in_maintenance = self.has_warning = False
+        self.heartbeat_s = CHECK_S - 1
         self.changed = asyncio.Event()
         self._is_flapped = False
         self._life: asyncio.Task[None] | None = None
@@ -60,10 +64,23 @@ class Program:
             return EXITS
         if self.is_starting:
             return self.habits.while_starting
-        return self.symptom or FAILS * (self._is_flapped or self._fleet.overloads(self))
+        is_down = self._is_flapped or self.is_stopped or self._fleet.overloads(self)
+        return self.symptom or FAILS * is_down
+
+    async def restart(self, down_s: float) -> None:
+        self.is_stopped = True
+        self.changed.set()
+        await self._site.sleep(down_s)
+        self.is_stopped = False
+        self.changed.set()
 
     def remove(self) -> None:
         self.is_removed = True
+        self.stop()
+
+    def stop(self) -> None:
+        """End it for good. Unless it is removed, it stays registered."""
+        self.is_stopped, self.is_dead, self.is_starting = True, True, False
         for task in filter(None, (*self._tasks, self._life)):
             task.cancel()
         self.changed.set()

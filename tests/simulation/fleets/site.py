@@ -52,16 +52,20 @@ class Site(ABC):
 
     @abstractmethod
     def sees(self, program: Program) -> bool:
-        """False if a fault makes the servers take a healthy program for dead or unknown."""
+        """False if it is dead, or a fault makes the servers take it for dead or unknown."""
 
     @abstractmethod
     async def apply(self, tags: Tags, steps: tuple[str, ...]) -> int:
         """Return the number of the release, or 0. Without steps, it is for all at once."""
 
     @abstractmethod
+    async def amend(self, tags: Tags, steps: tuple[str, ...]) -> None:
+        """Replace a running rollout by a release with the same tags and one more value."""
+
+    @abstractmethod
     async def steer(self, verb: str, number: int) -> bool:
-        """Whether "abort", "promote", "rollback" or "revert" of a rollout has returned success."""
+        """Whether "promote", "rollback" or "revert" of a release has returned success."""
 
     @abstractmethod
     async def is_rolling(self) -> bool:
-        """Whether a rollout may be running."""
+        """Whether a rollout may be running or watched, or instances may be returning."""

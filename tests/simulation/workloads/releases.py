@@ -70,18 +70,18 @@ class Releases(Workload):
 
     async def _release(self) -> None:
         tag = next(self.numbers)
-        await self.apply(tag, Files=files(tag))
+        await self.apply(tag, Files=files(tag), Retry=True)
 
     async def _roll_back(self) -> None:
         if self._tags:
             number = self.rng.choice(list(self._tags))
-            await self.apply(self._tags[number], Rollback=number)
+            await self.apply(self._tags[number], Rollback={"Application": "shop", "To": number})
 
     async def apply(self, tag: int, **fields: object) -> int:
         """Return the number of the new release, or 0."""
-        body = json.dumps({"Message": str(tag), "AllowDeletes": True, **fields})
+        body = json.dumps({"Message": str(tag), **fields})
         reply = await self.cluster.http(self.cluster.victim(), "PUT", "/v1/release/apply", body)
-        if reply.status == 200 and (release := reply.json()):
+        if reply.status == 200 and (release := reply.json())["Number"]:
             self.cluster.note("releases acknowledged")
             self._name(release["Number"], tag, "the answer to a release")
             return int(release["Number"])
@@ -146,7 +146,7 @@ class Releases(Workload):
             self._name(release["Number"], int(release["Message"]), "the list of releases")
         if lost := self._tags.keys() - {release["Number"] for release in stored}:
             self.cluster.fail("lost release", f"answers have named {sorted(lost)}")
-        if newest := next((each["Number"] for each in stored if each["State"] != "aborted"), 0):
+        if newest := next((each["Number"] for each in stored), 0):
             for agent in self.cluster.agents:
                 await self.cluster.within(90, "old release", partial(self._lag, agent, newest))
 

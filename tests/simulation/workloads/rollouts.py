@@ -12,7 +12,7 @@ from simulation.workloads.base import Workload
 
 #: After the servers have recovered, agents may still pause before their next try.
 _RETRY_S = 35
-_FATES = "good", "fatal", "fatal", "withdrawn"
+_FATES = "good", "fatal", "hurried", "withdrawn"
 
 
 class Rollouts(Workload):

@@ -72,7 +72,7 @@ def groups_of(rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candida
 def _eligible(
     rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
 ) -> list[Candidate]:
-    """The instances of a replaced release come first, and of these the ones that it has harmed.
+    """The instances of the release that was replaced last come first, the harmed ones foremost.
 
     A new instance is the least likely to be replaced by a deployment. Among equals, each release
     has another order.
@@ -84,10 +84,11 @@ def _eligible(
         if each.is_critical or (each.has_left and each.has_served):
             found[place] = Candidate(each.instance, each.health)
 
-    def rank(each: Candidate) -> tuple[bool | bytes, ...]:
+    def rank(each: Candidate) -> tuple[int | bytes, ...]:
         it = each.instance
         order = hashlib.sha256(f"{rollout.salt} {it.node} {it.id}".encode()).digest()
-        harm = each.is_serving, each.health in LEFT, it.place not in earlier
+        number = earlier[it.place].number if it.place in earlier else 0
+        harm = -number, each.is_serving, each.health in LEFT
         return *harm, not it.has_checks, not it.is_attested, not it.is_new, order
 
     return sorted((each for place, each in found.items() if place not in taken), key=rank)
