@@ -1,0 +1,350 @@
+"""The rules of the manual, each with both sides: real state and decisions, and the default terms."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
+from registry.features.appconfig.rollouts.commands import ApproveRelease
+from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
+from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
+from registry.features.appconfig.rollouts.leader import next_command
+from registry.features.appconfig.rollouts.planning import with_first_state
+from registry.features.appconfig.rollouts.records import Rollout, State
+from registry.features.appconfig.rollouts.storage import attended_rollout, last_rollout, trials_of
+from registry.features.appconfig.serving.query import ReadSources
+from registry.state.catalog.commands import Deregister, Register
+from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, WARNING, Check, Service
+from support.agents.state import newest_replica
+from support.inputs.releases import release_of, report_of
+
+
+class Site:
+    """Instances of `web`, each on a node of its name. They report what they are served."""
+
+    def __init__(self, count: int, **report: Any) -> None:
+        self.replica, self.report = newest_replica(), report
+        self.reader = self.replica.machine.reader
+        self.health: dict[str, str] = {}
+        self.has_heartbeats = True
+        self._watch, self._now_ms, self._values = Stopwatch(), 0, 0
+        self.replica.apply(release_of({"web": {}}))
+        for number in range(count):
+            self.set(f"i{number}", PASSING)
+
+    def set(self, name: str, status: str) -> None:
+        self.health[name] = status
+        check = Check(check_id="alive", name="alive", service_id=name, status=status)
+        service = Service(id=name, name="web")
+        self.replica.apply(
+            Register(node=name, address="10.0.0.1", service=service, checks=(check,))
+        )
+        self._follow()
+
+    def set_node_check(self, name: str, check_id: str, status: str) -> None:
+        check = Check(check_id=check_id, name=check_id, status=status)
+        self.replica.apply(Register(node=name, address="10.0.0.1", checks=(check,)))
+
+    def remove(self, *names: str) -> None:
+        for name in names:
+            del self.health[name]
+            self.replica.apply(Deregister(node=name, service_id=name))
+
+    def release(self, state: State | None = None, **fields: Any) -> None:
+        self._values += 1
+        command = release_of({"web": {"a": self._values}}, terms=Terms())
+        assert command.prepared is not None
+        rollout = replace(command.prepared.rollouts[0], salt=str(self._values), **fields)
+        rollout = replace(rollout, state=state) if state else with_first_state(self.reader, rollout)
+        prepared = replace(command.prepared, rollouts=(rollout,))
+        self.replica.apply(replace(command, prepared=prepared))
+        self.run(0)
+
+    def served(self, name: str) -> int:
+        read = ReadSources(app="web", instance=name, node=name)
+        return int(self.replica.ask(read).release)
+
+    def holders(self, number: int = 2) -> list[str]:
+        return [name for name in self.health if self.served(name) == number]
+
+    @property
+    def rollout(self) -> Rollout:
+        found = last_rollout(self.reader, "web")
+        assert found is not None
+        return found
+
+    def _follow(self) -> None:
+        for name in self.health:
+            if self.report.get("follows", True) or not self._values:
+                report = report_of("web", name, name, release=self.served(name), **self.report)
+                self.replica.apply(report)
+
+    def _confirm(self) -> None:
+        for trial in trials_of(self.reader, "web"):
+            if trial.asked_index and trial.is_serving and self.has_heartbeats:
+                name = trial.instance.id
+                asked = ((name, trial.asked_index),)
+                self.replica.apply(ConfirmChecks(node=name, service="web", instances=asked))
+
+    def run(self, duration_s: int) -> State:
+        """Let the leader work for this time, and return the state of the last release."""
+        end_ms = self._now_ms + duration_s * 1000
+        while rollout := attended_rollout(self.reader, "web"):
+            self._confirm()
+            at_ms, watch = self._now_ms, self._watch
+            if command := next_command(
+                self.reader, rollout, self.health, Judgement(), watch, at_ms
+            ):
+                self.replica.apply(command)
+                self._follow()
+            elif watch.due_ms is not None and watch.due_ms <= end_ms:
+                self._now_ms = watch.due_ms
+            else:
+                break
+        self._now_ms = end_ms
+        return self.rollout.state
+
+    def set_all(self, names: Iterable[str], status: str) -> None:
+        for name in list(names):
+            self.set(name, status)
+
+
+def trying(count: int, after_s: int = 0, **report: Any) -> Site:
+    """Release 2 has been rolling for some time. After 240 s, five or more are in the last bake."""
+    site = Site(count, **report)
+    site.release()
+    site.run(after_s)
+    return site
+
+
+def test_the_example_of_the_manual() -> None:
+    site = trying(8)
+    for holders in (1, 2, 8):
+        assert (site.run(119), len(site.holders())) == (State.RUNNING, holders)
+        site.run(1)
+    assert site.rollout.state is State.PROMOTED
+    assert [each.count for each in site.rollout.planned_steps] == [1, 1, 6]
+
+
+@pytest.mark.parametrize(
+    ("report", "words"),
+    [({}, "1 instance applied it"), ({"is_fetch": True}, "1 instance fetched it")],
+)
+def test_the_result_says_what_was_observed(report: dict[str, bool], words: str) -> None:
+    reason = trying(1, 600, **report).rollout.reason
+    assert reason.startswith(words)
+    assert reason.endswith("may use a value only at its next start") == bool(report)
+
+
+# Harm
+
+
+@pytest.mark.parametrize(("down_s", "state"), [(29, State.PROMOTED), (30, State.FAILED)])
+def test_an_instance_may_be_critical_for_the_grace_time(down_s: int, state: State) -> None:
+    site = trying(2, 100)
+    site.set_all(canary := site.holders(), CRITICAL)
+    site.run(down_s)
+    site.set_all(canary, PASSING)
+    assert site.run(600) is state
+
+
+@pytest.mark.parametrize("status", [WARNING, CRITICAL])
+def test_checks_of_the_node_and_warnings_play_no_part(status: str) -> None:
+    site = Site(1)
+    site.set_node_check("i0", "disk", status)
+    site.release()
+    site.set("i0", WARNING)
+    assert site.run(240) is State.PROMOTED
+
+
+def test_an_instance_without_the_release_never_counts() -> None:
+    site = trying(2, 10)
+    site.set_all(site.holders(1), CRITICAL)
+    assert site.run(600) is State.PROMOTED
+
+
+@pytest.mark.parametrize(("count", "state"), [(10, State.PROMOTED), (9, State.FAILED)])
+def test_a_large_step_tolerates_a_tenth(count: int, state: State) -> None:
+    site = trying(count, 250)
+    site.set("i0", CRITICAL)
+    assert site.run(600) is state
+
+
+@pytest.mark.parametrize(("start_s", "state"), [(119, State.PROMOTED), (120, State.FAILED)])
+def test_a_new_instance_has_the_timeout_to_pass(start_s: int, state: State) -> None:
+    site = trying(5, 250)
+    site.set("new", CRITICAL)
+    site.run(start_s)
+    site.set("new", PASSING)
+    assert site.run(600) is state
+
+
+# Health
+
+
+@pytest.mark.parametrize(("pause_s", "state"), [(260, State.PROMOTED), (270, State.UNCONFIRMED)])
+def test_a_heartbeat_is_awaited_but_not_for_ever(pause_s: int, state: State) -> None:
+    site = trying(1, 119)
+    site.has_heartbeats = False
+    site.run(1 + pause_s)
+    site.has_heartbeats = True
+    assert site.run(600) is state
+
+
+def test_a_program_that_keeps_crashing_never_passes_its_step() -> None:
+    site = trying(4)
+    canary = site.holders()
+    while site.run(20) is State.RUNNING:
+        assert site.holders() == canary
+        site.set_all(canary, CRITICAL if site.health[canary[0]] == PASSING else PASSING)
+    assert site.rollout.state is State.UNCONFIRMED
+    assert site.rollout.reason == "in step 1, 1 instance kept failing and recovering"
+
+
+# Departures
+
+
+@pytest.mark.parametrize(("new", "state"), [(["a", "b"], State.PROMOTED), ([], State.UNCONFIRMED)])
+def test_new_instances_settle_departures_in_the_last_bake(new: list[str], state: State) -> None:
+    site = trying(2, 230)
+    site.remove("i0", "i1")
+    site.run(60)
+    site.set_all(new, PASSING)
+    assert site.run(600) is state
+
+
+@pytest.mark.parametrize(("count", "state"), [(1, State.PROMOTED), (2, State.UNCONFIRMED)])
+def test_an_instance_that_leaves_is_replaced_once(count: int, state: State) -> None:
+    site = trying(8)
+    for _ in range(count):
+        site.remove(*site.holders())
+        site.run(40)
+    assert len(site.holders()) == 2 - count
+    assert site.run(600) is state
+
+
+@pytest.mark.parametrize("check_id", [SERF_CHECK_ID, "_node_maintenance"])
+def test_a_failed_agent_and_maintenance_are_departures(check_id: str) -> None:
+    site = trying(3, 10)
+    site.set_node_check(*site.holders(), check_id, CRITICAL)
+    assert site.run(600) is State.PROMOTED
+
+
+# Untried releases
+
+
+@pytest.mark.parametrize(("after_s", "state"), [(119, State.FAILED), (120, State.UNTRIED)])
+def test_an_untried_release_is_watched_for_one_bake(after_s: int, state: State) -> None:
+    site = trying(2, after_s, follows=False)
+    assert (site.rollout.state, len(site.holders())) == (State.UNTRIED, 2)
+    site.set("i0", CRITICAL)
+    assert (site.run(600), site.served("i1")) == (state, 1 if state is State.FAILED else 2)
+
+
+def test_a_second_untried_release_does_not_hide_the_harm_of_the_first() -> None:
+    site = trying(1, 10, follows=False)
+    site.set("i0", CRITICAL)
+    site.release()
+    assert (site.run(30), site.served("i0")) == (State.FAILED, 1)
+
+
+def test_an_approved_release_begins_with_the_instances_of_that_moment() -> None:
+    site = Site(0)
+    site.release(State.WAITING)
+    site.set_all("ab", PASSING)
+    site.replica.apply(ApproveRelease(number=2, applications=("web",)))
+    assert (site.run(0), len(site.holders())) == (State.RUNNING, 1)
+
+
+# Releases that follow each other
+
+
+@pytest.mark.parametrize("count", [1, 8])
+@pytest.mark.parametrize(("status", "state"), [(PASSING, State.PROMOTED), (CRITICAL, State.FAILED)])
+def test_later_releases_are_tried_on_the_harmed_instance(
+    count: int, status: str, state: State
+) -> None:
+    site = trying(count)
+    site.set_all(canary := site.holders(), CRITICAL)
+    for number in range(3, 8):
+        site.release()
+        assert (site.run(10), site.holders(number)) == (State.RUNNING, canary)
+    site.set_all(canary, status)
+    assert site.run(600) is state
+
+
+def test_a_release_that_replaces_one_in_its_last_step_begins_on_one_instance() -> None:
+    site = trying(8, 250)
+    site.release()
+    assert (len(site.holders(2)), len(site.holders(3))) == (7, 1)
+
+
+# Going back
+
+
+def restarts_together(site: Site, number: int) -> list[int]:
+    """Each instance needs 5 s to start once it has lost the release with this number."""
+    batches, restarted = [], set[str]()
+    site.has_heartbeats = False
+    while site.run(0) and (batch := set(site.health) - set(site.holders(number)) - restarted):
+        batches.append(len(batch))
+        restarted |= batch
+        site.set_all(batch, CRITICAL)
+        site.run(5)
+        assert len(site.holders(number)) == len(site.health) - len(restarted)
+        site.set_all(batch, PASSING)
+        for trial in trials_of(site.reader, "web"):
+            asked = ((trial.instance.id, trial.asked_index),)
+            site.replica.apply(
+                ConfirmChecks(node=trial.instance.id, service="web", instances=asked)
+            )
+    return batches
+
+
+def test_after_a_failure_the_harmed_instance_returns_first() -> None:
+    site = trying(8, 250)
+    site.set("i0", CRITICAL)
+    assert (site.run(30), site.holders(1)) == (State.FAILED, ["i0"])
+    assert restarts_together(site, 2) == [1, 2, 2, 2, 1]
+
+
+@pytest.mark.parametrize(("is_immediate", "batches"), [(False, [2, 2, 2, 2]), (True, [8])])
+@pytest.mark.parametrize("is_promoted", [False, True])
+def test_a_rollback_is_paced_unless_it_is_immediate(
+    is_promoted: bool, is_immediate: bool, batches: list[int]
+) -> None:
+    site = trying(8, 600 if is_promoted else 250)
+    site.has_heartbeats = False
+    if is_promoted:
+        site.release(State.APPLIED, rollback_of=1, is_immediate=is_immediate)
+    else:
+        ending = Prepared(makes_release=False, ended=("web",), is_immediate=is_immediate)
+        site.replica.apply(ApplyRelease(prepared=ending))
+    assert restarts_together(site, 2) == batches
+
+
+def test_instances_that_do_not_recover_delay_the_return_by_the_grace_time() -> None:
+    site = trying(5, 250)
+    site.set("i0", CRITICAL)
+    site.run(59)
+    assert len(site.holders()) == 4
+    site.run(1)
+    assert not site.holders()
+
+
+def test_the_work_of_a_release_grows_in_line_with_its_rollouts() -> None:
+    def cpu_s(count: int) -> float:
+        """To begin a rollout for each application, and to replace them all."""
+        replica, values = newest_replica(), {f"app{number}": {} for number in range(count)}
+        commands = [release_of(values), *[release_of(values, terms=Terms())] * 2]
+        began_s = time.process_time()
+        replica.apply_all(commands)
+        return time.process_time() - began_s
+
+    assert cpu_s(1000) < 30 * cpu_s(100)
