@@ -352,7 +352,7 @@ SLOW_STARTER = r"""
 import contextlib, os, socket, sys, time
 
 pool = int(os.environ["DB_POOL"])
-time.sleep(1 if pool else 3600)
+time.sleep(int(sys.argv[2]) if pool else 3600)
 listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
 while True:
     with contextlib.suppress(OSError), listener.accept()[0] as peer:
@@ -361,16 +361,39 @@ while True:
 """
 
 
-def test_rollouts_to_programs_that_restart(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scheduler, "EARLY_RUN_S", 0.3)
+def under_exec(count: int, start_s: int) -> list[list[str]]:
     flags = "shop -profile=prod,eu -env=DB_POOL -settle=0 -register -health-interval=1s"
     sidecar = [sys.executable, "-m", "registry", "appconfig", "exec", *flags.split()]
     program = [sys.executable, "-S", "-c", SLOW_STARTER]
-    with fleet_of(
-        site, [[*sidecar, f"-port={it}", "--", *program, str(it)] for it in free_ports(5)]
-    ) as fleet:
+    ports = free_ports(count)
+    return [[*sidecar, f"-port={it}", "--", *program, str(it), str(start_s)] for it in ports]
+
+
+def test_rollouts_to_programs_that_restart(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scheduler, "EARLY_RUN_S", 0.3)
+    with fleet_of(site, under_exec(5, start_s=1)) as fleet:
         fleet.rolls_back("many", "rejected it", grace="1h")
         fleet.rolls_back("0", "failed a check")
         # One restarts at a time, but a round of requests can meet two restarts.
         fleet.completes(CHANGE, serving_min=3)
         fleet.completes(CHANGE | {"shop.xml": "<unread/>"}, serving_min=5)
+
+
+def test_some_programs_serve_while_a_release_is_taken_back(site: Site) -> None:
+    with fleet_of(site, under_exec(3, start_s=3)) as fleet:
+
+        def all_have(pool: int) -> bool:
+            pools = fleet.pools()
+            assert pools, "no instance serves"
+            return pools == [pool] * 3
+
+        terms = {"Steps": ["all"], "Bake": "1h"}
+        site.agent.ok("PUT release/apply", body={"Files": FILES | CHANGE, "Rollout": terms})
+        fleet.wait(lambda: all_have(7), "the release")
+        site.agent.ok("PUT release/apply", body={"Rollback": {"Application": "shop"}})
+        fleet.wait(lambda: all_have(5), "the end of the rollout")
+
+        site.release(FILES | {"shop-eu.yml": "db: {pool: 8}"})
+        fleet.wait(lambda: fleet.has(8), "a release without a rollout")
+        site.agent.ok("PUT release/apply", body={"Rollback": {"Application": "shop"}})
+        fleet.wait(lambda: all_have(5), "the rollback of a finished release")

@@ -13,6 +13,9 @@ from registry.features.appconfig.serving.query import ReadSources
 
 _CALM = "--seconds 30 --servers 3 --engine raft --faults transfer"
 _FLEET = "--fleet state"
+_SKIPS_LAST_BAKE = """if rollout.is_open:
+        return Verdict(State.PROMOTED, "")
+    if rollout.phase == BAKING:"""
 
 RELEASE_RULES = {
     "release-whole": Rule(
@@ -30,9 +33,14 @@ RELEASE_RULES = {
         [
             (
                 choosing.groups_of,
-                "fleet), lambda each: each.instance.group)",
-                "fleet)[:1], lambda each: each.instance.group)",
-            )
+                "changed, lambda each: each.instance.group",
+                "changed, lambda each: (0,)",
+            ),
+            (
+                choosing.groups_of,
+                "fleet), lambda each: each.instance.group",
+                "fleet), lambda each: (0,)",
+            ),
         ],
         Seed(0, _FLEET),
     ),
@@ -95,13 +103,7 @@ RELEASE_RULES = {
     ),
     "rollout-last-step": Rule(
         "the last step is not watched",
-        [
-            (
-                commands._begin_phase,
-                "return replace(rollout, open_index=tx.index)",
-                'end_rollout(tx, rollout, State.PROMOTED, "")\n    return replace(rollout, state=State.PROMOTED, phase="")',
-            )
-        ],
+        [(deciding.decide, "if rollout.phase == BAKING:", _SKIPS_LAST_BAKE)],
         Seed(0, _FLEET),
     ),
     "rollout-silent": Rule(

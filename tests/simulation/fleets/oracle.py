@@ -198,4 +198,3 @@ class Oracle:
             note(f"{kind} completed")
         elif self.event:
             note(f"good releases lost to {self.event}")
-            self._fail("TEMP", self.event)

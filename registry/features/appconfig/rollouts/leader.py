@@ -56,8 +56,8 @@ logger = logging.getLogger("registry.appconfig")
 
 #: After a look at a rollout, the leader rests this many times as long, within these bounds.
 _REST_FACTOR, _REST_MS_MIN, _REST_MS_MAX = 4, 20, 2000
-#: The rollouts that are looked at together, so that a thousand leave room for other work.
-_LOOKS_MAX: Final = 2
+#: The rollouts that are decided together, so that a thousand of them delay no other write.
+_LOOKS_MAX: Final = 4
 #: A leader that wakes this much too late was stalled, so the evidence may still be on its way.
 _LATE_MS_MAX: Final = 5000
 
@@ -119,10 +119,10 @@ class _Attendant:
                     look = partial(self._look, members, judges.answers(changed.event), began_ms)
                     found = await read_on_snapshot(machine.snapshot(), look)
                     worked_ms = _monotonic_ms() - began_ms
-                judges.ask(found.question)
-                renewals.expect(found.confirmations)
-                if found.command is not None:
-                    await self._propose(found.command)
+                    judges.ask(found.question)
+                    renewals.expect(found.confirmations)
+                    if found.command is not None:
+                        await self._propose(found.command)
                 await _rest(worked_ms)
                 if found.command is None and found.topics == topics:
                     await self._sleep(changed.event)

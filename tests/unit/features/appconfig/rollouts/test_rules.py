@@ -1,4 +1,4 @@
-"""The rules of the manual, each with both sides: real state and decisions, and the default terms."""
+"""The rules of the manual, each from both sides, with real state and the default terms."""
 
 from __future__ import annotations
 
