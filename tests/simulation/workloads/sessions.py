@@ -28,8 +28,8 @@ LIFE_MIN_S = 8.5
 #: wall clock was ahead at the last renewal.
 _LIFE_MAX_S = 46
 
-#: On a log engine, a leader that was cut off ends no session for a minute, here on a slow clock.
-_RECOVERY_MAX_S = 66
+#: On a log engine, a leader that was cut off ends no session for 10 s, here on a slow clock.
+_RECOVERY_MAX_S = 16
 
 #: No agent has this node, so no failure of an agent ends its sessions.
 NODE = json.dumps({"Node": "holder", "Address": "10.9.9.8"})

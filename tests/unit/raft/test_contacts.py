@@ -81,11 +81,11 @@ def test_a_server_yields_only_to_a_lasting_rival() -> None:
     assert contacts.must_yield
 
 
-@pytest.mark.parametrize(("cut", "recovery"), [(2, 12), (1000, 120)])
-def test_a_server_does_not_judge_just_after_a_cut(cut: int, recovery: int) -> None:
+@pytest.mark.parametrize("cut", [2, 1000])
+def test_a_server_judges_again_ten_seconds_after_a_cut(cut: int) -> None:
     contacts = Contacts()
     spend(contacts, CUT_OFF, cut)
-    spend(contacts, CONNECTED, recovery - 1)
+    spend(contacts, CONNECTED, 19)
     assert not contacts.may_judge
     spend(contacts, CONNECTED, 1)
     assert contacts.may_judge

@@ -21,9 +21,8 @@ _LOST_ROUNDS = ROUNDS_PER_LEASE
 #: A better server must stay better for longer than its item can be outdated.
 _OUTRANKED_ROUNDS = 3
 
-#: After a cut, gossip lists living agents as failed until it has reconnected, which it tries every
-#: 30 s. So the server waits this many times as long as the cut has lasted, up to a minute.
-_RECOVERY_FACTOR, _RECOVERY_ROUNDS_MAX = 6, 30 * ROUNDS_PER_LEASE
+#: After a cut, the agents have this time (10 s) to connect again, and their clients to renew.
+_RECOVERY_ROUNDS = 5 * ROUNDS_PER_LEASE
 
 
 class Standing(enum.Enum):
@@ -104,5 +103,4 @@ class Contacts:
         if self.standing is Standing.CONNECTED:
             self._recovery_rounds = max(0, self._recovery_rounds - 1)
         elif self.standing is not Standing.UNKNOWN:
-            rounds = self._recovery_rounds + _RECOVERY_FACTOR
-            self._recovery_rounds = min(rounds, _RECOVERY_ROUNDS_MAX)
+            self._recovery_rounds = _RECOVERY_ROUNDS
