@@ -172,12 +172,15 @@ class ClientBackend:
                 if failures >= len(self.servers):
                     self._gossip_servers = [*self._alive, *self._failed]
                     self._update()
-                    pause_s = min(map(self._pool.retry_in, self.servers.servers), default=0)
-                    await is_set_within(self._changed, max(RETRY_S, pause_s))
+                    await is_set_within(self._changed, self._retry_in_s())
                     failures = 0
             else:
                 failures = 0
                 await ended.wait()
+
+    def _retry_in_s(self) -> float:
+        """The pause after all servers have failed: until the first may be dialled again."""
+        return max(RETRY_S, min(map(self._pool.retry_in, self.servers.servers), default=0))
 
     def set_servers(self, addresses: Sequence[str], failed: Sequence[str] = ()) -> None:
         """Set the addresses ("ip:port" for RPC) of the servers that gossip reports as alive.
@@ -270,7 +273,7 @@ class ClientBackend:
             if server is None or failed >= len(self.servers):
                 if server is None:
                     self._count("client.rpc.failed")
-                await hold.spend(changed.wait(), at_most_s=RETRY_S if server else None)
+                await hold.spend(changed.wait(), at_most_s=self._retry_in_s() if server else None)
                 failed = 0
                 continue
             try:

@@ -309,6 +309,14 @@ async def test_without_servers_requests_fail_after_the_hold_time(known: int) -> 
         assert_in_time(loop.time() - began, HOLD_S + 1, "the hold time")
 
 
+async def test_a_held_request_sleeps_until_a_server_may_be_dialled() -> None:
+    counted: list[str] = []
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(1)]
+    async with client_of(addresses, hold_timeout_s=HOLD_S, count=counted.append) as client:
+        assert isinstance(await outcome(client.ask(FactsCall())), NoLeader)
+    assert 1 < counted.count("client.rpc.failed") < 20
+
+
 async def test_a_new_server_ends_the_wait(cluster: LocalCluster) -> None:
     async with client_of([]) as client, asyncio.TaskGroup() as group:
         writing = group.create_task(client.write(KvSet(key=b"a", value=b"")))
