@@ -21,9 +21,6 @@ SiteFault = Callable[[Site], Coroutine[None, None, None]]
 #: Long enough that a change at the start of a fault must show before its end.
 _LONG_S = CHANGE_S + TROUBLE_S + NEWS_S
 
-#: By this time, gossip has lost every agent behind a partition.
-_ALL_LOST_S = 30
-
 _NO_GOSSIP = LinkFault(loss=1, port=8301)
 
 
@@ -195,8 +192,7 @@ async def lost_witness(site: Site) -> None:
 
 async def _split(site: Site, clients: Sequence[Agent], seconds: float) -> None:
     others = [each for each in site.agents if each not in clients]
-    # Only an agent that was taken for dead keeps its answers while the others return.
-    site.isolated = set(clients) if seconds >= _ALL_LOST_S else set()
+    site.isolated = set(clients)
     with site.network.disturbed(_between(clients, others), CUT):
         await asyncio.sleep(seconds)
     site.isolated = set()
@@ -209,7 +205,7 @@ async def rack_split(site: Site) -> None:
 
 
 async def long_split(site: Site) -> None:
-    """The servers are cut off from all clients, until gossip has given up on the other side."""
+    """The servers are cut off from all clients, until gossip has lost many or all of them."""
     await _split(site, site.clients, site.rng.uniform(35, 70))
 
 

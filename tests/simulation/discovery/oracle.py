@@ -47,6 +47,9 @@ GOSSIP_S = 45
 #: Gossip has lost an agent, and the servers ping it.
 VERDICT_S = 2 + NEWS_S
 
+#: The same, if the agent has answered a ping just before.
+TAKEN_FOR_DEAD_S = 10 + VERDICT_S
+
 #: A leased program has died, alone or with others. The leader's clock may be slow.
 LAPSE_S = TTL_S + 1 + NEWS_S
 
@@ -147,6 +150,8 @@ class Oracle:
         self._looked_s = 0.0
         #: The names that the last leader's gossip had as alive.
         self._alive: set[str] = set()
+        #: When that gossip last had each agent behind a partition as alive.
+        self._isolated_alive_s: dict[Agent, float] = {}
 
     def look(self) -> None:
         """Compare the facts with those of the last call."""
@@ -162,6 +167,7 @@ class Oracle:
         self._follow_connections(down)
         self._follow_renewals(down)
         self._follow_gossip()
+        self._follow_partition()
         site.operator.look()
         has_lost_state = site.state_lost_at_s >= self._looked_s
         for program in site.instances:
@@ -257,6 +263,8 @@ class Oracle:
             return State.STOPPED
         if agent.is_running:  # it is stopping, has just started, or is outside the history
             return State.LOST if is_dead else State.UNSEEN
+        if agent.process.is_alive and not (agent.process.is_paused or is_dead):
+            return State.UNSEEN  # it starts, and syncs before it opens its ports
         return State.LOST if agent.keys["node_name"] in self._alive else State.GIVEN_UP
 
     def _is_restarting(self, agent: Agent, grace_s: float) -> bool:
@@ -284,6 +292,19 @@ class Oracle:
         if leader := self._leader():
             members = leader.server.members.pool.members()
             self._alive = {each.name for each in members if each.status is MemberStatus.ALIVE}
+
+    def _follow_partition(self) -> None:
+        """When it heals, only an agent that was taken for dead keeps its last answers."""
+        site, alive_s = self._site, self._isolated_alive_s
+        now_s = site.scheduler.now_s
+        for agent in site.isolated:
+            if agent not in alive_s or agent.keys["node_name"] in self._alive:
+                alive_s[agent] = now_s
+        for agent in alive_s.keys() - site.isolated:
+            if now_s < alive_s.pop(agent) + TAKEN_FOR_DEAD_S:
+                for duty in self.duties.values():
+                    if duty.state is State.UNSEEN:
+                        duty.binds_early.discard((agent, BY_DNS))
 
     def _new_duty(self, program: Program, old: Duty | None, state: State) -> Duty:
         site = self._site
