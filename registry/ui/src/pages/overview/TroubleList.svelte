@@ -64,7 +64,7 @@
   .about { font-size: 0.92em; font-weight: 550; }
   .line { display: flex; gap: 0.6rem; min-width: 0; white-space: nowrap; color: var(--faint); font-size: 0.92em; }
   .line b { flex: none; max-width: 45%; overflow: hidden; text-overflow: ellipsis; font-weight: 550; }
-  .line span { overflow: hidden; text-overflow: ellipsis; }
+  .line span { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 4; line-clamp: 4; overflow: hidden; white-space: normal; overflow-wrap: anywhere; }
   .whole, .remedy { white-space: normal; overflow-wrap: anywhere; font-size: 0.92em; }
   .button { width: 100%; }
   @media (max-width: 40rem) {
