@@ -13,6 +13,7 @@ from registry.features.appconfig.serving.query import ReadSources
 
 _CALM = "--seconds 30 --servers 3 --engine raft --faults transfer"
 _FLEET = "--fleet state"
+_RULES = "features/appconfig/rollouts/test_rules.py"
 _SKIPS_LAST_BAKE = """if rollout.is_open:
         return Verdict(State.PROMOTED, "")
     if rollout.phase == BAKING:"""
@@ -42,7 +43,7 @@ RELEASE_RULES = {
                 "fleet), lambda each: (0,)",
             ),
         ],
-        Seed(0, _FLEET),
+        f"{_RULES}::test_the_first_step_takes_one_instance_of_each_profile",
     ),
     "rollout-changed": Rule(
         "a step takes the instances whose configuration stays as it is",
@@ -57,7 +58,7 @@ RELEASE_RULES = {
     "rollout-pace": Rule(
         "all instances of a step restart together",
         [(deciding._next_instances, "if _is_restarting(own, rollout.terms, watch):", "if False:")],
-        Seed(0, _FLEET),
+        Seed(18, _FLEET),
     ),
     "rollout-chosen": Rule(
         "each reader gets a release in its first step",
@@ -79,32 +80,32 @@ RELEASE_RULES = {
                 "has_passed(0, it.changed_index)",
             )
         ],
-        Seed(0, _FLEET),
+        Seed(2, _FLEET),
     ),
     "rollout-grace": Rule(
         "an instance may be down for the whole timeout",
         [(deciding._harm, "if trial.is_starting else terms.grace_ms", "if True else 0")],
-        Seed(0, _FLEET),
+        Seed(3, _FLEET),
     ),
     "rollout-rejection": Rule(
         "the refusal of an instance is ignored",
         [(deciding._harm, "if trial.error:", "if False:")],
-        Seed(0, _FLEET),
+        Seed(3, _FLEET),
     ),
     "rollout-confirmation": Rule(
         "a check that has stopped running during the bake counts as passing",
         [(commands._asked_again, "tx.index if trial.instance.is_attested else 0", "0")],
-        Seed(0, _FLEET),
+        Seed(2, _FLEET),
     ),
     "rollout-exits": Rule(
         "instances that exit on a release are replaced until none is left",
         [(choosing.Group.lacking, "if self.is_deserted:", "if False:")],
-        Seed(0, _FLEET),
+        Seed(14, _FLEET),
     ),
     "rollout-last-step": Rule(
         "the last step is not watched",
         [(deciding.decide, "if rollout.phase == BAKING:", _SKIPS_LAST_BAKE)],
-        Seed(0, _FLEET),
+        f"{_RULES}::test_the_example_of_the_manual",
     ),
     "rollout-silent": Rule(
         "programs that name no instance get a release only after its promotion",
@@ -115,7 +116,7 @@ RELEASE_RULES = {
                 "current_of(tx, rollout.app)",
             )
         ],
-        Seed(0, _FLEET),
+        f"{_RULES}::test_the_example_of_the_manual",
     ),
     "rollout-untried": Rule(
         "an untried release is not watched",
@@ -126,17 +127,17 @@ RELEASE_RULES = {
                 "if False:",
             )
         ],
-        Seed(0, _FLEET),
+        f"{_RULES}::test_an_untried_release_is_watched_for_one_bake",
     ),
     "rollout-replaced": Rule(
         "each further release harms another instance",
         [(lifecycle._run, "rollout.number, kept,", "rollout.number, [],")],
-        Seed(0, _FLEET),
+        Seed(1, _FLEET),
     ),
     "rollout-return": Rule(
         "all instances restart together to go back",
         [(deciding._return_more, "if service not in restarting:", "if True:")],
-        Seed(0, _FLEET),
+        f"{_RULES}::test_a_rollback_is_paced_unless_it_is_immediate",
     ),
     "rollout-rollback": Rule(
         "a rollout goes on after a rollback",

@@ -238,7 +238,7 @@ class StateSite(Site):
         number, self._backup = self._write(replace(command, prepared=prepared)).number, b""
         self._tags[number] = tags
         self._announce()
-        return number
+        return int(number)
 
     async def apply(self, tags: Tags, steps: tuple[str, ...]) -> int:
         await self._connect()

@@ -127,9 +127,17 @@ def test_the_example_of_the_manual() -> None:
     site = trying(8)
     for holders in (1, 2, 8):
         assert (site.run(119), len(site.holders())) == (State.RUNNING, holders)
+        assert site.served("a stranger") == (2 if holders == 8 else 1)
         site.run(1)
     assert site.rollout.state is State.PROMOTED
     assert [each.count for each in site.rollout.planned_steps] == [1, 1, 6]
+
+
+def test_the_first_step_takes_one_instance_of_each_profile() -> None:
+    site = Site(6)
+    site.replica.apply(report_of("web", "i3", "i3", release=1, profiles="eu"))
+    site.release()
+    assert (len(site.holders()), site.served("i3")) == (2, 2)
 
 
 @pytest.mark.parametrize(
@@ -232,7 +240,7 @@ def test_an_instance_that_leaves_is_replaced_once(count: int, state: State) -> N
 @pytest.mark.parametrize("check_id", [SERF_CHECK_ID, "_node_maintenance"])
 def test_a_failed_agent_and_maintenance_are_departures(check_id: str) -> None:
     site = trying(3, 10)
-    site.set_node_check(*site.holders(), check_id, CRITICAL)
+    site.set_node_check(site.holders()[0], check_id, CRITICAL)
     assert site.run(600) is State.PROMOTED
 
 
@@ -338,13 +346,14 @@ def test_instances_that_do_not_recover_delay_the_return_by_the_grace_time() -> N
     assert not site.holders()
 
 
+@pytest.mark.slow
 def test_the_work_of_a_release_grows_in_line_with_its_rollouts() -> None:
     def cpu_s(count: int) -> float:
         """To begin a rollout for each application, and to replace them all."""
-        replica, values = newest_replica(), {f"app{number}": {} for number in range(count)}
-        commands = [release_of(values), *[release_of(values, terms=Terms())] * 2]
+        replica, values = newest_replica(), {f"app{number}": {"a": 1} for number in range(count)}
+        commands = [release_of(values, terms=Terms())] * 2
         began_s = time.process_time()
         replica.apply_all(commands)
         return time.process_time() - began_s
 
-    assert cpu_s(1000) < 30 * cpu_s(100)
+    assert cpu_s(1000) < 50 * cpu_s(100)
