@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import ChainMap
 from collections.abc import Awaitable, Callable, Hashable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import unquote
 
 import msgspec
@@ -24,6 +25,8 @@ from .placeholders import Placeholders
 from .settings import REFRESH_META
 from .sources import Source, property_sources
 
+T = TypeVar("T")
+
 #: How long the report of a read without profiles waits for a read with them.
 LATE_S: Final = 5.0
 #: Beyond this number of waiting reports, a read reports at once.
@@ -40,6 +43,9 @@ _HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",
     "Content-Security-Policy": "sandbox",
 }
+
+#: One answer can take seconds. So readers must not fill the threads that the agent itself needs.
+_workers = ThreadPoolExecutor(2, thread_name_prefix="spring-config")
 
 
 def routes() -> list[Route]:
@@ -63,7 +69,7 @@ async def document(format: str, request: Request) -> Response:
     if MARK.encode() in body or (fills and b"${" in body):
         found = await _read(request, app, format="spring" if format == "properties" else "json")
         decrypter = await _decrypter(request, app, found)
-        body = await asyncio.to_thread(rewritten, found.body, format, decrypter, fills=fills)
+        body = await _compute(partial(rewritten, found.body, format, decrypter, fills=fills))
     await _report(request, app, found)()
     return Response(body, 200, _HEADERS, _JSON if format == "json" else _TEXT)
 
@@ -86,7 +92,7 @@ async def whole_file(request: Request, file: str) -> Response:
     if b"${" in body and _wants_placeholders_filled(request):
         sources = await _sources(request, {app: await _read(request, app, format=_SOURCES)})
         fill = Placeholders(dict(ChainMap(*sources.values()))).filled
-        text = await asyncio.to_thread(fill, body.decode(errors="surrogateescape"))
+        text = await _compute(partial(fill, body.decode(errors="surrogateescape")))
         body = text.encode(errors="surrogateescape")
     return Response(body, 200, _HEADERS, _TEXT)
 
@@ -117,13 +123,17 @@ async def _sources(
         if MARK.encode() in configuration.body:
             decrypter = await _decrypter(request, app, configuration)
             for source in by_app[app]:
-                source.values = await asyncio.to_thread(decrypter.decrypted, source.values)
+                source.values = await _compute(partial(decrypter.decrypted, source.values))
     return property_sources(by_app)
 
 
 async def _decrypter(request: Request, app: str, found: Configuration) -> Decrypter:
     profiles = request.path_params["profiles"].split(",")
     return await Decrypter.of(request, app, profiles, found.repository)
+
+
+async def _compute(work: Callable[[], T]) -> T:
+    return await asyncio.get_running_loop().run_in_executor(_workers, work)
 
 
 def _wants_placeholders_filled(request: Request) -> bool:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
+import threading
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -95,6 +98,24 @@ async def test_the_work_of_one_answer_is_bounded(
 ) -> None:
     monkeypatch.setattr(decrypting, "VALUES_MAX", 0)
     assert await values(agent, "shop/prod") == INVALID
+
+
+async def test_slow_decrypting_leaves_the_agent_its_threads(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    loop, has_begun, may_end = asyncio.get_running_loop(), asyncio.Event(), threading.Event()
+
+    def decrypt(*_: object) -> str:
+        loop.call_soon_threadsafe(has_begun.set)
+        return PLAIN if may_end.wait(5) else "no other thread has run"
+
+    monkeypatch.setattr("registry_spring_config.ciphers.Key.decrypt", decrypt)
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    async with asyncio.TaskGroup() as group:
+        reading = group.create_task(values(agent, "shop/prod"))
+        await has_begun.wait()
+        await asyncio.to_thread(may_end.set)
+    assert reading.result()["db.password"] == PLAIN
 
 
 async def test_a_reload_reads_the_key_again(agent: Guarded, tmp_path: Path) -> None:
