@@ -2,6 +2,7 @@
 
 Folders of keys become the layout `APP/PROFILE.yaml`. Spring's layout would not do for them: there
 `application-prod.yml` overrides `web.yml`, while in Consul `web/` overrides `application,prod/`.
+So the folders of Spring Cloud Consul get a manifest, which reads them by Spring's rules.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Any, Final
 import yaml
 
 from registry.cli.command import CommandError, Invocation, UsageError, command, fails_as
-from registry.cli.release.directory import write_directory
+from registry.cli.release.directory import MANIFEST, write_directory
 from registry.client import key_path
 from registry.values.goflags import switch
 
@@ -29,6 +30,18 @@ _PROPERTY: Final = re.compile(r"^[ \t]*[\w.\[\]-]+[ \t]*=", re.MULTILINE)
 
 #: A release refuses values that are nested more deeply.
 _DEPTH_MAX: Final = 64
+
+_SPRING_MANIFEST: Final = """\
+# The keys were those of Spring Cloud Consul, so the files are read by Spring's rules.
+encoding: utf-8
+files:
+  - {path: "{app}/default.*", dialect: spring}
+  - {path: "{app}/{profile}.*", dialect: spring}
+"""
+_ALL_NAMES: Final = """\
+# Any application may read _shared. If you have other repositories, list the names here.
+applications: ["*"]
+"""
 
 
 @command(
@@ -109,6 +122,10 @@ class _Repository:
             format, text = self._document(folder, values)
             owner = "_shared" if app == "application" else app
             self.files[f"{owner}/{profile or 'default'}.{format}"] = text.encode()
+        if "application" in folders:
+            self.files[MANIFEST] = (_SPRING_MANIFEST + _ALL_NAMES).encode()
+        elif any("," in folder or [*values] == ["data"] for folder, values in folders.items()):
+            self.files[MANIFEST] = _SPRING_MANIFEST.encode()
 
     def _document(self, folder: str, values: dict[str, str]) -> tuple[str, str]:
         """The format and the text of a folder's file."""

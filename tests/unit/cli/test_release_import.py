@@ -85,7 +85,7 @@ def test_springs_contexts_keep_their_order(registry: RunCommand, agent: AgentPro
     release(registry, "/contexts/")
     expected = {"a": "shared", "b": "shared-prod", "c": "own", "d": "Note: own-prod", "port": 80}
     assert served(agent, "order-api?profile=prod") == expected
-    assert served(agent, "worker?profile=eu") == {"a": "shared", "hosts[0]": "h"}
+    assert served(agent, "worker?profile=eu") == {"a": "shared", "hosts": ["h"]}
     assert Path("out/order-api/default.yaml").read_bytes() == keys["order-api/data"]
 
 
@@ -105,3 +105,16 @@ def test_it_overwrites_nothing_and_needs_keys(registry: RunCommand) -> None:
         assert (done.status, done.err.count("\n")) == (1, 1)
     assert Path("out/web.yml").read_text() == "edited"
     assert not Path("new").exists()
+
+
+def test_springs_contexts_keep_their_meaning(registry: RunCommand, agent: AgentProcess) -> None:
+    keys = {
+        "application/data": b"max-size: 1",
+        "web/data": b"cache: on\nmode: 010\nmaxSize: 2",
+        "web,prod/data": "city=Zürich".encode(),
+    }
+    store(registry, "meaning", keys)
+    release(registry, "meaning")
+    expected = {"max-size": 2, "maxSize": 2, "cache": True, "mode": 8, "city": "Zürich"}
+    assert served(agent, "web?profile=prod") == expected
+    assert served(agent, "without-keys") == {"max-size": 1}
