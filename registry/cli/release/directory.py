@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from registry.cli.command import CommandError, file_fails_as
-from registry.cli.release.plans import warn
+from registry.cli.release.plans import UNNAMED, warn
 
 MANIFEST: Final = "registry.yaml"
 
@@ -70,7 +70,7 @@ class Directory:
     def repository(self) -> str:
         """Git's remote with the path in the work tree, or "default" if there is no remote."""
         if not (remotes := self._git("remote").split()):
-            return "default"
+            return UNNAMED
         url = self._git("remote", "get-url", "--", "origin" if "origin" in remotes else remotes[0])
         return f"{remote_name(url)}/{self._git('rev-parse', '--show-prefix').strip()}".strip("/")
 

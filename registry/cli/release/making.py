@@ -187,6 +187,7 @@ def rollback(call: Invocation) -> int:
 @command(
     "release set [options] APP NAME=VALUE...",
     switch("secret", "Encrypt the value. It may be - for standard input, or @FILE."),
+    switch("json", "Read the value as JSON, to change its type. Text then needs double quotes."),
     *_OF_OVERRIDE,
     flags_anywhere=True,
 )
@@ -197,6 +198,7 @@ def set_(call: Invocation) -> int:
     its application until they have its value, or until `release unset`.
 
     $ registry release set web -profile=prod db.pool=50 -m "Black Friday"
+    $ registry release set web -json 'db.pool="auto"'
     $ printf %s "$PASSWORD" | registry release set web -secret db.password=-
     """
     scope, pairs = _scope(call, "NAME=VALUE")
@@ -243,7 +245,8 @@ def _assignment(call: Invocation, pair: str) -> dict[str, Any]:
         value = read_data(value).decode() if call["secret"] else value
     except UnicodeDecodeError:
         raise CommandError(f"The value of {name} is not text: encode it, as in base64") from None
-    return {"Name": name, "Value": value, "Secret": call["secret"]}
+    kind = "json" if call["json"] else ""
+    return {"Name": name, "Value": value, "Type": kind, "Secret": call["secret"]}
 
 
 def _override(call: Invocation, action: str, values: list[dict[str, Any]]) -> int:

@@ -16,6 +16,8 @@ from registry.values.quote import first_few
 
 #: A list of remarks about applications ends after this many lines.
 GROUPS_MAX: Final = 10
+#: The repository of all directories that have neither a name nor a remote of git.
+UNNAMED: Final = "default"
 
 _NAMES_MAX: Final = 5
 #: A plan of a directory with more files lists only those that change.
@@ -51,6 +53,9 @@ def print_plan(plan: Any, *, lists_all_files: bool) -> None:
         if plan[field]:
             names = names_text(plan[field])
             screen.say(text.format(names, repository=plan["Repository"]), screen.YELLOW)
+    if plan["Unclaimed"] and plan["Repository"] == UNNAMED:
+        text = "If they are in another directory, do not prune: name this one with -repository."
+        screen.say(text, screen.YELLOW)
     for text in plan["Warnings"][:GROUPS_MAX]:
         warn(text)
     if len(plan["Warnings"]) > GROUPS_MAX:

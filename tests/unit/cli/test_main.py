@@ -228,7 +228,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "release remove": ("format m", SERVER_FLAGS),
     "release resume": ("m", SERVER_FLAGS),
     "release rollback": ("format m now to", SERVER_FLAGS),
-    "release set": (f"format m profile secret detach {TERMS}", SERVER_FLAGS),
+    "release set": (f"format m profile secret json detach {TERMS}", SERVER_FLAGS),
     "release show": ("app format", SERVER_FLAGS),
     "release status": ("format", SERVER_FLAGS),
     "release unset": (f"format m profile detach {TERMS}", SERVER_FLAGS),

@@ -433,3 +433,33 @@ def test_two_applications_wait_for_one_approval(
         assert ("applied to b" in approved, "being rolled out to a" in approved) == (True, True)
         assert cli("release", "promote", "a").status == 0
         assert cli("release", "wait", "2").status == 0
+
+
+def test_an_override_changes_its_type_only_as_json(registry: RunCommand) -> None:
+    registry("release", "apply", str(directory({"typed/default.yaml": "a: 1\nb: x"})), "-m=x")
+    refused = registry("release", "set", "typed", "a=auto")
+    assert (refused.status, "-json" in refused.err) == (1, True)
+    done = registry("release", "set", "typed", "-json", 'a="123"', "b=[1]")
+    assert ('a: 1 -> "123"' in done.out, "b=[1]" in done.out) == (True, True)
+    assert "double quotes" in registry("release", "set", "typed", "-json", "a=auto").err
+
+
+def test_a_second_directory_without_a_name_is_told_to_get_one(registry: RunCommand) -> None:
+    for repository, is_advised in ("default", True), ("named", False):
+        for team in "ab":
+            directory({f"{repository}/{team}/{repository}-{team}/default.yaml": "a: 1"})
+            path = f"config/{repository}/{team}"
+            out = registry("release", "apply", path, f"-repository={repository}", "-m=x").out
+        assert f"served until -prune: {repository}-a." in out
+        assert ("name this one with -repository" in out) == is_advised
+
+
+def test_why_lists_the_last_releases(registry: RunCommand, agent: AgentProcess) -> None:
+    for value in 1, 2:
+        directory({"ailing/default.yaml": f"a: {value}"})
+        registry("release", "apply", "config", f"-m=value {value}")
+    registry("release", "rollback", "ailing")
+    service = {"Name": "ailing", "Check": {"TTL": "1h"}}
+    agent.client.put("/v1/agent/service/register", json_body=service)
+    wait_until(lambda: "Last releases of ailing" in registry("why", "ailing").out, "the instance")
+    assert re.search(r"later rolled back .*value 2", registry("why", "ailing").out)

@@ -143,7 +143,8 @@ def typed_value(
     if present in fitting:
         return fitting[present]
     if present != "null" and next(iter(fitting)) == "text":
-        raise InvalidInput(f"{name} is a {present}, and the new value is not: name its type")
+        advice = "to change the type, write the value as JSON and pass -json"
+        raise InvalidInput(f"{name} is a {present}, and the new value is not: {advice}")
     return next(iter(fitting.values()))
 
 

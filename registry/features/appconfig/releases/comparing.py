@@ -350,5 +350,5 @@ def _valid_json(name: str, text: str) -> str:
     try:
         msgspec.json.decode(text)
     except msgspec.DecodeError:
-        raise InvalidInput(f"the value of {name} is not JSON") from None
+        raise InvalidInput(f"the value of {name} is not JSON: text needs double quotes") from None
     return text.strip()
