@@ -102,9 +102,7 @@ def decide(
     is_stopped = rollout.is_paused or judgement.verdict == "error"
     if not is_stopped and (taken := _next_instances(rollout, trials, fleet, groups, watch)):
         return Advance(rollout.step, rollout.phase, taken[:TAKEN_MAX], held=rollout.held)
-    if freed := [
-        it.instance.place for it in trials if it.number != rollout.number and it.is_critical
-    ]:
+    if freed := _to_free(rollout, trials, () if is_stopped else groups):
         return Advance(rollout.step, rollout.phase, freed=freed[:TAKEN_MAX], held=rollout.held)
     if is_stopped:
         return None if rollout.is_paused else _hold(rollout, judgement.reason)
@@ -177,6 +175,14 @@ def _next_instances(
     if taken or not (is_complete and rollout.is_last_step) or any(map(_lacks_witnesses, groups)):
         return taken
     return _unwatched(rollout, trials, fleet) if any(each.present for each in groups) else []
+
+
+def _to_free(rollout: Rollout, trials: Sequence[Trial], groups: Sequence[Group]) -> list[Place]:
+    """Those that are down with a replaced release, unless they await their turn in the step."""
+    step = rollout.terms.steps[rollout.step]
+    wanted = {each.instance.place for group in groups for each in group.lacking(step)}
+    down = (it.instance.place for it in trials if it.number != rollout.number and it.is_critical)
+    return [each for each in down if each not in wanted]
 
 
 def _unwatched(

@@ -287,6 +287,20 @@ def test_later_releases_are_tried_on_the_harmed_instance(
     assert site.run(600) is state
 
 
+def test_a_harmed_instance_stays_chosen_while_another_profile_restarts() -> None:
+    site = Site(0)
+    for name in "abcd":
+        site.report["profiles"] = "eu" if name in "ab" else "us"
+        site.set(name, PASSING)
+        del site.health[name]  # so its report keeps this profile
+    site.report, site.health = {}, dict.fromkeys("abcd", PASSING)
+    site.release()
+    site.set_all(canaries := site.holders(), CRITICAL)
+    site.release()
+    site.run(10)
+    assert sorted(site.holders(2) + site.holders(3)) == canaries
+
+
 def test_a_release_that_replaces_one_in_its_last_step_begins_on_one_instance() -> None:
     site = trying(8, 250)
     site.release()
