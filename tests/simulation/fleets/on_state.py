@@ -241,6 +241,9 @@ class StateSite(Site):
         return int(number)
 
     async def apply(self, tags: Tags, steps: tuple[str, ...]) -> int:
+        # Right after an outage, the catalog may lack serving programs. Then a release is untried.
+        while steps and self.now_s < self.calm_s + CHECK_S:
+            await self.sleep(CHECK_S)
         await self._connect()
         return self._release(tags, steps, is_immediate=not steps)
 
