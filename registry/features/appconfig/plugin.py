@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
-from registry.hooks import SelfCheck, hookimpl
 from registry.http.extensions import HttpExtension, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
@@ -27,7 +26,7 @@ def registry_state() -> list[ModuleType]:
     from registry.features.appconfig.rollouts import commands, confirmations, evidence
     from registry.features.appconfig.rollouts import queries as rollout_queries
     from registry.features.appconfig.rollouts import storage as rollout_storage
-    from registry.features.appconfig.serving import instances, query, recording, self_check, status
+    from registry.features.appconfig.serving import instances, query, recording, status
     from registry.features.appconfig.store import (
         current,
         objects,
@@ -41,7 +40,7 @@ def registry_state() -> list[ModuleType]:
         *(objects, repositories, current, releases, secrets, reports),
         *(rollout_storage, evidence, commands, confirmations, rollout_queries),
         *(applying, retention, queries, applications),
-        *(instances, query, recording, self_check, status),
+        *(instances, query, recording, status),
     ]
 
 
@@ -56,13 +55,6 @@ def registry_server(server: ServerParts) -> ServerExtension:
         preparations=steps(server),
         leader_tasks=[partial(run_rollouts, server)],
     )
-
-
-@hookimpl
-def registry_self_checks() -> list[SelfCheck]:
-    from registry.features.appconfig.serving.self_check import outdated_instances
-
-    return [SelfCheck(name="releases", run=outdated_instances, where="leader")]
 
 
 @agent_hook

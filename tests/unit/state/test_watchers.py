@@ -32,7 +32,6 @@ from registry.features.appconfig.rollouts.queries import GetRollout
 from registry.features.appconfig.serving.instances import WatchInstances
 from registry.features.appconfig.serving.query import ReadSources, ReadSourcesAsOf
 from registry.features.appconfig.serving.recording import CheckReports
-from registry.features.appconfig.serving.self_check import OutdatedServices
 from registry.features.appconfig.serving.status import ReleaseStatus
 from registry.features.appconfig.store.reports import bucket_of
 from registry.features.appconfig.store.secrets import ReadSecrets
@@ -253,7 +252,7 @@ NEVER_BLOCKING = {
     NodeZones,
     ServiceStates,
     LockWaits,
-    *(ReadSourcesAsOf, CheckReports, GetRelease, ReadSecrets, OutdatedServices),
+    *(ReadSourcesAsOf, CheckReports, GetRelease, ReadSecrets),
     *(versions.ListVersions, versions.FindVersion),
     versions.CompareVersions,
 }

@@ -2,5 +2,5 @@
 
 A read: `endpoints` -> `reading` (waits, shares) -> `query` (on a server) and `rendering` (in the
 sandbox). A report: `reporting` (the agent keeps and batches it) -> `recording` (on a server) ->
-`status` and `self_check`. `instances` finds the service instance that a request means.
+`status`. `instances` finds the service instance that a request means.
 """
