@@ -47,7 +47,7 @@ def render(call: Invocation) -> None:
     options.validate_render(call)
     instance = options.instance_of(call, app, follows=call["follow"])
     target = options.target_of(call, None, _say, starts_program=False)
-    sidecar = _sidecar(call, target, instance, call["release"])
+    sidecar = _sidecar(call, target, instance)
     if call["follow"]:
         with _exit_on_sigterm(0):
             _follow(call, sidecar, instance)
@@ -132,13 +132,10 @@ def _supervise(
         sidecar.ended.set()
 
 
-def _sidecar(
-    call: Invocation, target: Target, instance: Instance, release: int | None = None
-) -> Sidecar:
-    as_of = {} if release is None else {"release": release}
-    parts = [{**instance.selection, **as_of, **each} for each in target.parts]
+def _sidecar(call: Invocation, target: Target, instance: Instance) -> Sidecar:
+    parts = [{**instance.selection, **each} for each in target.parts]
     last_good = None
-    if call["cache"] != "off" and not (target.prints or as_of):
+    if call["cache"] != "off" and not target.prints:
         # A new container has another instance id, and may reach its agent at another address.
         identity = [call["datacenter"], instance.app, instance.profiles, target.parts]
         last_good = LastGood(call["cache-dir"], identity, call["cache"] == "secrets", _say)

@@ -85,7 +85,6 @@ SHARED = (
 RENDER = (
     switch("origins", "Show the file or override that has set each value."),
     switch("masked", "Hide the values that contain secrets. It needs no right to read them."),
-    Flag("release", "Read as of this stored release, also one that awaits approval.", integer),
     switch("follow", "Keep running, and write the files after each change."),
     switch("report", "Report that the instance runs this release now. Needs -instance."),
 )
@@ -120,8 +119,6 @@ def validate_render(call: Invocation) -> None:
     _need(call, "report", "instance")
     _need(call, "register", "follow")
     _need(call, "follow check reload", "out", "file")
-    if call["release"] is not None and (call["follow"] or call["report"]):
-        raise UsageError("-release cannot be combined with -follow or -report")
 
 
 def validate_exec(call: Invocation) -> None:

@@ -285,7 +285,6 @@ _RELEASES = [
     *_gets(_FOLDER, "release/diff/<release> release/diff/<release>?lines", shows="<setting>"),
     *_gets(_FOLDER, "release/info/<release>?app=<app>"),
     *_gets(_FOLDER, "timeline?kind=release&limit=1000", shows="<message>"),
-    *_gets(_FOLDER, "appconfig/<app>?release=<trial>", shows="<setting>"),
     *_gets(_DEFAULTS, "release/status/<app>"),
     *_gets(
         f"{_FOLDER} {INSTANCE} | {_ROLLBACK} {INSTANCE} | {_APPROVE} {INSTANCE}",

@@ -150,7 +150,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
         SERVER_FLAGS,
     ),
     "appconfig render": (
-        f"{SIDECAR_FLAGS} follow masked origins release report",
+        f"{SIDECAR_FLAGS} follow masked origins report",
         SERVER_FLAGS,
     ),
     "catalog datacenters": ("format", SERVER_FLAGS),

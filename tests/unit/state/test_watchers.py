@@ -30,7 +30,7 @@ from registry.features.appconfig.releases.queries import GetRelease, GetSummary,
 from registry.features.appconfig.rollouts.confirmations import AskedChecks
 from registry.features.appconfig.rollouts.queries import GetRollout
 from registry.features.appconfig.serving.instances import WatchInstances
-from registry.features.appconfig.serving.query import ReadSources, ReadSourcesAsOf
+from registry.features.appconfig.serving.query import ReadSources
 from registry.features.appconfig.serving.recording import CheckReports
 from registry.features.appconfig.serving.status import ReleaseStatus
 from registry.features.appconfig.store.reports import bucket_of
@@ -252,7 +252,7 @@ NEVER_BLOCKING = {
     NodeZones,
     ServiceStates,
     LockWaits,
-    *(ReadSourcesAsOf, CheckReports, GetRelease, ReadSecrets),
+    *(CheckReports, GetRelease, ReadSecrets),
     *(versions.ListVersions, versions.FindVersion),
     versions.CompareVersions,
 }

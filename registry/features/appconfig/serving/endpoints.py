@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from functools import cache, partial
 from typing import Annotated, Final
 
@@ -14,12 +13,7 @@ from registry.acl.filtering import Filtered
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.rollouts.endpoints import RolloutObject, rollout_object
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
-from registry.features.appconfig.serving.reading import (
-    Form,
-    Reading,
-    read_as_of,
-    read_configuration,
-)
+from registry.features.appconfig.serving.reading import Form, Reading, read_configuration
 from registry.features.appconfig.serving.recording import (
     APPLICATIONS_MAX,
     DIGEST_CHARACTERS_MAX,
@@ -93,13 +87,6 @@ _BAD_REPORT: Final = ErrorResponse(400, "report must be true or false")
 _REPORT: Final = Parameter(
     "report", "With false, the read is no report.", one_of("true", "false"), errors=(_BAD_REPORT,)
 )
-_BAD_RELEASE: Final = ErrorResponse(400, "release must be the number of a release")
-_RELEASE: Final = Parameter(
-    "release",
-    "Read as of this stored release, whatever its state is. It needs read on all of `config/APP/`, "
-    "does not block, and is no report.",
-    errors=(_BAD_RELEASE, ErrorResponse(404, "release … cannot be read: …")),
-)
 _UNKNOWN_FORMAT: Final = ErrorResponse(400, "unknown format: …; known formats: …")
 _FORMAT: Final = Parameter(
     "format",
@@ -146,7 +133,7 @@ _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values(
 
 @routes.get(
     "/v1/appconfig/",
-    *(_APP, *READ, _PROFILE, _INSTANCE, _NODE, _REPORT, _RELEASE, *INVALID_NAMES),
+    *(_APP, *READ, _PROFILE, _INSTANCE, _NODE, _REPORT, *INVALID_NAMES),
     *(*_FORM, _KNOWN),
     SuccessResponse({}, "The configuration", media=_MEDIA, headers=_HEADERS),
     SuccessResponse(NOTHING, "Not changed", 304, headers=_HEADERS),
@@ -169,14 +156,9 @@ async def configuration(request: ApiRequest) -> ApiResponse:
         raise _BAD_REPORT.error()
     form = _form(request)
     etags = {tag.strip().removeprefix("W/") for tag in _KNOWN.of(request).split(",")} - {""}
-    if not _RELEASE.is_in(request):
-        reading = await read_configuration(
-            request, selection, form, reports=report != "false", etags=etags
-        )
-    elif re.fullmatch("[1-9][0-9]{0,14}", number := _RELEASE.of(request)):
-        reading = await read_as_of(request, selection, form, int(number))
-    else:
-        raise _BAD_RELEASE.error()
+    reading = await read_configuration(
+        request, selection, form, reports=report != "false", etags=etags
+    )
     if reading.matches(etags):
         return ApiResponse(304, headers=_headers(reading))
     assert form.respond is not None

@@ -12,7 +12,6 @@ from registry.acl.permissions import Permissions
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.sources import Source
 from registry.features.appconfig.files.content import DEFAULT, digest_of
-from registry.features.appconfig.releases.history import revision_as_of
 from registry.features.appconfig.rollouts.storage import (
     TRIALS,
     Activity,
@@ -41,7 +40,7 @@ from registry.state.catalog.records import fold
 from registry.state.indexes import last_indexes
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.bounds import Bound, Unsigned
+from registry.values.bounds import Bound
 
 #: Profiles in one request.
 PROFILES_MAX: Final = 32
@@ -209,28 +208,6 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         # A file with values may have those of any profile.
         denial = None if file.role == "whole" else _denial(permissions, [folder_of(self.app)])
         return denial or Served(file=packed_object(reader, file.digest), digest=file.digest)
-
-
-class ReadSourcesAsOf(ReadSources, tag="config-sources-as-of", frozen=True, kw_only=True):
-    """What a selection was served with a stored release, or would be. It does not block."""
-
-    number: Unsigned
-
-    is_slow = True
-
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Served]:
-        if denial := _denial(permissions, [folder_of(self.app)]):
-            return 0, denial
-        current = current_of(reader, self.app)
-        revision = revision_as_of(reader, current, self.number)
-        if not revision.content.files:
-            text = f"{self.app} had no files then, or they are not stored; see the list of releases"
-            return 0, _missing(f"release {self.number} cannot be read: {text}")
-        served = self._find(permissions, reader, revision)
-        return 0, replace(served, release=self.number, repository=current.repository)
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return ()
 
 
 def _missing(problem: str) -> Served:

@@ -22,12 +22,7 @@ from registry.errors import InvalidInput, Unavailable
 from registry.features.appconfig.documents.sources import Source, Style
 from registry.features.appconfig.rollouts.storage import place_hash
 from registry.features.appconfig.serving.instances import is_loopback
-from registry.features.appconfig.serving.query import (
-    ReadSources,
-    ReadSourcesAsOf,
-    Selection,
-    Served,
-)
+from registry.features.appconfig.serving.query import ReadSources, Selection, Served
 from registry.features.appconfig.serving.rendering import Written, as_document
 from registry.features.appconfig.serving.reporting import Outbox, known_node
 from registry.features.appconfig.store.rights import folder_of
@@ -141,16 +136,6 @@ async def read_configuration(
     if reports:
         _report(request, selection, form, reading)
     return reading
-
-
-async def read_as_of(request: ApiRequest, selection: Selection, form: Form, number: int) -> Reading:
-    """Return the configuration of a stored release."""
-    app, profiles, *_ = selection
-    prefixes = (*selection.prefixes, folder_of(app))
-    request.declare(each for prefix in prefixes for each in of_key(prefix, is_prefix=True))
-    query = ReadSourcesAsOf(app=app, profiles=profiles, file=form.file, number=number)
-    result = await ask(request, query, replace(request.options, min_index=0, wait_ms=0))
-    return await request.agent.part(Renderer).for_group(request, query, form, result)
 
 
 def _report(request: ApiRequest, selection: Selection, form: Form, reading: Reading) -> None:

@@ -109,7 +109,7 @@ async def test_a_read_is_a_report_and_a_write_only_after_a_change(
 ) -> None:
     await register(agent, "w1", service="front")
     target = "web?instance=w1&profile=prod,eu"
-    for more in ("masked", "report=false", "release=1"):
+    for more in ("masked", "report=false"):
         await get(agent, f"{target}&{more}")
     await flush(agent)
     assert not writes
