@@ -49,19 +49,17 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     files: tuple[File, ...] = ()
     layers: tuple[Layer, ...] = ()
-    needs_known_profiles: bool = False
     terms: Terms = Terms()  # of its rollouts
     approval: tuple[str, ...] = ()  # the profiles whose changes need it
     prefers_first_file: bool = False  # among the whole files of profiles, as Spring does
-    declared_profiles: tuple[str, ...] = ()  # known, also without a file
     #: A profile, and all others that it activates. Those of "" are always active.
     groups: tuple[tuple[str, tuple[str, ...]], ...] = ()
 
     @property
     def profiles(self) -> list[str]:
-        """The profiles that the files or the manifest name."""
+        """The profiles that the files name."""
         found = {name for each in self.layers for name in (each.profile, *each.needs, *each.unless)}
-        found.update((each.profile for each in self.files), self.declared_profiles)
+        found.update(each.profile for each in self.files)
         return sorted(found.union(dict(self.groups)) - {"", DEFAULT})
 
     @property

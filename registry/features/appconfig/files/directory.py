@@ -148,8 +148,6 @@ def _tree(
             name: (rollout.terms_of(name), rollout.approval_of(name))
             for name in ("", *rollout.applications)
         },
-        needs_known_profiles=manifest.known_profiles_only,
-        declared_profiles=manifest.profiles if manifest.known_profiles_only else (),
     )
     _validate_claims(tree)
     return tree
@@ -199,7 +197,7 @@ def _stopped_names(tree: Tree) -> tuple[str, ...]:
 def _entries(content: Content) -> int:
     layers = sum(1 + len(each.needs) + len(each.unless) for each in content.layers)
     members = sum(1 + len(members) for _, members in content.groups)
-    return len(content.files) + layers + members + len(content.declared_profiles)
+    return len(content.files) + layers + members
 
 
 def _validate_distinct(tree: Tree, name: str) -> None:

@@ -80,7 +80,6 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     ignore: _Texts = ()
     #: By default UTF-8, but Spring reads `.properties` as ISO-8859-1.
     encoding: Literal["", "utf-8", "iso-8859-1"] = ""
-    known_profiles_only: bool = False
     rollout: Policies = msgspec.field(default_factory=Policies)
 
 

@@ -53,8 +53,6 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     positions: dict[str, tuple[int, ...]] = {}
     #: The terms and the approval policy for each name. Those of "" are for the other names.
     policies: dict[str, tuple[Terms, tuple[str, ...]]] = {}
-    needs_known_profiles: bool = False
-    declared_profiles: tuple[str, ...] = ()
 
     @property
     def files(self) -> tuple[File, ...]:
@@ -98,8 +96,6 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             layers=tuple(replace(each, rank=ranks[each.rank]) for each in layers),
             terms=terms,
             approval=approval,
-            needs_known_profiles=self.needs_known_profiles,
-            declared_profiles=self.declared_profiles,
             prefers_first_file=self.is_spring,
             groups=tuple(groups.items()),
         )

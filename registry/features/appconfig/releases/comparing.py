@@ -108,8 +108,7 @@ class _Merger:
     def result(self, revision: Revision, profiles: Profiles) -> _Result:
         from registry.features.appconfig.documents.merging import merge
 
-        content = revision.content
-        is_served = bool(content.files) and not revision.unknown_profile_error(profiles)
+        is_served = bool(revision.content.files)
         files = _whole_files(revision, profiles)
         sources = [
             replace(each, value=self._secrets.get(each.secret, each.value))

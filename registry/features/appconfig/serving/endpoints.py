@@ -139,7 +139,6 @@ _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values(
     SuccessResponse(NOTHING, "Not changed", 304, headers=_HEADERS),
     ErrorResponse(403, "Permission denied: the token may not read …"),
     ErrorResponse(404, "there is no configuration for …"),
-    ErrorResponse(404, "… has no profile …"),
     ErrorResponse(404, "… has no file …"),
     ErrorResponse(422, "…"),
 )

@@ -186,8 +186,6 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
                 f"there is no configuration for {self.app}: release its files with `registry "
                 "release apply DIRECTORY`"
             )
-        if error := revision.unknown_profile_error(self.profiles):
-            return _missing(f"{self.app} has {error}")
         if self.file:
             return self._file(permissions, reader, revision)
         if errors := revision.content.errors_for(self.profiles):

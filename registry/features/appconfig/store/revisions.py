@@ -73,20 +73,6 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
             for each in self.select(profiles)
         ]
 
-    def unknown_profile_error(self, profiles: Sequence[str]) -> str | None:
-        """Why a read with these profiles is refused: one of them is probably mistyped."""
-        content, known = self.content, {DEFAULT, *self.profiles}
-        unknown = [name for name in profiles if name not in known]
-        if unknown and content.needs_known_profiles:
-            return f"no profile {unknown[0]}: its manifest allows only profiles that have a file"
-        if not unknown or len(unknown) < len(profiles) or not content.layers:
-            return None
-        is_spring = content.prefers_first_file  # whose server answers with no values
-        files = (each for each in content.files if each.role in ("values", "whole"))
-        if not is_spring and all(each.profile for each in files):
-            return f"no profile {unknown[0]}: it has only files of profiles, so name one of those"
-        return None
-
 
 #: The revision of an application without a release.
 EMPTY: Final = Revision()

@@ -170,13 +170,13 @@ def test_only_one_of_several_documents_is_chosen_by_profile():
 
 def test_a_manifest_adds_to_a_layout():
     manifest = """
-        known_profiles_only: true
         profiles: [no]
         ignore: [old/]
         files: [{path: '{app}/routes.json', format: whole}]"""
-    found = read(empty("_shared/default.yaml web/routes.json old/default.yaml"), manifest)
+    found = read(
+        empty("_shared/default.yaml web/routes.json web/a-no.conf old/default.yaml"), manifest
+    )
     assert outline(found) == "web:no"
-    assert found.tree.content_of("web").needs_known_profiles
     assert served(found, "web", "routes.json") == "web/routes.json"
     assert not found.warnings
 

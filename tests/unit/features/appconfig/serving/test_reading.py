@@ -208,19 +208,6 @@ async def test_typos(agent: Guarded, target: str, status: int, text: str) -> Non
     assert (answer.status_code, answer.text[: len(text)]) == (status, text)
 
 
-async def test_a_manifest_can_demand_known_profiles(agent: Guarded) -> None:
-    await release(agent, WEB | {"registry.yaml": "known_profiles_only: true"})
-    assert (await get(agent, "web?profile=default,prod")).status_code == 200
-    answer = await get(agent, "web?profile=prod,prdo")
-    assert (answer.status_code, answer.text[:23]) == (404, "web has no profile prdo")
-
-
-async def test_without_a_base_file_an_unknown_profile_is_missing(agent: Guarded) -> None:
-    await release(agent, {"solo/prod.yaml": "a: 1", "registry.yaml": "layout: folders"})
-    assert (await get(agent, "solo?profile=prod,eu")).status_code == 200
-    assert (await get(agent, "solo?profile=production")).status_code == 404
-
-
 # Whole files
 
 
