@@ -52,7 +52,6 @@ SHARED = (
     _text("node", "name", "The node of the instance, if the agent does not hold it."),
     Flag("format", "json, yaml, toml, env or properties. Default: json", default="json"),
     switch("flat", "Write full names instead of a tree."),
-    switch("typed", "Guess the types of values from formats that have only text."),
     _list("out", "[format=]path", "Write the merged configuration to this file"),
     _list("file", "name=path", "Write this file of the release, byte for byte"),
     Flag("mode", "The permissions of the files; default 0600.", _mode, 0o600),
@@ -158,7 +157,7 @@ def target_of(
     *,
     starts_program: bool,
 ) -> Target:
-    names = ["format", "flat", "typed"] + ([] if starts_program else ["origins", "masked"])
+    names = ["format", "flat"] + ([] if starts_program else ["origins", "masked"])
     style = {name: call[name] for name in names}
     outputs = [_merged(each, style) for each in call["out"]] + [*map(_whole, call["file"])]
     paths = [each.path for each in outputs]

@@ -60,7 +60,7 @@ TERMS = "bake grace now steps timeout"
 OF_DIRECTORY = f"app format prune repository retry take-over {TERMS}"
 SIDECAR_FLAGS = (
     "address cache cache-dir check command-timeout file flat format health health-interval "
-    "instance mode node out port profile register reload settle typed wait"
+    "instance mode node out port profile register reload settle wait"
 )
 SERVER_FLAGS = CLIENT_FLAGS | {"datacenter", "stale", "namespace", "partition"}
 

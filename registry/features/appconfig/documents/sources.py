@@ -39,4 +39,3 @@ class Style(msgspec.Struct, frozen=True):
     format: str = "json"
     is_flat: bool = False
     has_origins: bool = False
-    guesses_types: bool = False  # text from a format without types is written as JSON if it is JSON

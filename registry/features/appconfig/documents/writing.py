@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from registry.features.appconfig.documents.json_format import guessed, write_json
+from registry.features.appconfig.documents.json_format import write_json
 from registry.features.appconfig.documents.layering import Node, leaves_in
 from registry.features.appconfig.documents.line_formats import write_env, write_properties
 from registry.features.appconfig.documents.merging import Configuration
@@ -19,13 +19,7 @@ from registry.features.appconfig.documents.names import name_of, scalars_of
 from registry.features.appconfig.documents.parsing import Document
 from registry.features.appconfig.documents.sources import Style
 from registry.features.appconfig.documents.toml_format import write_toml
-from registry.features.appconfig.documents.values import (
-    BYTES_MAX,
-    Unwritable,
-    mapped,
-    secrets_in,
-    text_of,
-)
+from registry.features.appconfig.documents.values import BYTES_MAX, Unwritable, secrets_in, text_of
 from registry.features.appconfig.documents.yaml_format import write_yaml
 
 __all__ = [
@@ -53,8 +47,7 @@ def write(configuration: Configuration, style: Style) -> bytes:
     elif style.format == "env":
         data = write_env(environment(configuration))
     else:
-        tree = _shaped(configuration, style)
-        data = _TREE_WRITERS[style.format](mapped(tree, guessed) if style.guesses_types else tree)
+        data = _TREE_WRITERS[style.format](_shaped(configuration, style))
     if len(data) > BYTES_MAX:
         raise Unwritable(f"it takes more than {BYTES_MAX >> 20} MiB as {style.format}")
     return data

@@ -104,7 +104,6 @@ _FILE: Final = Parameter(
 _FLAT: Final = QueryFlag(
     "flat", "Write JSON and YAML as one object with full names, not as a tree."
 )
-_TYPED: Final = QueryFlag("typed", "Guess the types of values from formats that have only text.")
 _NO_ORIGINS: Final = ErrorResponse(400, "origins needs the format json or yaml")
 _ORIGINS: Final = QueryFlag(
     "origins",
@@ -122,7 +121,7 @@ _KNOWN: Final = Parameter(
     "configuration or release ends the wait.",
     location="header",
 )
-_FORM: Final = (_FORMAT, _FILE, _FLAT, _TYPED, _ORIGINS, _MASKED)
+_FORM: Final = (_FORMAT, _FILE, _FLAT, _ORIGINS, _MASKED)
 _FORM_NAMES: Final = frozenset(each.name for each in _FORM)
 _HEADERS: Final = (
     *INDEX_HEADERS,
@@ -170,7 +169,7 @@ def _form(request: ApiRequest) -> Form:
     is_masked = _MASKED.of(request)
     if not _FILE.is_in(request):
         name = _FORMAT.of(request) or "json"
-        style = Style(name, _FLAT.of(request), _ORIGINS.of(request), _TYPED.of(request))
+        style = Style(name, _FLAT.of(request), _ORIGINS.of(request))
         return _document_form(style, is_masked)
     file = _FILE.of(request)
     if not (0 < len(file) <= NAMES_BYTES_MAX and file.isprintable()):

@@ -102,7 +102,7 @@ def test_a_name_with_a_value_and_names_below_it() -> None:
 
 def test_styles() -> None:
     sources = file("a.b=1", "properties"), override("pw", secret="s")
-    assert written(*sources, is_flat=True, guesses_types=True) == '{"a.b":1,"pw":"<hidden>"}'
+    assert written(*sources, is_flat=True) == '{"a.b":"1","pw":"<hidden>"}'
     assert json.loads(written(*sources, has_origins=True)) == {
         "a.b": {"Value": "1", "Key": "file.properties"},
         "pw": {"Value": "<hidden>", "Key": "override", "Masked": True},

@@ -76,7 +76,7 @@ def renderings(monkeypatch: pytest.MonkeyPatch) -> list[object]:
 
 
 async def test_the_configuration_of_an_application(agent: Guarded) -> None:
-    assert await agent.ok("GET appconfig/web?instance=other&profile=without-a-file&typed") == {
+    assert await agent.ok("GET appconfig/web?instance=other&profile=without-a-file") == {
         "log": {"level": "info"},
         "db": {"name": "shop", "host": "localhost"},
     }
