@@ -139,8 +139,6 @@ def test_after_reencrypt_no_release_needs_the_old_key(tmp_path: Path) -> None:
         use(new)
         for line in ("GET /v1/appconfig/pay", "PUT /v1/operator/reencrypt"):
             assert "lacks the key whose SHA-256" in agent.send(line).text
-        body = {"Files": {"pay/default.yaml": "a: 1"}, "Repository": "pay"}
-        assert "cannot decrypt the secret" in agent.send("PUT /v1/release/plan", body=body).text
         use(new, old)
         flags = ["-reencrypt", f"-http-addr={agent.address}", f"-token={ROOT}"]
         assert main(["rotate", "secrets", *flags]) == 0

@@ -113,12 +113,6 @@ class Layers:
             _, value, rest = self._step(value, rest)
         return value
 
-    def layer_of(self, name: str) -> int:
-        """The position of the source that set this value; -1 for none, or for a part of a list."""
-        head, rest = self._split(name)
-        node = None if rest else self._leaf(head)
-        return node.layer if node else -1
-
     def _add_document(self, document: Document) -> None:
         is_flat = _is_flat(document)
         is_dynaconf = document.dialect == "dynaconf"

@@ -259,13 +259,6 @@ def _override_warnings(profiles: Profiles, old: Configuration, new: Configuratio
     where = f"in the profile {label_of(*profiles)}"
     for name in displaced(old, new):
         yield f"{where}, the override of {name} now applies to another item of its list"
-    known = {(each.origin, each.name, each.value) for each in old.sources}
-    last = {each.name: at for at, each in enumerate(new.sources)}
-    for at, each in enumerate(new.sources):
-        if each.name and (each.origin, each.name, each.value) not in known:
-            with suppress(InvalidInput):
-                if (top := max(last[each.name], new.layers.layer_of(each.name))) > at:
-                    yield f"{where}, {each.name} stays: {new.sources[top].origin} takes precedence"
 
 
 def _hidden_changes(merger: _Merger, case: Case) -> Iterator[tuple[str, bytes | None]]:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec.structs import astuple, replace
 
-from registry.errors import InvalidInput, SecretUnavailable
+from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import DEFAULT
 from registry.features.appconfig.files.policy import EACH_PROFILE
 from registry.features.appconfig.releases import differences, drafting
@@ -25,7 +25,6 @@ from registry.features.appconfig.releases.judging import Judge
 from registry.features.appconfig.releases.proposals import Proposal
 from registry.features.appconfig.rollouts.fleet import attesting_nodes
 from registry.features.appconfig.store.current import is_behind
-from registry.features.appconfig.store.objects import OBJECTS
 from registry.features.appconfig.store.revisions import Override
 from registry.features.appconfig.store.rights import may_read_claims, may_read_folder, person_of
 from registry.runtime.sandbox import in_sandbox
@@ -106,7 +105,7 @@ async def _prepare(
     for each in draft.apps.values():
         await judge.judge(each)
         if each.rollout:
-            await _check_prerequisites(server, attempt, each)
+            _check_approval(server, attempt, each)
     await attempt.read(_describe, attempt, meanings)
     prepared = await attempt.read(draft.prepared)
     if attempt.is_dry_run:
@@ -160,8 +159,8 @@ async def _encrypt(server: ServerParts, key: bytes, value: bytes) -> bytes:
     return await server.secrets.encryptor.encrypt(key, value)
 
 
-async def _check_prerequisites(server: ServerParts, attempt: Attempt, draft: AppDraft) -> None:
-    """Check what the servers need for the new revision: access control, and keys for secrets."""
+def _check_approval(server: ServerParts, attempt: Attempt, draft: AppDraft) -> None:
+    """Refuse a policy that cannot work, and warn of one that is probably mistyped."""
     assert draft.new is not None
     app, content, warnings = draft.app, draft.new.content, attempt.plan.warnings
     if content.approval and attempt.proposal.upload:
@@ -170,19 +169,6 @@ async def _check_prerequisites(server: ServerParts, attempt: Attempt, draft: App
         named = {name for each in content.approval for name in each.split(",")}
         for name in sorted(named - {EACH_PROFILE, DEFAULT, *draft.new.profiles}):
             warnings.append(f"{app}: approval names the profile {name}, which has no file")
-    for each in draft.new.overrides:
-        stored = OBJECTS.get(server.state.machine.reader, each.secret) if each.secret else None
-        if stored and server.secrets:
-            try:
-                await server.secrets.encryptor.decrypt(stored.key, stored.packed)
-            except SecretUnavailable:
-                name = each.name if may_read_folder(attempt.permissions, app) else "of the release"
-                warnings.append(
-                    f"{app} cannot be read, since the leader cannot decrypt the secret {name}: "
-                    "give the servers its key, or set it again"
-                )
-                return
-            await asyncio.sleep(0)
 
 
 def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> None:
