@@ -113,7 +113,7 @@ COMMANDS = {
     "plugins new": ("new_plugin", "Create a new plugin package"),
     "release apply": ("release.making", "Write a directory of configuration as one release"),
     "release approve": ("release.rollouts", "Approve somebody else's release"),
-    "release diff": ("release.reading", "Compare two releases"),
+    "release diff": ("release.reading", "Show what a release changes"),
     "release export": ("release.reading", "Write a release into a directory"),
     "release import": ("release.importing", "Write a tree of keys as a directory of configuration"),
     "release init": ("release.making", "Propose a manifest for a directory of configuration"),

@@ -154,9 +154,9 @@ async def test_a_repository_shows_nothing_of_a_former_one_with_its_name(agent: G
     files = {"registry.yaml": "applications: ['loud*']", "application.yml": "a: 1"}
     await apply(agent, files, loud, Repository="config")
     assert [it["Number"] for it in await agent.ok("GET release/list?app=loud", loud)] == [3]
-    for path in "info/1?app=loud", "diff/3?app=loud&from=1":
+    for path in "info/1?app=loud", "diff/1?app=loud":
         assert await agent.status(f"GET release/{path}", loud) == 404
-    assert "web" not in (await agent.send("GET release/diff/3?lines", loud)).text
+    assert "web" not in (await agent.send("GET release/diff/3", loud)).text
 
 
 async def test_a_rollback_does_not_reach_the_former_heads_of_a_new_repository(

@@ -96,14 +96,11 @@ def _print_overrides(overrides: list[Any]) -> None:
         screen.say_table([(screen.BOLD, heading), *map(row, overrides)])
 
 
-@command("release diff [options] [FROM] TO", _APP, FORMAT, flags_anywhere=True)
+@command("release diff [options] NUMBER", _APP, FORMAT, flags_anywhere=True)
 def diff(call: Invocation) -> None:
-    """Shows how release TO differs from release FROM, or from the one before."""
-    call.validate_argument_count(2)
-    if not call.arguments:
-        raise CommandError("Missing TO argument")
-    *first, last = map(release_number, call.arguments)
-    found = _read(call, f"/v1/release/diff/{last}", lines=True, **{"from": first})
+    """Shows what a release changes for each of its applications."""
+    number = release_number(call.only_argument("NUMBER"))
+    found = _read(call, f"/v1/release/diff/{number}")
     if call.wants_json:
         print_json(found)
         return
@@ -113,10 +110,10 @@ def diff(call: Invocation) -> None:
         print("No changes.")
     for text in found.get("Warnings", ()):
         warn(text)
-    standings = _read(call, f"/v1/release/state/{last}", app=None)["Applications"]
+    standings = _read(call, f"/v1/release/state/{number}", app=None)["Applications"]
     waiting = [each["Application"] for each in standings if each["State"] == "waiting"]
     for app in [each for each in waiting if call["app"] in ("", each)][:_APPLICATIONS_MAX]:
-        _print_request(_read(call, key_path("/v1/release/rollout", app), app=None, release=last))
+        _print_request(_read(call, key_path("/v1/release/rollout", app), app=None, release=number))
 
 
 def _print_request(rollout: Any) -> None:

@@ -282,7 +282,7 @@ _RELEASES = [
     *_gets(_FOLDER, "release/overrides/<app>", shows="<override>"),
     *_gets(_LISTER, "release/list", shows="<message>"),
     *_gets(_FOLDER, "release/info/<release>", shows="<file>"),
-    *_gets(_FOLDER, "release/diff/<release> release/diff/<release>?lines", shows="<setting>"),
+    *_gets(_FOLDER, "release/diff/<release>", shows="<setting>"),
     *_gets(_FOLDER, "release/info/<release>?app=<app>"),
     *_gets(_FOLDER, "timeline?kind=release&limit=1000", shows="<message>"),
     *_gets(_DEFAULTS, "release/status/<app>"),

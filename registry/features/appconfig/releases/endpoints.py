@@ -69,7 +69,7 @@ from registry.features.appconfig.store.rights import validate_any
 from registry.http.api import ApiRequest, ReadResponse, Routes, index_headers
 from registry.http.bodies import UNDECODABLE, json_body, validate_shape
 from registry.http.errors import accepted, to_error
-from registry.http.operations import UINT64, Parameter, Parsed, QueryFlag, argument
+from registry.http.operations import UINT64, Parameter, argument
 from registry.http.params import DATACENTER, READ, REASON, parse_uint
 from registry.http.reads import ask, read_response
 from registry.http.targets import origin_of, write
@@ -85,14 +85,6 @@ _NUMBER: Final = argument("number", "The number of the release.", "Missing relea
 _CHANGING: Final = (_NUMBER, DATACENTER, REASON, NO_NUMBER, UNKNOWN, CONFLICT)
 _APPROVED: Final = Parameter("app", "Approve only for this application.", repeated=True)
 _ONLY: Final = Parameter("app", "Only this application.")
-_LINES: Final = QueryFlag("lines", "Also compare the files line by line.")
-_FROM: Final = Parsed(
-    "from",
-    "The release to compare with; by default the one before.",
-    UINT64,
-    parse=parse_uint,
-    invalid=NO_NUMBER,
-)
 
 
 def _number_of(request: ApiRequest) -> int:
@@ -281,27 +273,22 @@ def _declared(request: ApiRequest, stored: StoredRelease) -> StoredRelease:
     return stored
 
 
-@routes.get("/v1/release/diff/", _NUMBER, *READ, _ONLY, _FROM, _LINES, NO_NUMBER, UNKNOWN)
+@routes.get("/v1/release/diff/", _NUMBER, *READ, _ONLY, NO_NUMBER, UNKNOWN)
 async def diff(request: ApiRequest) -> ReadResponse[ReleaseComparisonObject]:
-    """Show how the files, overrides and values of a release differ from those of another.
-
-    By default, each application is compared with what it was served before.
-    """
-    first = _FROM.of(request) or 0
-    query = GetRelease(number=_number_of(request), app=_ONLY.of(request), first=first)
+    """Show how a release differs from what each of its applications was served before."""
+    query = GetRelease(number=_number_of(request), app=_ONLY.of(request), is_compared=True)
     meta = await ask(request, query, at_once=True)
     stored = _declared(request, accepted(meta.value))
-    compared, lines = await _compared(request.team, stored), list[str]()
+    compared = await _compared(request.team, stored)
     pairs = await in_background(lambda _: _digest_pairs(stored))
     compared.files = await in_background(lambda _: file_changes(pairs, {}))
-    if _LINES.of(request):
-        try:
-            lines, has_more = await in_sandbox(
-                request.team, differences.changed_lines, pairs, stored.objects
-            )
-        except OverLimit:
-            has_more = True
-        compared.has_more |= has_more
+    try:
+        lines, has_more = await in_sandbox(
+            request.team, differences.changed_lines, pairs, stored.objects
+        )
+    except OverLimit:
+        lines, has_more = [], True
+    compared.has_more |= has_more
     found = await in_background(partial(plan_object, compared))
     return read_response(query, meta, ReleaseComparisonObject.of(found, lines=lines))
 

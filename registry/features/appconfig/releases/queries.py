@@ -183,8 +183,7 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
 
     number: int
     app: str = ""
-    #: The release to compare with; 0 for what each application was served before.
-    first: int | None = None
+    is_compared: bool = False  # with what each application was served before
 
     is_slow = True
     filtered_by = ("key",)
@@ -197,17 +196,13 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, StoredRelease | Refused]:
-        if isinstance(release := self._readable(permissions, reader, self.number), Refused):
+        if isinstance(release := self._readable(permissions, reader), Refused):
             return 0, release
-        if self.first and isinstance(
-            it := self._readable(permissions, reader, self.first), Refused
-        ):
-            return 0, it
         wanted = (self.app,) if self.app else release.applications
         apps = [app for app in wanted if may_read_folder(permissions, app)]
         new = {app: revision_as_of(reader, current_of(reader, app), self.number) for app in apps}
         content, earlier = self._side(permissions, reader, new, release), Side()
-        if self.first is not None:
+        if self.is_compared:
             old = {app: self._earlier_revision(reader, app) for app in apps}
             head = self._earlier_head(reader, release) if content.tree.files else None
             earlier = self._side(permissions, reader, old, head)
@@ -222,18 +217,14 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
             reported={app: reported_profiles(reader, app) for app in earlier.revisions},
         )
 
-    def _readable(self, permissions: Permissions, reader: Reader, number: int) -> Release | Refused:
-        release = get_release(reader, number)
+    def _readable(self, permissions: Permissions, reader: Reader) -> Release | Refused:
+        release = get_release(reader, number := self.number)
         was_head = release and self.app and was_head_for(current_of(reader, self.app), release)
         if release is None or not (was_head or may_see(permissions, release)):
             return unknown_release(number)
         if release.is_purged:
             return Refused(f"release {number} was purged: its files are gone", "not-found")
-        if (
-            number == self.number
-            and self.app
-            and not (was_head or self.app in release.applications)
-        ):
+        if self.app and not (was_head or self.app in release.applications):
             return Refused(f"release {number} does not concern {self.app}", "not-found")
         return release
 
@@ -252,13 +243,11 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
 
     def _earlier_revision(self, reader: Reader, app: str) -> Revision:
         current, rollout = current_of(reader, app), get_rollout(reader, app, self.number)
-        if not self.first and rollout and rollout.former == current.number:
+        if rollout and rollout.former == current.number:
             return revision_of(reader, current)  # its release may no longer be stored
-        number = self.first or (rollout.former if rollout else self.number - 1)
-        return revision_as_of(reader, current, number)
+        return revision_as_of(reader, current, rollout.former if rollout else self.number - 1)
 
     def _earlier_head(self, reader: Reader, release: Release) -> Release | None:
-        until = self.first or self.number - 1
-        heads = (it for it in RELEASES.scan(reader) if it.tree and it.number <= until)
+        heads = (it for it in RELEASES.scan(reader) if it.tree and it.number < self.number)
         own = [each for each in heads if each.repository == release.repository]
         return own[-1] if own else None

@@ -182,7 +182,7 @@ class ReleaseDriftObject(ApiObject, frozen=True):
 
 
 class ReleaseComparisonObject(ApiObject, frozen=True):
-    """`Lines` is a unified diff of the files, if it was asked for.
+    """`Lines` is a unified diff of the files.
 
     `More`: changes may be missing, because they are too many or the token may not read them.
     """

@@ -203,10 +203,10 @@ async def test_a_password_in_a_release_can_be_purged(agent: Guarded) -> None:
     for _ in range(2):
         await agent.ok("PUT release/purge/2?reason=leak")
     assert await agent.status("PUT release/purge/3") == 409
-    for path in ("info/2", "diff/2", "diff/3?from=2"):
+    for path in ("info/2", "diff/2"):
         assert (await agent.send(f"GET release/{path}")).status_code == 404
     assert "was purged" in (await agent.send("PUT release/apply", body=rollback())).text
-    assert "hunter2" not in str(await agent.ok("GET release/diff/3?lines"))
+    assert "hunter2" not in str(await agent.ok("GET release/diff/3"))
     *_, before, last = (await agent.ok("GET timeline?kind=release"))["Entries"]
     assert (before["Action"], last["Action"], last["Reason"]) == ("applied", "purged", "leak")
 
@@ -232,7 +232,7 @@ async def test_a_diff_shows_binary_files_and_each_small_one(agent: Guarded) -> N
     await agent.ok(
         "PUT release/apply", body=with_files(body(web={"a": 1}), large) | {"Binary": binary}
     )
-    found = await agent.ok("GET release/diff/2?lines")
+    found = await agent.ok("GET release/diff/2")
     assert ({"+evil", "+++ b/web/logo.png"} < set(found["Lines"]), found["More"]) == (True, True)
     assert (await agent.ok("GET release/info/2"))["Binary"] == binary
 

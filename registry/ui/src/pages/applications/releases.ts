@@ -74,7 +74,7 @@ export async function settingsOf(app: string, query: Query): Promise<{ settings:
 export const digestOf = (response: Response) => response.headers.get("X-Registry-Digest");
 
 export const difference = (number: number, app: string) =>
-  request("GET", path("/v1/release/diff", String(number)), { app: app || undefined, lines: true }).then(exactly<Api["ReleaseComparisonObject"]>);
+  request("GET", path("/v1/release/diff", String(number)), { app: app || undefined }).then(exactly<Api["ReleaseComparisonObject"]>);
 
 export const planOf = (body: Api["ReleaseBody"]): Promise<Plan> =>
   request("PUT", "/v1/release/plan", {}, { body: JSON.stringify(body), headers: { "Content-Type": "application/json" } }).then(exactly<Plan>);
