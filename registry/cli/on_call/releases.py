@@ -8,6 +8,7 @@ from typing import Any
 
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import Reader
+from registry.cli.release.outcomes import state_text
 from registry.client import key_path
 from registry.values.capacity import Fact
 
@@ -59,9 +60,7 @@ def _row(release: Any) -> tuple[str, list[str]]:
     # A name that was not known then has simply read the release.
     state, time = "applied", release["Time"]
     for each in release["Applications"]:
-        state, time = each["State"], each["Time"]
-        if each["Withdrawn"] and state in ("applied", "promoted", "untried"):
-            state += ", later rolled back"
+        state, time = state_text(each), each["Time"]
     made, changed = (screen.clock(datetime.fromisoformat(it)) for it in (release["Time"], time))
     outcome = state if made == changed else f"{state} ({changed})"
     return "", [str(release["Number"]), made, outcome, screen.excerpt(release["Message"])]

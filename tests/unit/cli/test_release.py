@@ -462,4 +462,4 @@ def test_why_lists_the_last_releases(registry: RunCommand, agent: AgentProcess) 
     service = {"Name": "ailing", "Check": {"TTL": "1h"}}
     agent.client.put("/v1/agent/service/register", json_body=service)
     wait_until(lambda: "Last releases of ailing" in registry("why", "ailing").out, "the instance")
-    assert re.search(r"later rolled back .*value 2", registry("why", "ailing").out)
+    assert re.search(r"  rolled back .*value 2", registry("why", "ailing").out)
