@@ -194,8 +194,8 @@ def rollback(call: Invocation) -> int:
 def set_(call: Invocation) -> int:
     """Releases values without changing the files: overrides in an emergency, or secrets.
 
-    An override gets the type of the schema, or of the value that it replaces. It beats all files of
-    its application until they have its value, or until `release unset`.
+    An override gets the type of the value that it replaces. It beats all files of its application
+    until they have its value, or until `release unset`.
 
     $ registry release set web -profile=prod db.pool=50 -m "Black Friday"
     $ registry release set web -json 'db.pool="auto"'

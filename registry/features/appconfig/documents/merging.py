@@ -13,7 +13,6 @@ from registry.features.appconfig.documents.json_format import guessed
 from registry.features.appconfig.documents.layering import Layers, Node
 from registry.features.appconfig.documents.names import INDEX, name_of, path_of, tree_of
 from registry.features.appconfig.documents.parsing import reading
-from registry.features.appconfig.documents.schemas import read_schema, type_errors
 from registry.features.appconfig.documents.sources import Source
 from registry.features.appconfig.documents.values import (
     Scalar,
@@ -113,39 +112,18 @@ def _items(layers: Layers, name: str) -> list[bytes]:
     return []
 
 
-def typed_value(
-    text: str,
-    name: str,
-    configuration: Configuration,
-    schemas: Sequence[bytes],
-    *,
-    is_secret: bool = False,
-) -> str:
-    """The JSON for `name=text`: typed by the schemas, else like the present value, else as YAML.
+def typed_value(text: str, name: str, configuration: Configuration) -> str:
+    """The JSON for `name=text`: typed like the present value, else as YAML.
 
-    A secret is text unless the schema needs another type.
     Raises `InvalidInput` rather than turn a boolean, a number or a list into text by mistake.
     """
-    readings = _readings(text)
-    present = "text" if is_secret else _kind(configuration.layers.find(name))
-    fitting = readings
-    if compiled := list(map(read_schema, schemas)):
-
-        def errors(value: str) -> tuple[int, int]:
-            trial = merge([*configuration.sources, Source(origin="set", name=name, value=value)])
-            return type_errors(compiled, trial.tree())
-
-        counts = {kind: errors(value) for kind, value in readings.items()}
-        fitting = {kind: readings[kind] for kind in counts if counts[kind] == min(counts.values())}
-        # If the schema prefers the text to null or to a list, it has a say on this name.
-        if present not in fitting and counts["text"] < max(errors("null"), errors("[]")):
-            present = "null"
-    if present in fitting:
-        return fitting[present]
-    if present != "null" and next(iter(fitting)) == "text":
+    readings, present = _readings(text), _kind(configuration.layers.find(name))
+    if present in readings:
+        return readings[present]
+    if present != "null" and next(iter(readings)) == "text":
         advice = "to change the type, write the value as JSON and pass -json"
         raise InvalidInput(f"{name} is a {present}, and the new value is not: {advice}")
-    return next(iter(fitting.values()))
+    return next(iter(readings.values()))
 
 
 def _readings(text: str) -> dict[str, str]:

@@ -34,23 +34,17 @@ def violations(schema: bytes, configuration: _Merged) -> list[str]:
     Text without a type counts as a number or a boolean where the schema needs that. A secret that
     is not revealed only has to exist.
     """
-    errors = _errors(read_schema(schema), configuration.tree())
+    errors = _errors(_read_schema(schema), configuration.tree())
     return list(islice(dict.fromkeys(map(str, errors)), ERRORS_MAX))
 
 
-def read_schema(data: bytes) -> Schema:
+def _read_schema(data: bytes) -> Schema:
     try:
         with reading():
             document = _plain(read_json(data.decode("utf-8-sig")))
     except InvalidInput as error:
         raise InvalidSchema(str(error)) from None
     return Schema(document)
-
-
-def type_errors(schemas: Iterable[Schema], tree: dict[str, Any]) -> tuple[int, int]:
-    """Count the errors of `type`, and of all keywords about types. Untyped text is only text."""
-    errors = [each for schema in schemas for each in schema.violations(_plain(tree))]
-    return sum(each.keyword == "type" for each in errors), len(list(_mistyped(errors)))
 
 
 def _errors(schema: Schema, tree: dict[str, Any]) -> list[Violation]:
@@ -94,8 +88,8 @@ def _mistyped(errors: Iterable[Violation]) -> Iterator[_Place]:
 
 def _retype(instance: Any, tree: dict[str, Any], place: _Place) -> None:
     path, value = _find(tree, place)
-    if isinstance(value, (Untyped, Secret)) and isinstance(text := bare(value), str):
-        text = text.lower() if text.lower() in ("true", "false") else text
+    if isinstance(value, Untyped):
+        text = value.lower() if value.lower() in ("true", "false") else value
         _find(instance, path[:-1])[1][path[-1]] = _plain(guessed(Untyped(text)))
 
 

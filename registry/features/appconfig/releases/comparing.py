@@ -319,21 +319,19 @@ def typed(case: Case, assignments: list[Assignment]) -> list[str]:
 
     merger = _Merger(case)
     merged = cache(lambda profiles: merger.result(case.new, profiles).configuration)
-    schemas = [merger.read(each.digest) for each in case.new.content.schemas]
 
     def json_of(each: Assignment) -> str:
         text = each.value or ""
         if each.type == "json":
             return _valid_json(each.name, text)
-        if each.type == "text" or (each.is_secret and not schemas) or each.value is None:
+        if each.type == "text" or each.is_secret or each.value is None:
             return msgspec.json.encode(text).decode()
         # An override for all profiles may name a value that only one of them has.
         own = (each.profile,) if each.profile else ()
         known = (
             it for it in (own, *_configurations(case.new)) if each.name in merged(it).settings()
         )
-        configuration = merged(next(known, own))
-        return typed_value(text, each.name, configuration, schemas, is_secret=each.is_secret)
+        return typed_value(text, each.name, merged(next(known, own)))
 
     return list(map(json_of, assignments))
 

@@ -59,7 +59,7 @@ class UnsetBody(ApiObject, frozen=True, kw_only=True, forbid_unknown_fields=True
 
 
 class SetBody(UnsetBody, frozen=True, kw_only=True):
-    """Without `Type`, the value gets that of the schema or the old value. A secret is text."""
+    """Without `Type`, the value gets that of the old value. A secret is text."""
 
     value: str
     type: Literal["", "text", "json"] = ""

@@ -179,11 +179,12 @@ async def test_a_plan_warns_if_a_secret_goes_to_another_item(agent: Guarded) -> 
     assert ([each["Name"] for each in plan["Changes"]], plan["Warnings"]) == (["users"], [])
 
 
-async def test_a_secret_is_text_unless_the_schema_needs_another_type(agent: Guarded) -> None:
+async def test_a_secret_is_text_unless_it_is_given_as_json(agent: Guarded) -> None:
     schema = {"web/schema.json": '{"properties": {"port": {"type": "integer"}}}'}
     await agent.ok("PUT release/apply", body=with_files(body(web={"pin": 0}), schema))
-    for name in ("port", "pin"):
-        await agent.ok("PUT release/apply", body=setting(name, "5432", Secret=True))
+    assert await agent.status("PUT release/apply", body=setting("port", "5432", Secret=True)) == 400
+    for name, kind in ("port", "json"), ("pin", ""):
+        await agent.ok("PUT release/apply", body=setting(name, "5432", Secret=True, Type=kind))
     assert await agent.ok("GET appconfig/web") == {"pin": "5432", "port": 5432}
 
 

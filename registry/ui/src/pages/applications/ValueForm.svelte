@@ -17,7 +17,7 @@
 
   function onsubmit(event: SubmitEvent): void {
     event.preventDefault();
-    // Without a type, the servers take the type of the schema or of the old value.
+    // Without a type, the servers take the type of the old value.
     const type = !old || isSecret ? "" : isText ? "text" : "json";
     propose({ app, title: t("setName", { name }), body: { Set: [{ Application: app, Profile: profile, Name: name, Value: value, Type: type, Secret: isSecret }] } });
   }

@@ -1,4 +1,4 @@
-"""Schemas judge the merged result, and give overrides their types."""
+"""Schemas judge the merged result, and overrides get a type."""
 
 from __future__ import annotations
 
@@ -37,7 +37,8 @@ def schema_of(rule: Any) -> bytes:
         (OPTIONAL, override("a.b", secret="s"), True),
         (OPTIONAL, override("a.c", secret="s"), False),
         (INTEGER, override("a", secret="s"), True),
-        (INTEGER, override("a", '"1"', secret="s"), True),
+        (INTEGER, override("a", "1", secret="s"), True),
+        (INTEGER, override("a", '"1"', secret="s"), False),
         (INTEGER, override("a", '"hunter2"', secret="s"), False),
         ({"additionalProperties": INTEGER}, override("a", '{"hunter2": ""}', secret="s"), False),
     ],
@@ -55,36 +56,26 @@ def test_an_invalid_schema(schema: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("source", "rule", "text", "expected"),
+    ("source", "text", "expected"),
     [
-        (file("a: true"), BOOLEAN, "false", "false"),
-        (file("a=true", "env"), BOOLEAN, "false", "false"),
-        (file(""), BOOLEAN, "off", "false"),
-        (file(""), {"type": "string"}, "1.10", '"1.10"'),
-        (file(""), INTEGER | {"minimum": 5, "multipleOf": 5}, "1", "1"),
-        (file("a: x"), {"maxLength": 2}, "123", '"123"'),
-        (file("a: 1"), {"maximum": 5}, "9", "9"),
-        (file("a: 1"), {"anyOf": [{"const": "auto"}, INTEGER]}, "auto", '"auto"'),
-        (file(""), {"enum": ["1", "2"]}, "1", '"1"'),
-        (file("a: x"), True, "1", '"1"'),
-        (file("a: true"), None, "no", "false"),
-        (file("a: x"), None, "false", '"false"'),
-        (file("a: 1"), None, "1.10", "1.10"),
-        (file("a: [x]"), None, "[b, 1]", '["b",1]'),
-        (file(""), None, "50", "50"),
-        (file(""), None, "no", '"no"'),
-        (file(""), None, "", '""'),
-        (file(""), None, "{name}", '"{name}"'),
-        (file(""), None, "[::1]", '"[::1]"'),
-        (file(""), None, '["b"]', '["b"]'),
-        (file(""), None, "a: b # c", '"a: b # c"'),
+        (file("a: x"), "1", '"1"'),
+        (file("a: true"), "no", "false"),
+        (file("a: x"), "false", '"false"'),
+        (file("a: 1"), "1.10", "1.10"),
+        (file("a: [x]"), "[b, 1]", '["b",1]'),
+        (file(""), "50", "50"),
+        (file(""), "no", '"no"'),
+        (file(""), "", '""'),
+        (file(""), "{name}", '"{name}"'),
+        (file(""), "[::1]", '"[::1]"'),
+        (file(""), '["b"]', '["b"]'),
+        (file(""), "a: b # c", '"a: b # c"'),
     ],
 )
-def test_the_type_of_an_override(source: Source, rule: Any, text: str, expected: str) -> None:
-    assert typed_value(text, "a", merge([source]), [schema_of(rule)] if rule else []) == expected
+def test_the_type_of_an_override(source: Source, text: str, expected: str) -> None:
+    assert typed_value(text, "a", merge([source])) == expected
 
 
-@pytest.mark.parametrize("schemas", [[], [b"{}"]])
-def test_a_misspelled_boolean_does_not_become_text(schemas: list[bytes]) -> None:
+def test_a_misspelled_boolean_does_not_become_text() -> None:
     with pytest.raises(InvalidInput, match="is a boolean"):
-        typed_value("flase", "a[0].dark", merge([file("a: [{dark: true}]")]), schemas)
+        typed_value("flase", "a[0].dark", merge([file("a: [{dark: true}]")]))
