@@ -62,7 +62,6 @@ class ReleaseStandingObject(ApiObject, frozen=True):
     paused: bool
     withdrawn: bool
     removed: bool
-    rollback_of: int
     may_approve: bool
 
 
@@ -91,7 +90,6 @@ def summary_of(
             paused=it.is_paused and it.state is State.RUNNING,
             withdrawn=it.is_withdrawn,
             removed=it.is_removal,
-            rollback_of=it.rollback_of,
             may_approve=it.state is State.WAITING
             and is_second
             and may_approve(permissions, it.app),
