@@ -8,11 +8,19 @@ from typing import Any
 
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import Reader
-from registry.cli.release.outcomes import state_text
 from registry.client import key_path
 from registry.values.capacity import Fact
 
 _RELEASES_MAX = 3
+
+#: The states that people know by another name than the API has.
+_STATE_NAMES = {
+    "running": "rolling out",
+    "promoted": "rolled out",
+    "unconfirmed": "could not tell",
+    "aborted": "taken back",
+    "withdrawn": "rolled back",
+}
 
 
 class Application(Fact, frozen=True):
@@ -21,6 +29,21 @@ class Application(Fact, frozen=True):
     name: str
     releases: list[Any]
     reports: dict[str, dict[str, Any]]
+
+
+def state_of(standing: Any) -> str:
+    """The state of a release for one application, or else paused, withdrawn or removed."""
+    state: str = standing["State"]
+    if state in ("applied", "promoted", "untried") and standing.get("Withdrawn"):
+        return "withdrawn"
+    if state == "applied" and standing.get("Removed"):
+        return "removed"
+    return "paused" if state == "running" and standing["Paused"] else state
+
+
+def state_text(standing: Any) -> str:
+    state = state_of(standing)
+    return _STATE_NAMES.get(state, state)
 
 
 def read_applications(reader: Reader, service: str) -> list[Application]:

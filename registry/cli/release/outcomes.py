@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.cli.on_call import screen
+from registry.cli.on_call.releases import state_of, state_text
 from registry.cli.output import replace_line
 from registry.cli.release.plans import GROUPS_MAX, names_text, print_gaps
 from registry.client import ApiError, key_path
@@ -25,20 +26,20 @@ from registry.runtime.backoff import retry_pause_s
 #: Exit statuses. If several apply, the lowest counts. A plan with changes has 2.
 REFUSED, TAKEN_BACK, UNFINISHED, UNTRIED = 1, 3, 4, 5
 
-#: For each state: its name in a list, its exit status, and its sentence.
+#: For each state: its exit status, and its sentence.
 _STATES: Final = {
-    "waiting": ("waiting", UNFINISHED, "waits for approval for {}"),
-    "running": ("rolling out", 0, "is being rolled out to {}"),
-    "paused": ("paused", UNFINISHED, "is paused for {}"),
-    "applied": ("applied", 0, "was applied to {}"),
-    "promoted": ("rolled out", 0, "is rolled out to {}"),
-    "untried": ("untried", UNTRIED, "is served to {}, but untried"),
-    "failed": ("failed", TAKEN_BACK, "failed, and was taken back from {}"),
-    "unconfirmed": ("could not tell", TAKEN_BACK, "was taken back from {} (could not tell)"),
-    "aborted": ("taken back", TAKEN_BACK, "was taken back from {}"),
-    "withdrawn": ("rolled back", TAKEN_BACK, "was served to {}, and later rolled back"),
-    "replaced": ("replaced", UNFINISHED, "was replaced for {}"),
-    "removed": ("removed", 0, "has removed {}"),
+    "waiting": (UNFINISHED, "waits for approval for {}"),
+    "running": (0, "is being rolled out to {}"),
+    "paused": (UNFINISHED, "is paused for {}"),
+    "applied": (0, "was applied to {}"),
+    "promoted": (0, "is rolled out to {}"),
+    "untried": (UNTRIED, "is served to {}, but untried"),
+    "failed": (TAKEN_BACK, "failed, and was taken back from {}"),
+    "unconfirmed": (TAKEN_BACK, "was taken back from {} (could not tell)"),
+    "aborted": (TAKEN_BACK, "was taken back from {}"),
+    "withdrawn": (TAKEN_BACK, "was served to {}, and later rolled back"),
+    "replaced": (UNFINISHED, "was replaced for {}"),
+    "removed": (0, "has removed {}"),
 }
 _NEXT_STEPS: Final = {
     "waiting": "Somebody else must run `registry release approve {number}`.",
@@ -65,22 +66,9 @@ _DETAILED_MAX: Final = 3
 _INSTANCES_MAX: Final = 5
 
 
-def state_of(standing: Any) -> str:
-    state: str = standing["State"]
-    if state in ("applied", "promoted", "untried") and standing.get("Withdrawn"):
-        return "withdrawn"
-    if state == "applied" and standing.get("Removed"):
-        return "removed"
-    return "paused" if state == "running" and standing["Paused"] else state
-
-
-def state_text(standing: Any) -> str:
-    return _STATES[state_of(standing)][0]
-
-
 def statuses_of(standings: Iterable[Any]) -> set[int]:
     """The exit statuses other than 0 that these standings give."""
-    return {_STATES[state_of(each)][1] for each in standings} - {0}
+    return {_STATES[state_of(each)][0] for each in standings} - {0}
 
 
 def progress_text(rollout: Any) -> str:
@@ -170,11 +158,11 @@ class Follower:
         by_state: dict[str, list[Any]] = defaultdict(list)
         for each in standings:
             by_state[state_of(each)].append(each)
-        for state in sorted(by_state, key=lambda each: -(_STATES[each][1] or 9)):
+        for state in sorted(by_state, key=lambda each: -(_STATES[each][0] or 9)):
             self._print_state(state, by_state[state], is_success and "running" not in by_state)
 
     def _print_state(self, state: str, standings: list[Any], is_success: bool) -> None:
-        _, status, sentence = _STATES[state]
+        status, sentence = _STATES[state]
         apps = [each["Application"] for each in standings]
         by_reason: dict[str, list[str]] = defaultdict(list)
         for each in standings:

@@ -9,10 +9,11 @@ from typing import Any, Final
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import screen
+from registry.cli.on_call.releases import state_text
 from registry.cli.on_call.timeline import author_text
 from registry.cli.output import print_json
 from registry.cli.release.directory import write_directory
-from registry.cli.release.outcomes import progress_text, state_text, summary_text
+from registry.cli.release.outcomes import progress_text, summary_text
 from registry.cli.release.plans import names_text, print_difference, value_text, warn
 from registry.cli.release.rollouts import put, release_number
 from registry.client import ApiError, key_path
