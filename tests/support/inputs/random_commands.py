@@ -319,6 +319,7 @@ class RandomCommands:
         number, state = self._one(1, 2, self._releases), self._one(State.FAILED, State.PROMOTED)
         command: Command = self._one(
             rollouts.EndRollout(app="web", number=number, state=state),
+            rollouts.AbandonRollout(app="web", number=number),
             rollouts.ApproveRelease(number=number, applications=("web",)),
             rollouts.PromoteRollout(app="web"),
             rollouts.PauseRollout(app="web"),

@@ -454,6 +454,6 @@ async def test_a_client_may_change_its_agent(agent: Guarded, tmp_path: Path) -> 
         tried = await follow(agent, "instance=w1")
         assert await pool(client, "instance=w1&report=false") == 2
         await shows(agent, {"test-node/w1": "fetched 2"})
-        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
+        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}, "Now": True})
         assert await pool(client, f"instance=w1&{after(tried)}") == 1
         await shows(agent, {"test-node/w1": "fetched 1"})
