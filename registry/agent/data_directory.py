@@ -1,6 +1,6 @@
 """Creates the data directory, and refuses one of another format.
 
-Each agent first creates an empty file whose name has the number of the format, such as `layout-4`.
+Each agent first creates an empty file whose name has the number of the format, such as `layout-5`.
 So a directory can be judged without opening its store, which would already write to it.
 """
 

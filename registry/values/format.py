@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-FORMAT: Final = 4
+FORMAT: Final = 5
 
 _EARLIER: Final = (
     "belongs to an earlier build, which this version cannot continue. With that build, run "

@@ -537,7 +537,7 @@ def test_the_data_of_a_consul_server_is_never_ignored(tmp_path: Path, log: str) 
     with pytest.raises(ConfigError, match=f"{tmp_path} belongs to a Consul server: set server"):
         load(*arguments)
     load("-server", *arguments)  # moves it
-    (tmp_path / "layout-4").touch()
+    (tmp_path / "layout-5").touch()
     with pytest.raises(ConfigError, match="Consul server, and has files of this program"):
         load("-server", *arguments)
     load("-dev", f"-data-dir={tmp_path}")  # stores nothing there

@@ -256,7 +256,7 @@ def directory_with(root: Path, *names: str) -> Path:
 
 
 def test_consul_is_fenced_at_each_step_that_sets_its_former_log_aside(tmp_path: Path) -> None:
-    names = ("raft/raft.db", "raft/peers.json", "raft/snapshots/old", "registry/layout-4")
+    names = ("raft/raft.db", "raft/peers.json", "raft/snapshots/old", "registry/layout-5")
     for step in count():
         root = directory_with(tmp_path / str(step), *names)
         (root / "raft/peers.json").write_bytes(MOVED)
@@ -270,7 +270,7 @@ def test_consul_is_fenced_at_each_step_that_sets_its_former_log_aside(tmp_path: 
 
 
 def test_a_crash_while_our_files_move_is_cured_by_the_next_start(tmp_path: Path) -> None:
-    names = ("layout-4", "plugins/a", "serf/federated", "views")
+    names = ("layout-5", "plugins/a", "serf/federated", "views")
     for step in count():
         root = directory_with(tmp_path / str(step), "handed-back", *names)
         if not has_crashed(step, directory.take_back, root):
