@@ -7,20 +7,26 @@ import hashlib
 import os
 import re
 import subprocess
+import tempfile
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
 from registry.cli.command import CommandError, file_fails_as
-from registry.cli.release.plans import UNNAMED, warn
+from registry.cli.release.plans import UNNAMED, names_text, warn
 
 MANIFEST: Final = "registry.yaml"
+_GITIGNORE: Final = ".gitignore"
 
 #: Folders of tools. They may be huge, and are not always ignored by git.
 _SKIPPED: Final = (".git", ".hg", ".svn", ".venv", "node_modules", "__pycache__")
 #: No release is larger, or has more files.
 _BYTES_MAX, _PATHS_MAX = 8 << 20, 10_000
+#: What Bitbucket Server and Azure DevOps have in a repository's URL for one protocol only.
+_OF_PROTOCOL: Final = re.compile(
+    r"^ssh\.|(?<=azure\.com)/v3(?=/)|/_git(?=/)|(/bitbucket)?/scm(?=/[^/]+/[^/]+$)"
+)
 
 
 class Directory:
@@ -28,17 +34,43 @@ class Directory:
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        ignored = self._git("ls-files", "-z", "-oi", "--exclude-standard", "--directory").split(
-            "\0"
-        )
-        #: Folders end with a slash. If git ignores the root itself, all of it is meant.
-        self.ignored = set() if "./" in ignored else set(filter(None, ignored))
         with file_fails_as("Error reading the directory", str(root)):
-            self.paths = list(islice(self._walk(root, (root.resolve(),)), _PATHS_MAX + 1))
+            above = (root.resolve(strict=True), *root.resolve().parents)
+            self._is_in_git = any(os.path.lexists(each / ".git") for each in above)
+            #: Folders end with a slash.
+            self.ignored = set[str]()
+            if self._is_in_git or any((each / _GITIGNORE).exists() for each in above):
+                self.ignored = self._ignored()
+            self.paths = self._listed()
+            if not self.ignored and any(it.endswith(f"/{_GITIGNORE}") for it in self.paths):
+                self.ignored = self._ignored()
+                self.paths = self._listed()
         if len(self.paths) > _PATHS_MAX:
             raise CommandError(f"{root} has over {_PATHS_MAX} files: name a smaller folder")
         if not self.paths:
             raise CommandError(f"{root} has no files: name the directory with the configuration")
+
+    def _ignored(self) -> set[str]:
+        """What git ignores. If that is the root itself, all its files are meant."""
+        with tempfile.TemporaryDirectory() as empty:
+            options = []
+            if not self._is_in_git:  # a copy of a work tree may have its ignored files too
+                self._git("init", "--bare", "--template=", empty)
+                options = [f"--git-dir={empty}", f"--work-tree={self.root.resolve().anchor}"]
+            try:
+                listed = self._git(
+                    *options, "ls-files", "-zoi", "--exclude-standard", "--directory"
+                )
+            except CommandError:
+                # Some versions of git cannot list the files below an ignored folder.
+                if not self._git(*options, "check-ignore", "."):
+                    raise
+                return set()
+        ignored = set(filter(None, listed.split("\0")))
+        return set() if "./" in ignored else ignored
+
+    def _listed(self) -> list[str]:
+        return list(islice(self._walk(self.root, (self.root.resolve(),)), _PATHS_MAX + 1))
 
     def _walk(self, folder: Path, above: tuple[Path, ...]) -> Iterator[str]:
         for entry in sorted(folder.iterdir()):
@@ -53,23 +85,29 @@ class Directory:
                 yield from self._walk(entry, (*above, entry.resolve()))
 
     def _git(self, *arguments: str) -> str:
-        """The output of a git command; empty without git, or outside of a repository."""
+        """The output of a git command. Its exit status 1 only means that it has found nothing."""
         command = ["git", "-c", "core.fsmonitor=", "--no-optional-locks", *arguments]
+        failure = f"Cannot tell which files of {self.root} git ignores, and they may be secret"
         try:
-            done = subprocess.run(command, cwd=self.root, capture_output=True, check=True)
-        except (OSError, subprocess.CalledProcessError):
-            return ""
+            done = subprocess.run(command, cwd=self.root, capture_output=True, check=False)
+        except OSError as error:
+            advice = "Install git, or release a clean copy without .git and .gitignore"
+            raise CommandError(f"{failure}: cannot run git ({error.strerror}). {advice}") from error
+        if done.returncode not in (0, 1):
+            words = " ".join(done.stderr.decode(errors="replace").split())
+            raise CommandError(f"{failure}. Make git work there. It says: {words}")
         return os.fsdecode(done.stdout)
 
     def commit(self) -> str:
         """The commit of the files, with "-dirty" if they differ from it; "" if git has none."""
-        if not self._git("ls-files") or not (head := self._git("rev-parse", "HEAD").strip()):
+        if not (self._is_in_git and self._git("ls-files")):
             return ""
-        return head + "-dirty" * bool(self._git("status", "--porcelain", "."))
+        head = self._git("rev-parse", "--quiet", "--verify", "HEAD").strip()
+        return head and head + "-dirty" * bool(self._git("status", "--porcelain", "."))
 
     def repository(self) -> str:
         """Git's remote with the path in the work tree, or "default" if there is no remote."""
-        if not (remotes := self._git("remote").split()):
+        if not (self._is_in_git and (remotes := self._git("remote").split())):
             return UNNAMED
         url = self._git("remote", "get-url", "--", "origin" if "origin" in remotes else remotes[0])
         return f"{remote_name(url)}/{self._git('rev-parse', '--show-prefix').strip()}".strip("/")
@@ -104,9 +142,15 @@ class Directory:
     def body(self, sent: Iterable[str] = ()) -> dict[str, Any]:
         """The fields of a request: these files and the manifest, and the digests of the others."""
         wanted = {MANIFEST, *sent}
-        whole = (path for path in self.paths if path in wanted)
+        whole = {path: self.read(path) for path in self.paths if path in wanted}
+        if sum(map(len, whole.values())) > _BYTES_MAX:
+            largest = names_text(sorted(whole, key=lambda path: -len(whole[path])))
+            raise CommandError(
+                f"A release has at most {_BYTES_MAX >> 20} MiB. The largest files are {largest}: "
+                f"list some under `ignore` in {MANIFEST}"
+            )
         return {
-            "Binary": {path: base64.b64encode(self.read(path)).decode() for path in whole},
+            "Binary": {path: base64.b64encode(data).decode() for path, data in whole.items()},
             "Digests": {path: self._digest(path) for path in self.paths if path not in wanted},
         }
 
@@ -117,7 +161,7 @@ def remote_name(url: str) -> str:
     # A password may have any character, so all is dropped up to the last "@".
     address = re.split(r"[?#&]", rest.rpartition("@")[2])[0]
     address = re.sub(r":\d*(?=/)" if has_scheme else ":", "/", address, count=1)
-    return "/".join(filter(None, address.split("/"))).removesuffix(".git")
+    return _OF_PROTOCOL.sub("", "/".join(filter(None, address.split("/")))).removesuffix(".git")
 
 
 def write_directory(root: Path, files: dict[str, bytes]) -> None:
