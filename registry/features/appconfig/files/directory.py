@@ -30,6 +30,7 @@ from registry.features.appconfig.files.paths import (
     is_hidden,
     is_project_file,
     is_server_file,
+    scripts_beside,
 )
 from registry.features.appconfig.files.tree import (
     ANY,
@@ -44,6 +45,7 @@ APPLICATIONS_MAX: Final = 1000
 ENTRIES_MAX: Final = 30_000
 WARNINGS_MAX: Final = 200
 _PATHS_SHOWN_MAX: Final = 10
+_UNSELECTED: Final = "left out: the repository claims no name that selects it"
 
 _NEVER_MISSED: Final = re.compile(r"/(\.git|\.ds_store|readme|licen[sc]e|changelog)", re.IGNORECASE)
 _KEY_SUFFIXES: Final = (".jks", ".jceks", ".keystore", ".p12", ".pfx", ".pem", ".key")
@@ -56,9 +58,19 @@ class Directory(msgspec.Struct, frozen=True):
     warnings: list[str]
 
 
-def wanted_paths(paths: list[str], manifest: bytes | None) -> list[str]:
-    """The files that `read_directory` needs. Raises `InvalidInput`."""
-    return sorted(survey(paths, read_manifest(manifest)).paths | {MANIFEST}.intersection(paths))
+def wanted_paths(paths: list[str], manifest: bytes | None, only: Sequence[str] = ()) -> list[str]:
+    """The files that all applications need, or `only` these. Raises `InvalidInput`."""
+    names, places = set(only), survey(paths, read_manifest(manifest)).places
+    may_import = any(each.dialect == "spring" for each in places)
+
+    def is_wanted(place: Place) -> bool:
+        if not (names and place.owners and names.isdisjoint(place.owners)):
+            return True
+        return may_import and place.path.endswith(spring.SUFFIXES)
+
+    return sorted(
+        {each.path for each in places if is_wanted(each)} | {MANIFEST}.intersection(paths)
+    )
 
 
 def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Directory:
@@ -79,12 +91,14 @@ def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Direct
     places = [_checked(each, parser, is_spring) for each in found.places]
     tree = _tree(places, files, manifest, parser, is_spring)
     tree = replace(tree, stopped_names=_stopped_names(tree))
-    warnings = [*_left_out(found.left_out, places), *dict.fromkeys(parser.warnings)]
+    meanings = _meanings(tree)
+    unselected = [path for path, meaning in meanings.items() if meaning == _UNSELECTED]
+    warnings = [*_left_out(found.left_out, unselected, places), *dict.fromkeys(parser.warnings)]
     warnings += _about_whole_files(places)
     if rest := warnings[WARNINGS_MAX:]:
         warnings[WARNINGS_MAX:] = [f"{len(rest)} more warnings are not shown"]
     documents = {it: parser.documents[it] for it in tree.parts if it in parser.documents}
-    return Directory(tree, documents, _meanings(tree), warnings)
+    return Directory(tree, documents, meanings, warnings)
 
 
 def _checked(place: Place, parser: Parser, is_spring: bool) -> Place:
@@ -217,10 +231,11 @@ def _meanings(tree: Tree) -> dict[str, str]:
     for place in tree.places:
         if place.owners != (ANY,):
             found[place.path].append(_meaning(place, tree))
-    return {
-        path: "the manifest" if path == MANIFEST else "; also ".join(found[path]) or "imported"
-        for path in tree.by_path
-    }
+    for path, file in tree.by_path.items():
+        if not found[path]:
+            found[path].append("imported" if path in tree.parsed or file.error else _UNSELECTED)
+    found[MANIFEST] = ["the manifest"]
+    return {path: "; also ".join(found[path]) for path in tree.by_path}
 
 
 def _meaning(place: Place, tree: Tree) -> str:
@@ -250,15 +265,17 @@ def _about_whole_files(places: list[Place]) -> Iterator[str]:
             yield f"each application here can read {path}: make it a secret, or ignore it"
 
 
-def _left_out(paths: list[str], places: list[Place]) -> Iterator[str]:
+def _left_out(paths: list[str], unselected: list[str], places: list[Place]) -> Iterator[str]:
     """Warn of the files that look like configuration, first of those beside released ones."""
     folders = {posixpath.dirname(each.path) for each in places}
     owners = {name for each in places for name in each.owners}
-    paths = [each for each in paths if _looks_like_configuration(each, owners)]
+    scripts = set(scripts_beside(paths, (it.path for it in places if not it.dialect)))
+    paths = [each for each in paths if each in scripts or _looks_like_configuration(each, owners)]
     paths.sort(key=lambda each: posixpath.dirname(each) not in folders)
-    if paths:
+    if paths := unselected + paths:
         names = first_few([repr(each[:255])[1:-1] for each in paths], _PATHS_SHOWN_MAX)
-        yield f"left out: {names}. See `files`, `search_paths` and `ignore` for {MANIFEST}"
+        keys = "`applications`, `files`, `search_paths` and `ignore`"
+        yield f"left out: {names}. See {keys} for {MANIFEST}"
 
 
 def _looks_like_configuration(path: str, owners: set[str]) -> bool:

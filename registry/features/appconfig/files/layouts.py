@@ -24,6 +24,7 @@ from registry.features.appconfig.files.paths import (
     validate_path,
     validate_tree,
 )
+from registry.features.appconfig.files.tree import ANY, Tree
 
 ADVICE: Final = f"run `registry release init`, which writes a {MANIFEST}"
 
@@ -74,12 +75,21 @@ def survey(paths: Iterable[str], manifest: Manifest) -> Survey:
     if layout == "folders":
         places[:0] = folders.places(rest, manifest)
     elif layout == "spring":
-        places[:0] = spring.places(rest, manifest)
+        places[:0] = _claimed(spring.places(rest, manifest), manifest)
     if layout != "spring":
         places = sorted(map(_with_shared_below, places), key=lambda each: each.priority)
     taken = {each.path for each in places}
     validate_tree({MANIFEST, *taken})
     return Survey(layout, places, [each for each in paths if each not in taken], foreign_file)
+
+
+def _claimed(places: list[Place], manifest: Manifest) -> list[Place]:
+    """Spring's places without those that only unclaimed names could select."""
+    ruled = (name for rule in manifest.files for name in rule.apps)
+    claims = Tree(claims=(*(manifest.applications or [ANY]), *ruled))
+    names = {name for each in places for name in each.owners}
+    claimed = {ANY, *filter(claims.is_claimed, names)}
+    return [each for each in places if not each.owners or claimed.intersection(each.owners)]
 
 
 def _with_shared_below(place: Place) -> Place:

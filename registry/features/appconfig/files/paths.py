@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 import msgspec
@@ -106,3 +106,10 @@ def is_server_file(path: str) -> bool:
     return path.endswith((".conf", ".cfg", ".cnf", ".hcl", "Caddyfile")) and not is_project_file(
         path
     )
+
+
+def scripts_beside(paths: Iterable[str], released: Iterable[str]) -> list[str]:
+    """The files that node-config would run, such as `production.js` beside `default.json`."""
+    folders = {posixpath.dirname(each) for each in released if stem_of(each) == "default"}
+    scripts = (each for each in paths if each.endswith((".js", ".cjs", ".mjs", ".ts", ".coffee")))
+    return [each for each in scripts if posixpath.dirname(each) in folders]

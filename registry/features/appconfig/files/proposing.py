@@ -27,6 +27,7 @@ from registry.features.appconfig.files.paths import (
     is_hidden,
     is_project_file,
     is_server_file,
+    scripts_beside,
     stem_of,
 )
 from registry.features.appconfig.files.patterns import compiled
@@ -281,6 +282,8 @@ def _with_rules(
         fields = msgspec.structs.asdict(rule).items()
         lines.append("  - " + "\n    ".join(f"{key}: {_yaml(it)}" for key, it in fields if it))
     ignored = _listed("ignore", sorted(set(map(posixpath.basename, matched))))
+    scripts = scripts_beside(paths, (each.path for each in rules))
+    lines += (f"# Left out, because code is not run: {_yaml(each)}" for each in scripts)
     return lines + ignored if rules else []
 
 
@@ -321,6 +324,9 @@ def _spring(paths: list[str], folders: list[_Folder], framework: str) -> list[st
     """Folders are searched only if the root has no files, because they override the root."""
     folders = [it for it in folders if any(name.endswith(spring.SUFFIXES) for name in it.names)]
     served = [] if _layout(paths) == "spring" else [*filter(_is_served, folders)] or folders
+    parents = {posixpath.dirname(each.path) for each in served if each.path}
+    beside = [each for each in folders if posixpath.dirname(each.path) in parents]
+    served = [*served, *filter(_may_be_served, beside)]
     found = set()
     for folder in (each for each in served if each.path):
         parts = ["{profile}" if _is_stage(each) else each for each in folder.path.split("/")]
@@ -343,6 +349,13 @@ def _is_served(folder: _Folder) -> bool:
         or folder.path.endswith("_GROUP")
         or any(map(spring.SETTING.search, texts))
     )
+
+
+def _may_be_served(folder: _Folder) -> bool:
+    """Beside a folder of Spring, a properties file or the name of a profile is enough."""
+    has_profile = any(_is_stage(stem_of(each).rpartition("-")[2]) for each in folder.names)
+    is_likely = has_profile or any(each.endswith(".properties") for each in folder.names)
+    return is_likely and not folder.path.endswith("/resources")
 
 
 def _listed(key: str, items: list[str]) -> list[str]:

@@ -222,3 +222,12 @@ def test_what_is_not_evaluated_or_left_out_is_named(path, text, warning):
 def test_a_tree_of_whole_files_keeps_its_folders(pattern, name):
     found = read(empty("etc/a/x.conf"), f"files: [{{path: '{pattern}', app: web}}]")
     assert served(found, "web", name) == "etc/a/x.conf"
+
+
+def test_a_file_of_spring_that_no_claimed_name_selects_is_left_out():
+    files = {"billing.yml": "spring.config.import: db.yml", "db.yml": "a: 1", "ledger.yml": "x: 3"}
+    found = read(files, "applications: [billing]")
+    assert found.meanings["ledger.yml"].startswith("left out")
+    assert "ledger.yml" not in found.tree.parsed  # so a plan shows none of its values
+    assert (found.meanings["db.yml"], values(found, "billing")["a"]) == ("imported", 1)
+    assert found.warnings[0].startswith("left out: ledger.yml. See `applications`")

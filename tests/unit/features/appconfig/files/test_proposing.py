@@ -147,3 +147,15 @@ def test_dynaconf_unquotes_the_values_of_ini_files_and_we_evaluate_nothing():
     found = proposed({"settings.ini": "[default]\na = 1\nb = 'x'\nc = @format {this.a}"})
     assert values(found, "app") == {"a": "1", "b": "x", "c": "@format {this.a}"}
     assert found.warnings == ["settings.ini: @format is served as it is"]
+
+
+def test_a_script_of_node_config_is_named_as_left_out():
+    files = empty("package.json index.js config/default.json config/production.js")
+    assert "is not run: config/production.js\n" in manifest_for(files)
+    assert proposed(files).warnings[0].startswith("left out: config/production.js. ")
+
+
+def test_the_folders_beside_one_of_spring_are_searched_too():
+    files = empty("c/order-config/order-dev.properties c/k8s/deployment.yml other/a.properties")
+    files["c/gate-config/gate-dev.yml"] = "spring: {}"
+    assert manifest_for(files).endswith("search_paths:\n  - c/gate-config\n  - c/order-config\n")
