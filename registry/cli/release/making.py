@@ -102,7 +102,7 @@ def plan(call: Invocation) -> int:
     layout with a manifest (`release init`). Files that git ignores are left out.
 
     It writes nothing, and needs only read access. The exit status is 0 without changes, 2 with
-    changes, and 1 if the release would be refused, or stopped for an application.
+    changes, and 1 if the release would be refused, or newly stopped for an application.
 
     $ registry release plan config/
     """

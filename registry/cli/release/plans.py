@@ -54,7 +54,10 @@ def print_plan(plan: Any, *, lists_all_files: bool) -> None:
             names = names_text(plan[field])
             screen.say(text.format(names, repository=plan["Repository"]), screen.YELLOW)
     if plan["Unclaimed"] and plan["Repository"] == UNNAMED:
-        text = "If they are in another directory, do not prune: name this one with -repository."
+        text = (
+            "If they are in another directory, name this one with -repository. To remove one, "
+            "apply with -prune -app=NAME."
+        )
         screen.say(text, screen.YELLOW)
     for text in plan["Warnings"][:GROUPS_MAX]:
         warn(text)

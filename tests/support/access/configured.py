@@ -14,7 +14,7 @@ from support.timing.waiting import until
 
 
 async def release(agent: Guarded, files: dict[str, str], **more: object) -> Any:
-    body = {"Files": files, "Prune": True, **more}
+    body = {"Files": files, **more}
     return await agent.ok("PUT release/apply", body=body)
 
 

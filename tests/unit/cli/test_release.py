@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import random
 import re
 import shutil
 import subprocess
@@ -81,7 +82,7 @@ def test_a_wrong_directory_gets_one_line(
     assert error in done.err
 
 
-@pytest.mark.parametrize("private", ["../private", ".git/config"])
+@pytest.mark.parametrize("private", ["../private", ".ssh/config"])
 def test_a_link_to_a_private_file_is_not_read(registry: RunCommand, private: str) -> None:
     root = directory({"web/default.yaml": "", private: "TOKEN=1"})
     (root / "web/prod.env").symlink_to(f"../{private}")
@@ -107,6 +108,54 @@ def test_a_release_has_its_commit_and_no_ignored_file(registry: RunCommand) -> N
     directory({"git/default.yaml": "a: 2"})
     number = number_of(registry("release", "apply", "config", "-m=x"))
     assert f"{head}-dirty" in registry("release", "show", str(number)).out
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
+@pytest.mark.parametrize(
+    ("variable", "value", "words"),
+    [("GIT_TEST_ASSUME_DIFFERENT_OWNER", "1", "safe.directory"), ("PATH", "/none", "nstall git")],
+)
+def test_nothing_is_sent_if_git_fails_in_its_work_tree(
+    registry: RunCommand, monkeypatch: pytest.MonkeyPatch, variable: str, value: str, words: str
+) -> None:
+    directory({"failing/default.yaml": "a: 1"})
+    with monkeypatch.context() as patched:
+        patched.setenv(variable, value)
+        assert registry("release", "plan", "config").status == 2  # here it needs no git
+    subprocess.check_call(["git", "init", "-q"])
+    monkeypatch.setenv(variable, value)
+    done = registry("release", "plan", "config")
+    assert (done.status, words in done.err, done.err.count("\n")) == (1, True, 1)
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
+@pytest.mark.parametrize("place", ["../.gitignore", ".gitignore", "copied/.gitignore"])
+def test_a_copy_without_its_history_still_ignores_files(
+    registry: RunCommand, monkeypatch: pytest.MonkeyPatch, place: str
+) -> None:
+    directory({"copied/default.yaml": "a: 1", "copied/local.env": "PW=x", place: "local.env"})
+    done = registry("release", "plan", "config")
+    assert (done.status, "copied/local.env" in done.err, "PW" in done.out) == (2, True, False)
+    monkeypatch.setenv("PATH", "/none")
+    assert registry("release", "plan", "config").status == 1
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
+def test_a_directory_below_an_ignored_folder_is_taken_whole(registry: RunCommand) -> None:
+    directory({"build/out/built/default.yaml": "a: 1", ".gitignore": "build/"})
+    subprocess.check_call(["git", "init", "-q"])
+    assert registry("release", "plan", "config/build/out").status == 2
+
+
+@pytest.mark.parametrize(
+    ("ssh", "https"),
+    [
+        ("ssh://git@bb.corp:7999/p/a.git", "https://bb.corp/scm/p/a.git"),
+        ("git@ssh.dev.azure.com:v3/org/p/a", "https://org@dev.azure.com/org/p/_git/a"),
+    ],
+)
+def test_a_host_with_two_spellings_gives_one_name(ssh: str, https: str) -> None:
+    assert remote_name(ssh) == remote_name(https) != remote_name(https.replace("/p/", "/q/"))
 
 
 @pytest.mark.parametrize(
@@ -247,6 +296,20 @@ def test_a_stopped_application_fails_the_command_and_others_go_on(registry: RunC
     assert "served until -prune: broken." in registry("release", "apply", "config", "-m=x").out
     assert "has removed broken" in registry("release", "apply", "config", "-m=x", "-prune").out
     assert registry("appconfig", "render", "broken").status == 1
+
+
+@pytest.mark.parametrize("own", ["{0}/default.yaml", "{0}/{0}.yml"], ids=["folders", "spring"])
+def test_the_files_of_another_application_do_not_block_one(registry: RunCommand, own: str) -> None:
+    root = directory({own.format(app): "a: 1" for app in ("light", "heavy")})
+    directory({"registry.yaml": "applications: [light, heavy]"})
+    (root / "heavy/geo.mmdb").write_bytes(random.randbytes(1500 << 10))
+    assert "heavy/geo.mmdb (1500 KiB)" in registry("release", "plan", "config").err
+    (root / "heavy/dangling").symlink_to("nowhere")
+    assert registry("release", "apply", "config", "-app=light", "-m=x").status == 0
+    assert registry("release", "plan", "config", "-app=heavy").status == 1
+    shutil.rmtree(root / "heavy")
+    assert "light (" not in registry("release", "plan", "config").out  # it has all its files
+    registry("release", "remove", Path.cwd().name)
 
 
 def test_an_empty_base_allows_no_change(registry: RunCommand) -> None:

@@ -21,7 +21,7 @@ from registry.features.appconfig.releases.drafts import AppDraft, Draft
 from registry.features.appconfig.releases.history import rollback_target, served_before
 from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
 from registry.features.appconfig.rollouts.choosing import grouped
-from registry.features.appconfig.store.current import current_of, known_applications
+from registry.features.appconfig.store.current import Current, current_of, known_applications
 from registry.features.appconfig.store.objects import (
     SECRET,
     Stored,
@@ -29,6 +29,7 @@ from registry.features.appconfig.store.objects import (
     get_tree,
     packed_object,
 )
+from registry.features.appconfig.store.releases import get_release
 from registry.features.appconfig.store.repositories import get_repository, head_of, held_claims
 from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, label_of
 from registry.features.appconfig.store.rights import (
@@ -99,16 +100,16 @@ class Attempt:
 
 async def draft_files(attempt: Attempt) -> dict[str, str]:
     """Returns how each file was understood. It stops early if files are `missing` in the plan."""
-    upload, plan = attempt.proposal.upload, attempt.plan
-    unsent = await in_sandbox(attempt.team, uploads.unsent, upload)
+    upload, only, plan = attempt.proposal.upload, attempt.proposal.only, attempt.plan
+    unsent = await in_sandbox(attempt.team, uploads.unsent, upload, only)
     stored = await attempt.read(_stored_files, attempt, set(unsent.values()))
     plan.missing = [path for path, digest in unsent.items() if digest not in stored]
     if plan.missing:
         return {}
-    parsed = await in_sandbox(attempt.team, uploads.parse, upload, stored)
+    parsed = await in_sandbox(attempt.team, uploads.parse, upload, stored, only)
     attempt.draft.objects = {digest: Stored(packed) for digest, packed in parsed.objects.items()}
     plan.warnings += parsed.warnings
-    await attempt.read(_take_some if attempt.proposal.only else _take_all, attempt, parsed.tree)
+    await attempt.read(_take_some if only else _take_all, attempt, parsed.tree)
     return parsed.meanings
 
 
@@ -150,6 +151,12 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
         if attempt.proposal.prunes and own.current.is_known and not is_used:
             attempt.validate_right([app])
             own.new, own.is_removal = EMPTY, True  # the name reads the head again
+        if own.is_removal and old.name == UNNAMED and not tree.content_of(app).files:
+            raise Conflict(
+                f"{app} may belong to another directory, because all directories without a name "
+                f"are the repository {UNNAMED}. Leave out -prune. To remove {app} with its "
+                f"secrets, apply again after that with -prune -app={app}"
+            )
     broken = (app for app in tree.stopped_names if is_name(app) and tree.is_claimed(app))
     held = (app for app, row in ownership.rows.items() if row.is_held)
     for app in sorted(filter(ownership.owns, {*broken, *held}.difference(known))):
@@ -183,7 +190,7 @@ def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
         if app in added or not attempt.proposal.prunes:
             raise InvalidInput(f"the directory has no application {app}")
         if head_of(reader, name).content_of(app).files:  # which it would read without its row
-            raise InvalidInput(f"the repository still has {app}: to remove it, leave out -app")
+            raise InvalidInput(f"the repository still has {app}: first apply without -app")
     if added:
         _claim(attempt, sorted({*get_repository(reader, name).claims, *added}), added, reader)
     attempt.plan.claims = sorted({*attempt.plan.claims, *only})
@@ -290,6 +297,8 @@ def draft_rollback(attempt: Attempt, reader: Reader) -> None:
     if number == current.number > 0 or (draft.pending and not number):
         return
     target = rollback_target(reader, current, number)
+    if not current.is_known:
+        _validate_own_file(reader, current, target.number)
     plain = {each.target: each for each in target.revision.overrides if not each.secret}
     secrets = {each.target: each for each in old.overrides if each.secret}
     content = replace(target.revision.content, approval=old.content.approval)
@@ -298,6 +307,17 @@ def draft_rollback(attempt: Attempt, reader: Reader) -> None:
     draft.needs_approval = before is None or before.number != target.number
     draft.rollback_of = target.rollback_of or target.number
     draft.files_number = target.files_number
+
+
+def _validate_own_file(reader: Reader, current: Current, number: int) -> None:
+    """Any mistyped name reads the shared files of a Spring repository. Raises `NotFound`."""
+    release = get_release(reader, number)
+    trees = head_of(reader, current.repository), get_tree(reader, release.tree if release else "")
+    if not any(current.app in named_in(each) for each in trees):
+        raise NotFound(
+            f"{current.app} is not a known application, and has no file of its own: see `registry "
+            "release status`. To go back for a whole repository, revert the commit and apply it"
+        )
 
 
 # Overrides

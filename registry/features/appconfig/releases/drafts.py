@@ -147,7 +147,12 @@ class Draft:
         ]
         tree = store.add(self.tree) if self.tree else ""
         new = {it: store.objects[it] for it in sorted(store.used) if not is_stored(reader, it)}
-        validate_packed_size(sum(len(each) + len(it.packed) for each, it in new.items()))
+        files = [*(self.tree or Tree()).files]
+        files += (file for each in apps if each.new for file in each.new.content.files)
+        validate_packed_size(
+            sum(len(each) + len(it.packed) for each, it in new.items()),
+            {each.path: each.size_bytes for each in files if each.digest in new},
+        )
         sizes = (
             len(new[it].packed if it in new else packed_object(reader, it)) for it in store.used
         )

@@ -184,8 +184,22 @@ def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> Non
     plan.files = file_changes(pairs, meanings)
     if attempt.proposal.upload and not attempt.proposal.only:
         plan.behind = [it.application for it in plan.stopped if draft.apps[it.application].row]
+        if attempt.is_dry_run:
+            _excuse_earlier_stops(attempt)
     elif not attempt.proposal.upload:
         plan.behind = [each.app for each in shown if _stays_behind(reader, each)]
+
+
+def _excuse_earlier_stops(attempt: Attempt) -> None:
+    """One team's plan must not fail for the files that another team has already merged."""
+    draft, plan = attempt.draft, attempt.plan
+    stopped, plan.stopped = plan.stopped, []
+    for each in stopped:
+        app, new = each.application, draft.apps[each.application].new
+        if new and new.content == draft.old_tree.content_of(app):
+            plan.warnings.append(f"{app} is already stopped: {each.reason}")
+        else:
+            plan.stopped.append(each)
 
 
 def _stays_behind(reader: Reader, draft: AppDraft) -> bool:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import heapq
 import zlib
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
@@ -15,6 +17,7 @@ from registry.features.appconfig.files.tree import Tree
 BYTES_MAX: Final = 8 << 20
 PACKED_BYTES_MAX: Final = 1000 << 10
 PATHS_MAX: Final = 10_000
+_LARGEST_SHOWN: Final = 3
 
 
 class Upload(msgspec.Struct, frozen=True):
@@ -29,19 +32,28 @@ class Parsed(msgspec.Struct, frozen=True):
     warnings: list[str]
 
 
-def too_large(limit: str) -> InvalidInput:
-    return InvalidInput(f"a release has at most {limit}: release fewer files at a time")
+def too_large(limit: str, sizes: Mapping[str, int] | None = None) -> InvalidInput:
+    """`sizes` has the bytes of each file, by path."""
+    if not sizes:
+        return InvalidInput(f"a release has at most {limit}: release fewer files at a time")
+    paths = heapq.nlargest(_LARGEST_SHOWN, sizes, key=sizes.__getitem__)
+    largest = ", ".join(f"{path[:255]} ({sizes[path] >> 10} KiB)" for path in paths)
+    return InvalidInput(
+        f"a release has at most {limit}. The largest files are {largest}: list some under "
+        f"`ignore` in {MANIFEST}, or release one application at a time with -app"
+    )
 
 
-def validate_packed_size(size_bytes: int) -> None:
+def validate_packed_size(size_bytes: int, sizes: Mapping[str, int]) -> None:
     if size_bytes > PACKED_BYTES_MAX:
-        raise too_large(f"{PACKED_BYTES_MAX >> 10} KiB of new content when it is compressed")
+        limit = f"{PACKED_BYTES_MAX >> 10} KiB of new content when it is compressed"
+        raise too_large(limit, sizes)
 
 
 def pack(upload: Upload) -> bytes:
     """Raises `InvalidInput` if it is too large."""
     packed = zlib.compress(msgspec.msgpack.encode(upload))
-    validate_packed_size(len(packed))
+    validate_packed_size(len(packed), {path: len(data) for path, data in upload.files.items()})
     return packed
 
 
@@ -52,7 +64,7 @@ def unpack(packed: bytes) -> Upload:
         raise InvalidInput("the files of the release are damaged") from error
 
 
-def _wanted(packed: bytes) -> tuple[Upload, list[str]]:
+def _wanted(packed: bytes, only: tuple[str, ...]) -> tuple[Upload, list[str]]:
     """The upload without the unsent files that no application needs, and all paths."""
     from registry.features.appconfig.files.directory import wanted_paths
 
@@ -61,26 +73,28 @@ def _wanted(packed: bytes) -> tuple[Upload, list[str]]:
         raise too_large(f"{PATHS_MAX} files in its directory")
     if MANIFEST in upload.digests and MANIFEST not in upload.files:
         raise InvalidInput(f"send {MANIFEST} itself, not its digest")
-    wanted = wanted_paths(paths, upload.files.get(MANIFEST))
+    wanted = wanted_paths(paths, upload.files.get(MANIFEST), only)
     digests = {path: upload.digests[path] for path in wanted if path not in upload.files}
     return Upload(upload.files, digests), paths
 
 
-def unsent(packed: bytes) -> dict[str, str]:
+def unsent(packed: bytes, only: tuple[str, ...]) -> dict[str, str]:
     """The digest of each file that is needed and was not sent."""
-    return _wanted(packed)[0].digests
+    return _wanted(packed, only)[0].digests
 
 
-def parse(packed: bytes, stored: dict[str, bytes]) -> Parsed:
+def parse(packed: bytes, stored: dict[str, bytes], only: tuple[str, ...] = ()) -> Parsed:
     """Read the directory. `stored` has each `unsent` file, compressed, by digest."""
     from registry.features.appconfig.files.directory import read_directory
 
-    upload, paths = _wanted(packed)
+    upload, paths = _wanted(packed, only)
     files = upload.files | {
         path: zlib.decompress(stored[it]) for path, it in upload.digests.items()
     }
     if sum(map(len, files.values())) > BYTES_MAX:
-        raise too_large(f"{BYTES_MAX >> 20} MiB")
+        raise too_large(f"{BYTES_MAX >> 20} MiB", {it: len(data) for it, data in files.items()})
+    if only:  # the other applications get no release, so empty files can stand for theirs
+        files = dict.fromkeys(paths, b"") | files
     found = read_directory(files, paths)
     raw = {each.digest: files[each.path] for each in found.tree.files} | found.documents
     objects = {digest: stored.get(digest) or zlib.compress(data) for digest, data in raw.items()}

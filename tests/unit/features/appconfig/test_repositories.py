@@ -156,11 +156,23 @@ async def test_what_leaves_the_directory_is_served_until_it_is_pruned(agent: Gua
         assert (await apply(agent, fewer))["Unclaimed"] == ["job"]
     assert await listed(agent, "Unclaimed") == {"job": True, "web": False}
     assert await read(agent, "job") == {"db": "old", "b": 1}
-    await apply(agent, fewer, Prune=True)
+    await apply(agent, fewer, Prune=True, Only=["job"])
     assert await agent.status("GET appconfig/job") == 404
     await agent.ok(APPLY, body={"Remove": "default"})
     assert await agent.status("GET appconfig/web") == 404
     assert await agent.ok("GET release/repositories") == []
+
+
+@pytest.mark.parametrize(("repository", "status"), [("default", 409), ("named", 200)])
+async def test_an_unnamed_directory_prunes_only_what_it_is_told_to(
+    agent: Guarded, repository: str, status: int
+) -> None:
+    await apply(agent, {"shop/default.yaml": "a: 1"}, Repository=repository)
+    await agent.ok(APPLY, body=setting("key", "k", "shop", Secret=True))
+    second = {"Files": {"blog/default.yaml": "a: 1"}, "Repository": repository}
+    assert await agent.status(APPLY, body=second | {"Prune": True}) == status
+    await agent.ok(APPLY, body=second)
+    assert await agent.status("GET appconfig/shop") == (200 if status == 409 else 404)
 
 
 async def test_a_result_becomes_empty_only_with_prune(agent: Guarded) -> None:
@@ -214,6 +226,28 @@ async def test_a_rollback_goes_back_for_one_application(agent: Guarded) -> None:
     assert states(await apply(agent, files, Retry=True)) == {"web": "applied"}
     history = await agent.ok("GET release/list?app=web")
     assert [each["Number"] for each in history] == [7, 5, 4, 3, 2, 1]
+
+
+async def test_a_rollback_invents_no_application(agent: Guarded) -> None:
+    await apply(agent, SPRING)
+    await apply(agent, without(SPRING, "mail.yml") | {"application.yml": "db: bad"})
+    refused = await agent.send(APPLY, body=rollback("default"))
+    assert (refused.status_code, "revert the commit" in refused.text) == (404, True)
+    await agent.ok(APPLY, body=rollback("mail"))  # the bad release has deleted its file
+    assert await listed(agent, "Known") == {"mail": True}
+
+
+async def test_a_plan_fails_only_for_files_that_it_changes(agent: Guarded) -> None:
+    await apply(agent, FOLDERS)
+    await apply(agent, files := FOLDERS | {"job/default.yaml": "b: 2"})
+    await agent.ok(APPLY, body=rollback("job"))
+    files["web/default.yaml"] = "a: 2"
+    plan = await agent.ok(PLAN, body={"Files": files})
+    assert (stops(plan), plan["Behind"], list(states(plan))) == ({}, ["job"], ["web"])
+    assert "rolled back" in plan["Warnings"][0]
+    for body in {"Files": files, "Only": ["job"]}, {"Files": files | {"job/eu.yaml": "c: 1"}}:
+        assert stops(await agent.ok(PLAN, body=body)) == {"job": "withdrawn"}
+    assert stops(await apply(agent, files)) == {"job": "withdrawn"}
 
 
 async def test_a_rollback_leaves_secrets_and_withdrawn_releases_alone(agent: Guarded) -> None:
