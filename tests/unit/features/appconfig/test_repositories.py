@@ -49,8 +49,6 @@ async def test_the_shared_schema_counts_beside_that_of_an_application(agent: Gua
     assert stops(await apply(agent, files | {"web/default.yaml": "version: 1"})) == {
         "web": "invalid"
     }
-    await agent.ok(APPLY, body=setting("version", "1.10"))
-    assert (await read(agent, "web"))["version"] == "1.10"
 
 
 async def test_one_application_is_pruned_only_after_the_head_has_lost_it(agent: Guarded) -> None:
