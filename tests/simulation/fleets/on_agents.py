@@ -130,8 +130,9 @@ class AgentSite(Site):
         agent = self._cluster.victim()
         if verb == "promote":
             return (await self._put(agent, f"release/promote/{APP}")).status == 200
-        last = await self._last()
-        if last.get("Release") != number or (former := last["Former"]) not in self._tags:
+        if (await self._last()).get("Release") != number or (
+            former := number - 1
+        ) not in self._tags:
             return False
         if verb == "rollback":
             rollback = {"Application": APP, "To": former}

@@ -25,7 +25,7 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     bake_ms: int = 0  # how long the instances of a step are watched
     grace_ms: int = 0  # how long an instance may be down, to restart
     timeout_ms: int = 0  # how long it may take to give evidence
-    services: tuple[str, ...] = ()  # if set, only their instances count
+    services: tuple[str, ...] = ()  # further services whose instances read the application
 
     @classmethod
     def parse(

@@ -154,8 +154,7 @@ class Judge:
         for service in terms.services:  # the verdict shows its health
             attempt.permissions.validate("service", service, "read")
         rollout = replace(rollout, terms=terms, salt=self.salt, judges=self.judges)
-        profiles = sorted(each[0] for each in found.changed if len(each) == 1)
-        return await attempt.read(plan_rollout, rollout, profiles, self.attesting)
+        return await attempt.read(plan_rollout, rollout, self.attesting)
 
     def _reason_to_skip(self, draft: AppDraft, found: Comparison) -> str:
         """Why the release is served at once, whatever instances there are; "" if it is not."""

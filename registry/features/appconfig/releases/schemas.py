@@ -30,12 +30,12 @@ from registry.features.appconfig.releases.queries import (
 )
 from registry.features.appconfig.releases.uploads import Upload, pack
 from registry.features.appconfig.rollouts.deciding import duration_text
-from registry.features.appconfig.rollouts.endpoints import (
+from registry.features.appconfig.rollouts.records import State
+from registry.features.appconfig.rollouts.schemas import (
     RolloutBody,
     RolloutGapObject,
     gap_objects,
 )
-from registry.features.appconfig.rollouts.records import State
 from registry.features.appconfig.store.releases import MESSAGE_CHARACTERS_MAX
 from registry.features.appconfig.store.revisions import Override
 from registry.http.schemas.authors import AuthorObject

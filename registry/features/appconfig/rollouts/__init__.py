@@ -15,7 +15,7 @@
     judging     asks the judges of plugins, beside that task
     gauges      what monitoring sees
     queries     the read of one rollout
-    endpoints   its part of the API
+    endpoints   its part of the API; `schemas` has the objects
 
 `../DESIGN.md` has the reasons.
 """

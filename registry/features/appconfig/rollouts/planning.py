@@ -18,12 +18,9 @@ from registry.features.appconfig.rollouts.fleet import (
 from registry.features.appconfig.rollouts.records import Gap, Instance, Rollout, State, Step, Trial
 from registry.features.appconfig.rollouts.storage import trials_of
 from registry.storage.store import Reader
-from registry.values.quote import first_few
 
 NEXT_START: Final = "a program may use a value only at its next start"
 UNTRIED_REASON: Final = f"no serving instance follows changes; {NEXT_START}"
-
-_NAMED_MAX: Final = 10
 
 
 class Planned(NamedTuple):
@@ -31,12 +28,10 @@ class Planned(NamedTuple):
     instances: list[list[Instance]]  # that each of its planned steps takes
 
 
-def plan_rollout(
-    rollout: Rollout, changed_profiles: Collection[str], attesting: Collection[str], reader: Reader
-) -> Planned:
+def plan_rollout(rollout: Rollout, attesting: Collection[str], reader: Reader) -> Planned:
     """Plan a rollout that has its terms, if its instances stay as they are."""
     fleet, trials = read_fleet(reader, rollout, attesting), trials_of(reader, rollout.app)
-    gaps = (*gaps_of(fleet), *_unmatched(reader, rollout, fleet, changed_profiles))
+    gaps = (*gaps_of(fleet), *_unmatched(reader, rollout, fleet))
     rollout = with_first_state(reader, replace(rollout, gaps=gaps))
     steps = forecast(rollout, trials, fleet) if rollout.state is State.RUNNING else {}
     return Planned(replace(rollout, planned_steps=tuple(steps)), list(steps.values()))
@@ -100,10 +95,8 @@ def _weakness(candidate: Candidate) -> str:
     return "" if instance.is_attested else "no agent confirms that the checks have run again"
 
 
-def _unmatched(
-    reader: Reader, rollout: Rollout, fleet: list[Candidate], changed_profiles: Collection[str]
-) -> Iterator[Gap]:
-    """The services, steps and profiles without any instance, which may be mistyped."""
+def _unmatched(reader: Reader, rollout: Rollout, fleet: list[Candidate]) -> Iterator[Gap]:
+    """The services and steps without any instance, which may be mistyped."""
     for service in rollout.terms.services:
         if not health_by_place(reader, service):
             yield Gap(0, f"the service {service} has no instance")
@@ -112,6 +105,3 @@ def _unmatched(
     labels = {name for each in fleet for name in each.labels}
     for step in (each for each in rollout.terms.steps if ":" in each and each not in labels):
         yield Gap(0, f"the step {step} names no instance whose result changes")
-    used = {name for each in fleet for name in each.instance.profiles or ()}
-    if unused := [name for name in changed_profiles if name not in used]:
-        yield Gap(0, f"no instance reports the profile {first_few(unused, _NAMED_MAX)}")

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
-import msgspec
+from typing import Literal
+
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
-from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.commands import is_second_person
 from registry.features.appconfig.rollouts.records import (
     BAKING,
     RETURNING,
-    Gap,
     Instance,
     Rollout,
     State,
     Trial,
+)
+from registry.features.appconfig.rollouts.schemas import (
+    RolloutObject,
+    RolloutStepObject,
+    gap_objects,
+    instance_object,
+    terms_object,
 )
 from registry.features.appconfig.rollouts.storage import (
     RESULTS,
@@ -32,7 +38,6 @@ from registry.features.appconfig.store.rights import (
     may_approve,
     may_list,
     may_read_folder,
-    may_write,
     validate_reader,
 )
 from registry.state.acl.declarations import unfiltered
@@ -41,41 +46,11 @@ from registry.state.base import Query, Refused
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
+from registry.values.times import time_text
 
 
-class StepProgress(msgspec.Struct, frozen=True):
-    step: int  # from 1
-    name: str
-    count: int
-    state: str  # "done", "current" or "pending"
-
-
-class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """A rollout for its observers. The counts include instances that the token may not read."""
-
-    application: str
-    release: int
-    former: int
-    state: State
-    reason: str
-    time_ms: int
-    message: str
-    steps: list[StepProgress]
-    phase: str  # "" once nothing more happens to its instances
-    until_ms: int  # the time of day at which a bake ends, unless the leader changes; else 0
-    paused: bool
-    held: str
-    requested_by: str
-    may_approve: bool
-    may_promote: bool
-    taken: int
-    ready: int
-    trials: list[Trial]
-    gaps: list[Gap]
-    terms: Terms | None
-
-
-def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> Progress:
+def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> RolloutObject:
+    """The counts include instances that the token may not read."""
     app, release = rollout.app, get_release(reader, rollout.number)
     assert release is not None, "a rollout is removed with its release"
     is_running, is_listed = rollout.state is State.RUNNING, may_list(permissions, app)
@@ -86,27 +61,27 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> P
     # The leader also waits for the last ones to restart, but those have returned.
     has_returned = rollout.phase == RETURNING and not activity_of(reader, app).pins
     phase = "" if has_returned else rollout.phase
-    return Progress(
+    until_ms = rollout.phase_ms + rollout.terms.bake_ms
+    has_terms = rollout.steps and may_read_folder(permissions, app)
+    return RolloutObject.of(
+        rollout,
         application=app,
         release=rollout.number,
-        former=rollout.former,
-        state=rollout.state,
         reason=rollout.reason if is_listed else "",
-        time_ms=rollout.state_ms,
+        time=time_text(rollout.state_ms, digits_min=3),
         message=release.message if is_listed else "",
         steps=_steps(rollout) if is_listed else [],
         phase=phase,
-        until_ms=rollout.phase_ms + rollout.terms.bake_ms if phase == BAKING else 0,
+        until=time_text(until_ms, digits_min=3) if phase == BAKING else "",
         paused=rollout.is_paused and is_running,
         held=rollout.held if is_running and is_listed else "",
         requested_by=_requester(permissions, app, release),
         may_approve=is_approvable(permissions, reader, rollout, release),
-        may_promote=is_running and may_write(permissions, app),
         taken=evidence.taken,
         ready=evidence.ready,
-        trials=[_shown(permissions, each) for each in trials] if is_listed else [],
-        gaps=list(rollout.gaps) if is_listed else [],
-        terms=rollout.terms if rollout.steps and may_read_folder(permissions, app) else None,
+        instances=[instance_object(_shown(permissions, it)) for it in trials] if is_listed else [],
+        gaps=gap_objects(rollout.gaps) if is_listed else [],
+        terms=terms_object(rollout.terms) if has_terms else None,
     )
 
 
@@ -130,17 +105,19 @@ def _requester(permissions: Permissions, app: str, release: Release) -> str:
     return release.person if is_login else author.description or author.accessor_id
 
 
-def _steps(rollout: Rollout) -> list[StepProgress]:
+def _steps(rollout: Rollout) -> list[RolloutStepObject]:
     planned = rollout.planned_steps
     reached = [each.position for each in planned if each.position <= rollout.step]
     current = max(reached, default=-1) if rollout.began_index else -1
 
-    def state(position: int) -> str:
+    def state(position: int) -> Literal["done", "current", "pending"]:
         if position < current or rollout.state.is_published:
             return "done"
         return "current" if position == current else "pending"
 
-    return [StepProgress(it.position + 1, it.name, it.count, state(it.position)) for it in planned]
+    return [
+        RolloutStepObject(it.position + 1, it.name, it.count, state(it.position)) for it in planned
+    ]
 
 
 def may_read_instance(permissions: Permissions, instance: Instance) -> bool:
@@ -168,7 +145,9 @@ class GetRollout(Query, tag="config-rollout-get", frozen=True, kw_only=True):
         if not may_list(permissions, self.app):
             validate_reader(permissions, folder_of(self.app))
 
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Progress | Refused]:
+    def run_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> tuple[int, RolloutObject | Refused]:
         if self.number:
             rollout = get_rollout(reader, self.app, self.number)
         else:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from registry.acl.filtering import Filtered
 from registry.features.appconfig.documents.sources import MEDIA, Style
-from registry.features.appconfig.rollouts.endpoints import RolloutObject, rollout_object
+from registry.features.appconfig.rollouts.schemas import RolloutObject
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
 from registry.features.appconfig.serving.reading import Form, Reading, read_configuration
 from registry.features.appconfig.serving.recording import (
@@ -349,5 +349,6 @@ def _status_object(status: Status, throttle: Throttle) -> ReleaseStatusObject:
         )
 
     rows = list(map(show, throttle.through(status.reports), status.health, status.is_canary))
-    rollout = rollout_object(status.rollout) if status.rollout else None
-    return ReleaseStatusObject(status.release, status.repository, status.is_behind, rows, rollout)
+    return ReleaseStatusObject(
+        status.release, status.repository, status.is_behind, rows, status.rollout
+    )

@@ -8,8 +8,9 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.releases.applications import stays_behind
 from registry.features.appconfig.rollouts.fleet import health_by_place
-from registry.features.appconfig.rollouts.queries import Progress, progress_of
+from registry.features.appconfig.rollouts.queries import progress_of
 from registry.features.appconfig.rollouts.records import GONE
+from registry.features.appconfig.rollouts.schemas import RolloutObject
 from registry.features.appconfig.rollouts.storage import TRIALS, rollout_topic, unfinished_rollout
 from registry.features.appconfig.store.current import current_of, member_services, served_topics
 from registry.features.appconfig.store.reports import REPORTS, Report, reports_topic
@@ -27,7 +28,7 @@ class Status(msgspec.Struct, frozen=True):
     release: int  # that the application is served; 0 before the first
     reports: list[Report]
     health: list[str]  # of the instance of each report
-    rollout: Progress | None  # the unfinished one
+    rollout: RolloutObject | None  # the unfinished one
     is_canary: list[bool]  # whether the instance of each report gets its release
     repository: str
     is_behind: bool

@@ -131,8 +131,9 @@ async def test_a_fix_for_a_service_that_is_down_is_served_at_once(agent: Guarded
 
 async def test_a_mistyped_service_is_named(agent: Guarded) -> None:
     async with fleet_of(agent, FILES):
-        body = {"Files": NEW, "Rollout": {"Services": ["wbe"]}}
-        (planned,) = (await agent.ok("PUT release/plan", body=body))["Applications"]
+        body = {"Files": NEW | {"registry.yaml": "rollout: {services: [wbe]}"}}
+        plan = await agent.ok("PUT release/plan", body=body)
+        (planned,) = (each for each in plan["Applications"] if each["Application"] == "web")
         assert planned["Reason"] == "no instance is known; nothing will roll this back"
         assert planned["Gaps"] == [{"Count": 0, "Reason": "the service wbe has no instance"}]
 
