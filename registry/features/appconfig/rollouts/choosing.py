@@ -36,10 +36,14 @@ class Group(NamedTuple):
         return len(self.present) + len(self.eligible)
 
     @property
+    def departures_max(self) -> int:
+        return max(1, len(self.present))
+
+    @property
     def is_deserted(self) -> bool:
         """Whether so many have left that they may have exited on the release."""
         is_settled = any(each.instance.is_new and each.runs_release for each in self.present)
-        return len(self.departed) > max(1, len(self.present)) and not is_settled
+        return len(self.departed) > self.departures_max and not is_settled
 
     def lacking(self, step: str) -> list[Candidate]:
         """The instances that a step still needs."""

@@ -148,10 +148,12 @@ def _lacks_witnesses(group: Group) -> bool:
 
 
 def _is_abandoned(group: Group, terms: Terms, watch: Stopwatch) -> bool:
-    if not _lacks_witnesses(group):
+    """Further departures do not prolong the wait, since programs may exit again and again."""
+    if not _lacks_witnesses(group) or any(each.instance.is_new for each in group.present):
         return False
-    last_index = max(each.changed_index for each in group.departed)
-    return watch.has_passed(max(terms.timeout_ms, terms.grace_ms), last_index)
+    indexes = sorted(each.changed_index for each in group.departed)
+    since_index = indexes[: group.departures_max + 1][-1]
+    return watch.has_passed(max(terms.timeout_ms, terms.grace_ms), since_index)
 
 
 # Giving the release to instances
@@ -224,9 +226,8 @@ def _start(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> Advan
     """The step has no further instance to take for now."""
     terms, trials = rollout.terms, [it for group in groups for it in group.present]
     services = grouped(groups, lambda each: each.service).values()
-    if any(map(_lacks_witnesses, groups)):
-        return None
-    if any(_is_restarting(each, terms, watch) for each in services):
+    is_restarting = any(_is_restarting(each, terms, watch) for each in services)
+    if is_restarting or any(map(_lacks_witnesses, groups)):
         taken = (it.taken_index for group in groups for it in (*group.present, *group.departed))
         if not watch.has_passed(_limit_ms(terms), max(rollout.phase_index, *taken)):
             return None

@@ -13,10 +13,10 @@ from registry.features.appconfig.rollouts.fleet import own_health
 from registry.features.appconfig.rollouts.records import GONE, SERVING, Instance, Trial
 from registry.features.appconfig.rollouts.storage import (
     TRIALS,
-    attended_rollout,
     has_any_trial,
     put_rollout,
     put_trial,
+    unfinished_rollout,
 )
 from registry.features.appconfig.store.reports import APPLIED, REPORTS, Report
 from registry.state.base import Listener, Transaction
@@ -121,7 +121,7 @@ def _record(tx: Transaction, old: Trial, new: Trial) -> None:
         return
     put_trial(tx, old, new)
     is_bad_news = old.runs_release and not new.runs_release
-    if is_bad_news and (rollout := attended_rollout(tx, new.instance.app)) is not None:
+    if is_bad_news and (rollout := unfinished_rollout(tx, new.instance.app)) is not None:
         put_rollout(tx, rollout)  # a decision that is on its way has not seen this
 
 

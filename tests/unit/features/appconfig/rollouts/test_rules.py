@@ -9,9 +9,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
 from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
-from registry.features.appconfig.rollouts.commands import ApproveRelease
+from registry.features.appconfig.rollouts.commands import (
+    ApproveRelease,
+    PauseRollout,
+    ResumeRollout,
+)
 from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
 from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
 from registry.features.appconfig.rollouts.leader import next_command
@@ -237,6 +241,45 @@ def test_an_instance_that_leaves_is_replaced_once(count: int, state: State) -> N
     assert site.run(600) is state
 
 
+def test_programs_that_exit_and_return_under_new_ids_end_the_rollout() -> None:
+    site = Site(4, is_fetch=True)  # so they exit before they have settled
+    site.release()
+    for number in range(60):
+        site.run(5)
+        site.remove(*(exited := site.holders()))
+        site.run(5)
+        site.set_all([f"new{number}"] * len(exited), PASSING)
+    assert site.rollout.state is State.UNCONFIRMED
+
+
+def test_programs_that_register_and_exit_in_turns_end_the_rollout() -> None:
+    site = Site(16, is_fetch=True)
+    site.release(terms=Terms(steps=("4", "all")).over(DEFAULT_TERMS))
+    site.remove(*(exited := site.holders()))
+    for name in exited * 15:
+        site.set(name, CRITICAL)
+        site.run(5)
+        site.remove(name)
+        site.run(5)
+    assert site.rollout.state is State.UNCONFIRMED
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_a_new_instance_that_has_got_the_release_is_waited_for(is_paused: bool) -> None:
+    site = trying(2, 150, is_fetch=True)
+    if is_paused:
+        site.replica.apply(PauseRollout(app="web"))
+    site.remove("i0", "i1")
+    site.run(3600 if is_paused else 115)
+    site.set("new", PASSING)
+    site.replica.apply(ResumeRollout(app="web"))
+    site.run(0)
+    site.set("new", CRITICAL)  # it restarts for the release
+    site.run(20)
+    site.set("new", PASSING)
+    assert site.run(600) is State.PROMOTED
+
+
 @pytest.mark.parametrize("check_id", [SERF_CHECK_ID, "_node_maintenance"])
 def test_a_failed_agent_and_maintenance_are_departures(check_id: str) -> None:
     site = trying(3, 10)
@@ -371,3 +414,18 @@ def test_the_work_of_a_release_grows_in_line_with_its_rollouts() -> None:
         return time.process_time() - began_s
 
     assert cpu_s(1000) < 50 * cpu_s(100)
+
+
+@pytest.mark.slow
+def test_the_work_for_a_failing_instance_does_not_grow_with_the_fleet() -> None:
+    def cpu_s(count: int) -> float:
+        site = Site(0, follows=False)
+        site.release()  # from now on, no instance reports
+        site.set_all(names := [f"i{number}" for number in range(count)], PASSING)
+        site.release()
+        assert len(trials_of(site.reader, "web")) == count
+        began_s = time.process_time()
+        site.set_all(names[:100], CRITICAL)
+        return time.process_time() - began_s
+
+    assert cpu_s(3000) < 2 * cpu_s(100)
