@@ -198,3 +198,9 @@ class Oracle:
             note(f"{kind} completed")
         elif self.event:
             note(f"good releases lost to {self.event}")
+        elif any(each.flaps for each in self._members):
+            note("good releases lost while a program flaps")
+        elif any(each.is_removed for each in self._members):
+            note("good releases lost to the autoscaler")
+        elif self.number:
+            self._fail("good release lost", "no program has flapped or left")
