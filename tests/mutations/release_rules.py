@@ -11,7 +11,6 @@ from registry.features.appconfig.rollouts import (
 )
 from registry.features.appconfig.serving.query import ReadSources
 
-_CALM = "--seconds 30 --servers 3 --engine raft --faults transfer"
 _FLEET = "--fleet state"
 _RULES = "features/appconfig/rollouts/test_rules.py"
 _SKIPS_LAST_BAKE = """if rollout.is_open:
@@ -22,7 +21,7 @@ RELEASE_RULES = {
     "release-whole": Rule(
         "only one application of a release is served",
         [(ApplyRelease.apply, "in prepared.rollouts:", "in prepared.rollouts[-1:]:")],
-        Seed(2, _CALM),
+        "features/appconfig/test_release_state.py::test_a_release_has_one_index_and_leaves_keys_alone",
     ),
     "release-header": Rule(
         "a canary is served under the number of the release before it",
@@ -53,7 +52,7 @@ RELEASE_RULES = {
     "rollout-step-size": Rule(
         "a step takes ever more instances",
         [(choosing.Group.lacking, "count - len(self.present)", "count")],
-        Seed(0, _FLEET),
+        Seed(2, _FLEET),
     ),
     "rollout-pace": Rule(
         "all instances of a step restart together",
