@@ -325,7 +325,7 @@ def test_reports_are_bounded_and_end_with_their_instance(end: Deregister | Regis
         result: Refused | None = replica.apply(report_of(app, "N", "W1"))
         return result
 
-    assert report("web") == Refused("node N has no instance W1", "not-found")
+    assert report("web") == Refused("web has no such instance: W1", "not-found")
     replica.apply(Register(node="n", address="10.0.0.1", service=Service(id="w1", name="web")))
     *accepted, last = (report(f"app{number}") for number in range(APPLICATIONS_MAX + 1))
     assert not any(accepted)
