@@ -18,7 +18,6 @@ from registry.features.appconfig.rollouts.commands import AdvanceRollout, EndRol
 from registry.features.appconfig.rollouts.records import BAKING, State
 from registry.features.appconfig.rollouts.storage import ACTIVITIES, ROLLOUTS
 from registry.features.appconfig.serving.query import ReadSources
-from registry.features.appconfig.serving.recording import APPLICATIONS_MAX
 from registry.features.appconfig.serving.status import ReleaseStatus
 from registry.features.appconfig.store import releases
 from registry.features.appconfig.store.current import CURRENT
@@ -318,7 +317,7 @@ async def test_no_server_shows_half_a_release_when_its_leader_dies() -> None:
     ],
     ids=["instance", "node", "another service"],
 )
-def test_reports_are_bounded_and_end_with_their_instance(end: Deregister | Register) -> None:
+def test_reports_end_with_their_instance(end: Deregister | Register) -> None:
     replica = newest_replica()
 
     def report(app: str) -> Refused | None:
@@ -327,9 +326,7 @@ def test_reports_are_bounded_and_end_with_their_instance(end: Deregister | Regis
 
     assert report("web") == Refused("web has no such instance: W1", "not-found")
     replica.apply(Register(node="n", address="10.0.0.1", service=Service(id="w1", name="web")))
-    *accepted, last = (report(f"app{number}") for number in range(APPLICATIONS_MAX + 1))
-    assert not any(accepted)
-    assert last is not None
-    assert len(replica.ask(ReleaseStatus(app="app0")).reports) == 1
+    assert report("web") is None
+    assert len(replica.ask(ReleaseStatus(app="web")).reports) == 1
     replica.apply(end)
     assert not [*REPORTS.scan(replica.machine.reader), *REPORTERS.scan(replica.machine.reader)]
