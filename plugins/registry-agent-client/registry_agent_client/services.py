@@ -73,7 +73,7 @@ class Service:
     check: HealthCheck | None = None
     #: The agent removes an instance that is critical for this long, such as a killed one.
     deregister_after: Duration = "10m"
-    #: After SIGTERM, an instance with a port deregisters, and serves this long before the signal
+    #: After SIGTERM, the instance deregisters. With a port, it serves this long before the signal
     #: takes effect. None leaves the signals alone.
     drain: Duration | None = "2s"
     #: Whether the instance is critical until this process listens on `port`.
@@ -126,8 +126,8 @@ class Registration:
         return self._next_beat
 
     def leaving_first(self) -> AbstractContextManager[None]:
-        """Around `kept`, in the application's thread: leave before a signal stops the server."""
-        if not self.service.port or self.service.drain is None:
+        """Around `kept`, in the application's thread: leave before a signal stops the program."""
+        if self.service.drain is None:
             return nullcontext()
         return leaving_first(Leaver(self._start_draining, CLEANUP_S + seconds(self.service.drain)))
 
@@ -138,7 +138,7 @@ class Registration:
 
     async def _drain(self) -> None:
         await self._tasks.clean_up(self._leave(retries=True))
-        if await asyncio.to_thread(ports.listening) != set():
+        if self.service.port and await asyncio.to_thread(ports.listening) != set():
             await asyncio.sleep(seconds(self.service.drain or 0))
 
     @asynccontextmanager

@@ -55,6 +55,13 @@ stack.enter_context(stack.enter_context(SyncRegistry()).service(SERVICE, wait_fo
 if __name__ == "__main__":
     make_server("127.0.0.1", PORT, app).serve_forever()
 """
+WORKER = """
+import threading
+from registry_agent_client import SyncRegistry
+
+with SyncRegistry() as registry, registry.service("NAME", ttl="1h", drain="DRAIN"):
+    threading.Event().wait()
+"""
 
 UVICORN = "uvicorn asgi:app --port=PORT --log-level=warning --timeout-worker-healthcheck=600"
 GUNICORN = "gunicorn --bind=127.0.0.1:PORT --timeout=0 --graceful-timeout=600"
@@ -83,8 +90,8 @@ def serving(command: str, name: str, drain: str) -> Iterator[tuple[subprocess.Po
 
     (port,) = free_ports(1)
     (folder := Path(str(port))).mkdir()
-    for file, text in {"asgi.py": ASGI, "wsgi.py": WSGI, "hooks.py": HOOKS}.items():
-        (folder / file).write_text(filled(text))
+    for module, text in {"asgi": ASGI, "wsgi": WSGI, "hooks": HOOKS, "worker": WORKER}.items():
+        (folder / f"{module}.py").write_text(filled(text))
     words = [sys.executable, "-m", *filled(command).split()]
     with subprocess.Popen(words, cwd=folder, stdin=subprocess.DEVNULL, process_group=0) as server:
         try:
@@ -162,6 +169,14 @@ def test_an_instance_leaves_before_its_port_closes(agent: Client, name: str, com
         if command == UVICORN:
             server.send_signal(signal.SIGINT)  # it ends the wait
             server.wait(90)
+
+
+def test_an_instance_without_a_port_leaves_and_ends_at_once(agent: Client, name: str) -> None:
+    with serving("worker", name, "1h") as (worker, _):
+        wait_for_ports(agent, name, 0)
+        worker.terminate()
+        assert worker.wait(90) == -signal.SIGTERM
+        assert name not in {it["Service"] for it in agent.get("/v1/agent/services").json().values()}
 
 
 def test_a_server_stops_without_its_agent(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
