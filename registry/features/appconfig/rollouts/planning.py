@@ -50,7 +50,8 @@ def with_first_state(reader: Reader, rollout: Rollout) -> Rollout:
     reason = (
         "no instance has a profile that changes"
         if has_instances
-        else "no instance is known; nothing will roll this back"
+        else "no instance is known; nothing will roll this back. "
+        "If a service with another name reads it, list that under `services` in the manifest"
     )
     return replace(rollout, state=State.APPLIED, reason=reason)
 
