@@ -614,8 +614,7 @@ class Configurations(Protocol):
         """Report that an instance, unless it is "", has fetched a configuration.
 
         The agent sends it soon. It counts only if the token may write the instance's service.
-        Rollouts try an instance that polls; or, with `follows_meta`, one whose service has that
-        key in its metadata.
+        Rollouts try the instance if its service has the key `follows_meta` in its metadata.
         """
         ...
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import random
 import time
 from collections import OrderedDict
@@ -39,7 +38,6 @@ from registry.runtime.backoff import retry_pause_s
 from registry.runtime.shares import Budget, CallerPath, Claim, current_caller
 from registry.runtime.tasks import is_set_within, task_group
 from registry.state.base import ReadOptions
-from registry.values.catalog import PASSING
 
 logger = logging.getLogger("registry.appconfig")
 
@@ -49,9 +47,6 @@ LINGER_S: Final = 0.05
 KEPT_S: Final = 900.0
 #: The reports that an agent keeps. Each takes about 1 kB, and at most 8 kB.
 KEPT_MAX: Final = 32_768
-
-#: A program polls if this many reads in a row have had such a pause. A start makes several reads.
-POLLS_MIN, POLL_S_MIN, POLL_S_MAX = 3, 2.0, 90.0
 
 #: After this many refused writes in a row, a request stops waiting for its report.
 _REFUSALS_MAX: Final = 3
@@ -83,8 +78,6 @@ class _Entry:
     bucket: int
     made_s: float = 0
     fetched_index: int = 0
-    polls: int = 0
-    polled_s: float = -math.inf
     #: The result of the last check, if no instance of the bucket has come or gone since.
     outcome: Outcome | None = None
     found_node: str = ""
@@ -99,15 +92,6 @@ class _Entry:
         """Whether it needs no check: a known instance has applied another release."""
         is_known = self.outcome is Outcome.STORED
         return is_known and not self.notice.is_fetch and self.notice.release != self.sent_release
-
-    def count_poll(self, is_healthy: bool) -> None:
-        """A program that crashes again and again also reads again and again."""
-        pause_s = self.made_s - self.polled_s
-        if pause_s >= POLL_S_MIN:
-            self.polls = self.polls + 1 if is_healthy and pause_s <= POLL_S_MAX else 0
-            self.polled_s = self.made_s
-        if self.polls >= POLLS_MIN:
-            self.notice = replace(self.notice, follows=True)
 
     def take(self) -> Notice:
         """Return the notice to send now."""
@@ -153,7 +137,7 @@ class Outbox:
     ) -> None:
         """Note that an instance has read a configuration, or without a digest one of its files.
 
-        It follows if it asks for a change, or polls. With `follows_meta`, only that key tells.
+        It follows if it asks for a change, or if its service has the metadata `follows_meta`.
         """
         app, profiles, instance, node = selection
         key = (request.token, app), instance, node, True
@@ -162,8 +146,7 @@ class Outbox:
             digest = old.notice.digest
         place = _place(request, selection)
         listed = ",".join(profiles)
-        is_poll = old and old.polls >= POLLS_MIN and old.notice.profiles == listed
-        follows = bool(request.options.min_index or request.headers.get("if-none-match") or is_poll)
+        follows = bool(request.options.min_index or request.headers.get("if-none-match"))
         if old and old.notice.follows and not follows:
             return
         notice = Notice(
@@ -178,9 +161,6 @@ class Outbox:
             follows_meta=follows_meta,
         )
         if entry := self._keep(request, key, notice):
-            if not (follows or follows_meta):
-                checks = request.agent.local.checks_of(instance)
-                entry.count_poll(all(each.status == PASSING for each in checks))
             # Any other read may follow one through another agent, which has changed the report.
             is_repeated = entry.fetched_index == index == request.options.min_index
             entry.fetched_index = index

@@ -7,6 +7,7 @@ import gzip
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import httpx
 import pytest
@@ -297,26 +298,16 @@ async def test_a_program_follows_from_its_first_blocking_read(
     assert await follows(agent)
 
 
-@pytest.mark.parametrize(
-    ("pauses_s", "status", "expected"),
-    [
-        pytest.param((0, 3600), "passing", True, id="polls"),
-        pytest.param((0, 3600), "critical", False, id="crashes"),
-        pytest.param((3600, 7200), "passing", False, id="one-start"),
-        pytest.param((0, 0), "passing", False, id="rare-starts"),
-    ],
-)
-async def test_plain_reads_are_polls_if_they_go_on(
-    agent: Guarded, monkeypatch: pytest.MonkeyPatch, pauses_s: Any, status: str, expected: bool
+@pytest.mark.parametrize(("parameter", "expected"), [("", False), ("index=1", True)])
+async def test_repeated_reads_follow_only_with_an_index(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch, parameter: str, expected: bool
 ) -> None:
-    monkeypatch.setattr(reporting, "POLL_S_MIN", pauses_s[0])
-    monkeypatch.setattr(reporting, "POLL_S_MAX", pauses_s[1])
-    service = {"Name": "web", "Check": {"TTL": "1h", "Status": status}}
-    await agent.ok("PUT agent/service/register", body=service)
-    for _ in range(reporting.POLLS_MIN + 1):
-        assert not await follows(agent)
-        await get(agent, "web?instance=web")
-    assert await follows(agent) == expected
+    """Without one, they may be the starts of a program that reads only once."""
+    await register(agent, "w1")
+    for now_s in range(0, 30, 5):
+        monkeypatch.setattr(reporting, "time", Mock(monotonic=Mock(return_value=now_s)))
+        assert await pool(agent, f"instance=w1&{parameter}") == 1
+        assert await follows(agent) == expected
 
 
 @pytest.mark.parametrize("names_it", [False, True])
