@@ -27,7 +27,7 @@ from registry.errors import RegistryError
 
 _FAILED = "Error reading the configuration"
 
-#: How long `render` waits for the agent if it writes its files only once.
+#: How long `render` waits for the agent or a release if it writes its files only once.
 _ONCE_WAIT_S = 60
 #: How long an agent that does not answer delays the end of the program.
 _LEAVE_S = 5

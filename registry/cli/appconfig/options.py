@@ -61,8 +61,8 @@ SHARED = (
     duration_flag("settle", "Apply a change when it has been stable this long; default 1s.", 1),
     Flag(
         "wait",
-        "How long to wait for the agent at the start. Default: no limit; for render without "
-        "-follow 1m, or 0 if it prints.",
+        "How long to wait at the start for the agent, and for a first release. Default: no limit; "
+        "for render without -follow 1m, or 0 if it prints.",
         duration,
         metavar="duration",
     ),

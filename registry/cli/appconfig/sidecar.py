@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 import threading
 import time
@@ -47,22 +48,27 @@ class Sidecar:
     def start(self, patience_s: float, *, survives_rejection: bool) -> Changed:
         """Apply the agent's result, or else the one on disk. Raises `RegistryError`.
 
-        Without one on disk, it waits up to `patience_s` for an agent that is away.
+        Without one on disk, it waits up to `patience_s` for an agent that is away. It waits as long
+        for an application or a file that has not been released yet.
         """
-        deadline = time.monotonic() + patience_s
+        deadline, wait_s = time.monotonic() + patience_s, 0
         while True:
             try:
-                return self._take(self._source.get())
+                return self._take(self._source.get(wait_s))
             except RegistryError as error:
                 self._note(error)
                 is_rejected = isinstance(error, Unusable) and not isinstance(error, Missing)
                 may_fall_back = is_outage(error) or (is_rejected and survives_rejection)
                 if may_fall_back and self._failures == 1 and (change := self._from_disk(error)):
                     return change
-                if not is_outage(error) or time.monotonic() >= deadline:
+                left_s = deadline - time.monotonic()
+                if not (is_outage(error) or isinstance(error, Missing)) or left_s <= 0:
                     raise
-                self._say_once("waiting for the agent", error)
-                self._pause(error)
+                awaited = "the agent" if is_outage(error) else "a release"
+                self._say_once(f"waiting for {awaited}", error)
+                wait_s = math.ceil(min(left_s, WAIT_S))
+                if not self._source.can_wait:
+                    self._pause(error)
 
     def follow(self, settle_s: float, on_change: Callable[[Changed], None]) -> None:
         """Apply each result once it is stable. After any failure, the last one stays."""

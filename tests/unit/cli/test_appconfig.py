@@ -331,6 +331,17 @@ def test_it_waits_for_the_agent(server: Any) -> None:
     assert run(server, "exec", "-once", "-env=A", "--", "sh", "-c", "exit $A") == 6
 
 
+@pytest.mark.parametrize(("wait", "status"), [("-wait=1h", 6), ("-wait=0", 1)])
+def test_it_waits_for_the_first_release(
+    server: Any, capsys: pytest.CaptureFixture[str], wait: str, status: int
+) -> None:
+    missing = 404, 3, "", "there is no configuration for web"
+    server.answers = [missing, missing, (200, 5, "a", '{"A":"6"}')]
+    assert run(server, "exec", "-once", wait, "-env=A", "--", "sh", "-c", "exit $A") == status
+    assert capsys.readouterr().err.count("there is no configuration for web") == 1
+    assert all("index=3" in path for path, _ in server.asked[1:])
+
+
 @pytest.mark.parametrize(
     ("flag", "answer", "headers", "statuses"),
     [

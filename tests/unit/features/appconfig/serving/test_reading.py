@@ -364,6 +364,16 @@ async def test_a_reader_waits_for_a_repair(
     assert waiting.result().status_code == 200
 
 
+async def test_a_reader_waits_for_the_first_release_of_a_cluster(waits: list[object]) -> None:
+    async with guarded_agent() as agent, asyncio.TaskGroup() as group:
+        missing = await get(agent, "web")
+        assert missing.status_code == 404
+        waiting = group.create_task(get(agent, f"web?{after(missing)}"))
+        await until(lambda: waits)
+        await release(agent, WEB)
+        assert (await waiting).status_code == 200
+
+
 @pytest.mark.slow
 async def test_a_client_agent_shares_its_work_and_outlasts_the_servers(
     waits: list[object], renderings: list[object], tmp_path: Path
