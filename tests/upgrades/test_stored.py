@@ -50,7 +50,7 @@ def test_a_data_directory(tmp_path: Path, name: str, caplog: pytest.LogCaptureFi
 def test_a_stored_rollout_can_be_promoted(tmp_path: Path, name: str) -> None:
     VERSIONS[name].write_directory(tmp_path / "data")
     with server_in(tmp_path) as agent:
-        agent.client.put("/v1/release/promote/3")
+        agent.client.put("/v1/release/promote/cart")
         assert agent.client.get("/v1/appconfig/cart").json() == {"pool": 2}
 
 

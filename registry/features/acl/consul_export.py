@@ -100,7 +100,7 @@ def _token(exporter: Exporter, holders: _Holders, stored: Token) -> None:
 
 def _token_fields(exporter: Exporter, token: Token) -> dict[str, Any]:
     times = token.time_details or TimeDetails()
-    ours = "expires_ms", "expires_zone_s", "created_ms", "time_details", "legacy_type"
+    ours = "expires_ms", "expires_zone_s", "created_ms", "time_details", "legacy_type", "subject"
     created = GoTime(token.created_ms, times.created_rest_ns, times.created_zone_s)
     expires = GoTime(token.expires_ms, times.expires_rest_ns, token.expires_zone_s)
     return _fields(exporter, token, *ours) | {

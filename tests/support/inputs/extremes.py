@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import math
 import typing
+from enum import Enum
 from types import UnionType
 from typing import Annotated, Any, Literal, TypeVar, Union
 
@@ -88,6 +89,8 @@ def extreme(kind: Any) -> st.SearchStrategy[Any]:
         return st.lists(extreme(arguments[0]), max_size=3)
     if origin is dict:
         return st.dictionaries(*map(extreme, arguments), max_size=3)
+    if issubclass(kind, Enum):
+        return st.sampled_from(kind)
     return _struct(kind)
 
 

@@ -31,9 +31,9 @@ SEED = seed_from("REGISTRY_CACHE_SEED")
 
 SERVICES, NODES = ("web", "db"), ("n0", "n1", "n2")
 #: The keys whose rules also guard these scopes of the configuration.
-KEYS = ("config/web/default/host", "config/web/profile/prod/host", "config/web/instance/one/host")
-SCOPES = ({}, {"Profile": "prod"}, {"Instance": "one"})
-NAME = "config/_shared/default/name"
+KEYS = ("config/web/default/host", "config/web/profile/prod/host")
+SCOPES = ({}, {"Profile": "prod"})
+NAME = "config/web/default/name"
 #: The first one is also the token of DNS.
 TOKENS = tuple(str(uuid.UUID(int=number << 120)) for number in (1, 2))
 
@@ -104,9 +104,6 @@ class Scene:
         for node in NODES:
             await self.register(node, "web", "passing")
         await self.change_name()
-        await release(
-            self.server, {"web/default.yaml": "port: 0", "web/prod.yaml": "port: 1"}, Now=True
-        )
         await self.put("config/web/profile/prod/port", "1")
         await self.server.ok("POST query", body={"Name": "web", "Service": {"Service": "web"}})
 
@@ -155,7 +152,8 @@ class Scene:
 
     async def change_name(self) -> None:
         self.name = f"name{self.rng.randrange(10**9)}"
-        await release(self.server, {"_shared/default.yaml": f"name: {self.name}"}, Now=True)
+        files = {"web/default.yaml": f"name: {self.name}\nport: 0", "web/prod.yaml": "port: 1"}
+        await release(self.server, files, Now=True)
 
     async def change_policies(self) -> None:
         choices = ['node "n0"', 'node "n1"', 'service "web"', f'key "{NAME}"', f'key "{KEYS[1]}"']

@@ -80,6 +80,7 @@ class RoleObject(_Holder, frozen=True):
 
 @derived_from(
     Token,
+    "subject",
     "legacy_type",
     "expires_zone_s",
     *DISPLAY_FIELDS,

@@ -67,7 +67,7 @@ def test_no_field_is_new() -> None:
         CheckSpec: 27,
         Session: 12,
         kv.KvEntry: 6,
-        Token: 20,
+        Token: 21,
         Policy: 8,
         AclRole: 10,
         AclAuthMethod: 10,
