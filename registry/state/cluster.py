@@ -8,7 +8,7 @@ recognize a primary that was rebuilt from its snapshot.
 from __future__ import annotations
 
 import uuid
-from typing import ClassVar, Final, Self
+from typing import Annotated, ClassVar, Final, Self
 
 import msgspec
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ from registry.state.indexes import INDEXES_KEY, Indexes, last_indexes
 from registry.state.tables import Table
 from registry.state.topics import table_topic
 from registry.storage.store import Reader
-from registry.values.bounds import Unsigned
+from registry.values.bounds import Bound
 
 TOPIC: Final = table_topic("cluster")
 
@@ -89,10 +89,14 @@ class RaiseIndexes(Command, tag="cluster-raise-indexes", frozen=True, kw_only=Tr
             _save_indexes(tx, replace(known.raised(tx.index, above=0), rebuilt_ms=tx.now_ms))
 
 
+#: A higher report is ignored. This leaves a billion writes until indexes outgrow signed 32 bits.
+FORMER_INDEX_MAX: Final = 1 << 30
+
+
 class PassFormerIndex(Command, tag="cluster-pass-former-index", frozen=True, kw_only=True):
     """Give each answer a higher index than one that an agent has seen in a former cluster."""
 
-    index: Unsigned
+    index: Annotated[int, Bound(ge=0, le=FORMER_INDEX_MAX)]
 
     is_slow = True  # as for `RaiseIndexes`
     authorize = servers_only

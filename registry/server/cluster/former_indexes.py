@@ -11,10 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from registry.server.host import ReplicatedState
-from registry.state.cluster import PassFormerIndex
-
-#: A higher report is ignored. This leaves a billion writes until indexes outgrow signed 32 bits.
-FORMER_INDEX_MAX: Final = 1 << 30
+from registry.state.cluster import FORMER_INDEX_MAX, PassFormerIndex
 
 #: Reports in random order cause about ln(n) rises for n agents, which is 9 for 5,000.
 RISES_MAX: Final = 32

@@ -8,12 +8,12 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from registry.server.cluster.former_indexes import FORMER_INDEX_MAX, RISES_MAX, FormerIndexes
+from registry.server.cluster.former_indexes import RISES_MAX, FormerIndexes
 from registry.server.host import ReplicatedState
 from registry.server.reading import reads
 from registry.state.acl.setup import bootstrap_index
 from registry.state.base import ReadOptions
-from registry.state.cluster import PassFormerIndex, RaiseIndexes
+from registry.state.cluster import FORMER_INDEX_MAX, PassFormerIndex, RaiseIndexes
 from registry.state.kv import KvGet, KvSet
 from registry.testing.consensus import InstantBackend
 from registry.testing.in_process import agent_in_process
