@@ -51,6 +51,11 @@ def has_current_view(agent: AgentProcess) -> bool:
     return answer.headers["x-consul-knownleader"] == "true"
 
 
+def has_new_port(agent: AgentProcess) -> bool:
+    found = read(agent, "health/service/web", passing=True, cached=True) or ()
+    return any(each["Service"]["Port"] for each in found)
+
+
 def status_of(member: AgentProcess, agent: AgentProcess) -> Any:
     return {each["Name"]: each["Status"] for each in read(agent, "agent/members")}.get(member.name)
 
@@ -141,6 +146,11 @@ def test_a_healed_partition_hides_no_instance(tmp_path: Path, is_isolated: bool)
         (server,), addresses = cluster.servers, [each.address for each in cluster.clients]
         with always(4, cluster.clients, from_view):
             wait_until(lambda: all(map(has_current_view, cluster.clients)), "views")
+            # Only an update tells an agent that it was healthy before the partition.
+            server.client.put(
+                "/v1/agent/service/register", json_body=SERVICE["service"] | {"port": 1}
+            )
+            wait_until(lambda: all(map(has_new_port, cluster.clients)), "the update")
             groups = [[each] for each in addresses] if is_isolated else [addresses]
             network.partition([server.address], *groups)
             wait_until(lambda: over_http(server) == 1, "failed clients", seconds=60)
