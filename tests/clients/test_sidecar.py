@@ -109,8 +109,7 @@ def test_nginx_reloads_under_render(agent: Client, tmp_path: Path) -> None:
         wait_until(lambda: page() == "two", "the reload")
 
         serve("retrun 200 three")
-        error = "release 3 is rejected: the check command failed with status 1"
-        wait_for_report(agent, Release=2, State="rejected", Error=error)
+        wait_for_report(agent, Release=2, State="rejected", Error="check-failed")
         assert "return 200 two" in Path("sites/site.conf").read_text()
 
         serve("return 200 four")

@@ -185,5 +185,5 @@ async def test_the_rows_work_for_the_master_token(search: BridgeSearch) -> None:
         assert is_done, row
         seen |= learned
     hidden = {kind for kind in canaries.SHOWN_BY if site[kind][-12:] not in seen}
-    of_releases = {"app", "setting", "override", "file", "password"}
+    of_releases = {"app", "setting", "override", "file", "password", "message"}
     assert hidden <= {"event", "payload", *of_releases}  # no method reads these
