@@ -29,6 +29,8 @@ pytestmark = pytest.mark.slow
 FILES = {
     "registry.yaml": "profiles: [prod, eu]",
     "application.yml": "greeting: ${NO_SUCH_VARIABLE:grüezi}\n",
+    "application.properties": "shop.mail=shared\nshop.database=h2:mem:dev",
+    "application-prod.yml": "shop.queue: shared-prod",
     "shop.yml": """
 db:
   hosts: [a, b, c]
@@ -127,7 +129,8 @@ def consul_config(site: Site) -> dict[str, str]:
 def starter_config(site: Site) -> dict[str, str]:
     url = f"http://{site.agent.address}/spring-config/instance=INSTANCE"
     return {
-        "spring.config.import": f"configserver:{url}",
+        "shop.import": f"configserver:{url}",
+        "spring.cloud.config.import-check.enabled": "false",  # it does not see through a variable
         "spring.cloud.config.token": site.token,
         "spring.cloud.consul.config.enabled": "false",
         "spring.cloud.consul.discovery.metadata.config-refresh": "/actuator/refresh",
@@ -165,6 +168,8 @@ def test_spring_gets_the_merged_result_and_each_change(
     spring_application: Path, site: Site, client: Callable[[Site], dict[str, str]]
 ) -> None:
     site.release(FILES)
+    override = {"Application": "shop", "Name": "shop.cache", "Value": "override"}
+    site.agent.ok("PUT release/apply", body={"Set": [override], "Now": True})
     [port] = free_ports(1)
     with (
         site.running(*spring(spring_application, site, client, port, "shop-1")) as wait,
@@ -176,6 +181,9 @@ def test_spring_gets_the_merged_result_and_each_change(
         assert shop.get("/greeting").text == "grüezi"
         assert (bound := shop.get("/settings").json()) == MERGED
         assert list(bound["routes"]) == list(ROUTES)
+        if client is starter_config:  # the jar's files for `prod` lie between the repository's
+            found = [shop.get(f"/value/{it}").text for it in ("mail", "database", "queue", "cache")]
+            assert found == ["shared", "jar-prod", "shared-prod", "override"]
         site.release(FILES | CHANGE)
         wait(site.has_report, "the report of the change")
         wait(lambda: shop.get("/settings").json() == CHANGED, "the change")
@@ -248,7 +256,8 @@ class Fleet(NamedTuple):
     def roll_out(self, change: dict[str, str], serving_min: int, **terms: str) -> Any:
         """Return the rollout after its end."""
         body = {"Files": FILES | change, "Rollout": {"Timeout": "1h", **terms}}
-        line = f"GET release/rollout/{self.site.agent.ok('PUT release/apply', body=body)['Number']}"
+        number = self.site.agent.ok("PUT release/apply", body=body)["Number"]
+        line = f"GET release/rollout/shop?release={number}"
 
         def has_ended() -> bool:
             assert len(self.pools()) >= serving_min
@@ -261,14 +270,14 @@ class Fleet(NamedTuple):
         bad = self.roll_out(
             {"shop-eu.yml": f"db: {{pool: {pool}}}"}, self.size - 1, Bake="1h", Grace=grace
         )
-        assert (bad["State"], len(bad["Instances"])) == ("aborted", 1)
+        assert (bad["State"], len(bad["Instances"])) == ("failed", 1)
         assert reason in bad["Reason"]
         self.wait(lambda: self.has(5), "the former release")
 
-    def completes(self, change: dict[str, str], serving_min: int) -> None:
+    def completes(self, change: dict[str, str], serving_min: int, report: str = "applied") -> None:
         good = self.roll_out(change, serving_min, Bake="200ms", Grace="1h")
         assert (
-            f"{self.size} of {self.size} instances ran the release and passed" in good["Reason"]
+            f"{self.size} of {self.size} instances {report} it and stayed healthy" in good["Reason"]
         ), good
         self.wait(lambda: self.has(7), "the new release")
 
@@ -301,7 +310,7 @@ def test_rollouts_to_spring(spring_application: Path, site: Site) -> None:
         urls = [f"http://127.0.0.1:{each}/actuator/health/readiness" for each in ports]
         fleet.wait(lambda: all(fleet.client.get(it).is_success for it in urls), "readiness")
         fleet.rolls_back("many", "failed a check")
-        fleet.completes(CHANGE, serving_min=2)
+        fleet.completes(CHANGE, serving_min=2, report="fetched")
 
 
 WSGI = """
@@ -343,7 +352,7 @@ SLOW_STARTER = r"""
 import contextlib, os, socket, sys, time
 
 pool = int(os.environ["DB_POOL"])
-time.sleep(1 if pool else 3600)
+time.sleep(int(sys.argv[2]) if pool else 3600)
 listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
 while True:
     with contextlib.suppress(OSError), listener.accept()[0] as peer:
@@ -352,16 +361,39 @@ while True:
 """
 
 
-def test_rollouts_to_programs_that_restart(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scheduler, "EARLY_RUN_S", 0.3)
+def under_exec(count: int, start_s: int) -> list[list[str]]:
     flags = "shop -profile=prod,eu -env=DB_POOL -settle=0 -register -health-interval=1s"
     sidecar = [sys.executable, "-m", "registry", "appconfig", "exec", *flags.split()]
     program = [sys.executable, "-S", "-c", SLOW_STARTER]
-    with fleet_of(
-        site, [[*sidecar, f"-port={it}", "--", *program, str(it)] for it in free_ports(5)]
-    ) as fleet:
+    ports = free_ports(count)
+    return [[*sidecar, f"-port={it}", "--", *program, str(it), str(start_s)] for it in ports]
+
+
+def test_rollouts_to_programs_that_restart(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scheduler, "EARLY_RUN_S", 0.3)
+    with fleet_of(site, under_exec(5, start_s=1)) as fleet:
         fleet.rolls_back("many", "rejected it", grace="1h")
         fleet.rolls_back("0", "failed a check")
         # One restarts at a time, but a round of requests can meet two restarts.
         fleet.completes(CHANGE, serving_min=3)
         fleet.completes(CHANGE | {"shop.xml": "<unread/>"}, serving_min=5)
+
+
+def test_some_programs_serve_while_a_release_is_taken_back(site: Site) -> None:
+    with fleet_of(site, under_exec(3, start_s=3)) as fleet:
+
+        def all_have(pool: int) -> bool:
+            pools = fleet.pools()
+            assert pools, "no instance serves"
+            return pools == [pool] * 3
+
+        terms = {"Steps": ["all"], "Bake": "1h"}
+        site.agent.ok("PUT release/apply", body={"Files": FILES | CHANGE, "Rollout": terms})
+        fleet.wait(lambda: all_have(7), "the release")
+        site.agent.ok("PUT release/apply", body={"Rollback": {"Application": "shop"}})
+        fleet.wait(lambda: all_have(5), "the end of the rollout")
+
+        site.release(FILES | {"shop-eu.yml": "db: {pool: 8}"})
+        fleet.wait(lambda: fleet.has(8), "a release without a rollout")
+        site.agent.ok("PUT release/apply", body={"Rollback": {"Application": "shop"}})
+        fleet.wait(lambda: all_have(5), "the rollback of a finished release")

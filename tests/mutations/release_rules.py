@@ -1,35 +1,31 @@
 """Rules of releases and rollouts."""
 
 from mutations.rule import Rule, Seed
-from registry.features.appconfig.releases.applying import ApplyRelease
+from registry.features.appconfig.releases.applying import ApplyRelease, _end_rollouts
 from registry.features.appconfig.rollouts import (
     choosing,
     commands,
     deciding,
-    evidence,
     fleet,
+    lifecycle,
 )
 from registry.features.appconfig.serving.query import ReadSources
-from registry.features.appconfig.store.releases import publish
 
-_CALM = "--seconds 30 --servers 3 --engine raft --faults transfer"
 _FLEET = "--fleet state"
+_RULES = "features/appconfig/rollouts/test_rules.py"
+_SKIPS_LAST_BAKE = """if rollout.is_open:
+        return Verdict(State.PROMOTED, "")
+    if rollout.phase == BAKING:"""
 
 RELEASE_RULES = {
     "release-whole": Rule(
         "only one application of a release is served",
-        [(publish, "in release.changed:", "in release.changed[-1:]:")],
-        Seed(2, _CALM),
+        [(ApplyRelease.apply, "in prepared.rollouts:", "in prepared.rollouts[-1:]:")],
+        "features/appconfig/test_release_state.py::test_a_release_has_one_index_and_leaves_keys_alone",
     ),
     "release-header": Rule(
         "a canary is served under the number of the release before it",
-        [
-            (
-                ReadSources.run_as,
-                "release.rollout if is_canary else release.number",
-                "release.number",
-            )
-        ],
+        [(ReadSources.run_as, "number if is_canary else current.number", "current.number")],
         Seed(0, _FLEET),
     ),
     "rollout-profiles": Rule(
@@ -37,91 +33,114 @@ RELEASE_RULES = {
         [
             (
                 choosing.groups_of,
-                "trials, lambda each: each.instance.group",
-                "trials, lambda each: each.instance.follows",
+                "changed, lambda each: each.instance.group",
+                "changed, lambda each: (0,)",
             ),
             (
                 choosing.groups_of,
-                "rank), lambda each: each.instance.group",
-                "rank), lambda each: each.instance.follows",
+                "fleet), lambda each: each.instance.group",
+                "fleet), lambda each: (0,)",
             ),
         ],
-        Seed(135, _FLEET),
+        f"{_RULES}::test_the_first_step_takes_one_instance_of_each_profile",
     ),
     "rollout-changed": Rule(
         "a step takes the instances whose configuration stays as it is",
         [(fleet.read_fleet, " not in unchanged", " in unchanged or not unchanged")],
-        Seed(40, _FLEET),
+        Seed(0, _FLEET),
     ),
     "rollout-step-size": Rule(
         "a step takes ever more instances",
-        [(choosing.Group.lacking, "count - self.tried", "count")],
-        Seed(18, _FLEET),
+        [(choosing.Group.lacking, "count - len(self.present)", "count")],
+        Seed(2, _FLEET),
     ),
     "rollout-pace": Rule(
         "all instances of a step restart together",
-        [(deciding._take_more, " if name not in waiting", "")],
-        Seed(0, _FLEET),
+        [(deciding._next_instances, "if _is_restarting(own, rollout.terms, watch):", "if False:")],
+        Seed(18, _FLEET),
     ),
     "rollout-chosen": Rule(
         "each reader gets a release in its first step",
-        [(ReadSources.run_as, "release.is_open or", "bool(taken.places) or")],
+        [
+            (
+                ReadSources.run_as,
+                "if is_valid and current.is_open:",
+                "if is_valid and current.rollout_revision:",
+            )
+        ],
         Seed(0, _FLEET),
     ),
-    "rollout-health": Rule(
+    "rollout-quiet": Rule(
         "an instance may fail again and again if it recovers in between",
-        [(evidence._with_health, "old.failures + (not is_restart)", "0")],
-        Seed(8, _FLEET),
+        [
+            (
+                deciding._confirm,
+                "has_passed(terms.bake_ms, it.changed_index)",
+                "has_passed(0, it.changed_index)",
+            )
+        ],
+        Seed(2, _FLEET),
     ),
     "rollout-grace": Rule(
         "an instance may be down for the whole timeout",
-        [(deciding._failure, "if has_fallen and", "if False and")],
-        Seed(4, _FLEET),
+        [(deciding._harm, "if trial.is_starting else terms.grace_ms", "if True else 0")],
+        Seed(3, _FLEET),
     ),
     "rollout-rejection": Rule(
         "the refusal of an instance is ignored",
-        [(deciding._assess, "bool(each.error)", "False")],
-        Seed(41, _FLEET),
+        [(deciding._harm, "if trial.error:", "if False:")],
+        Seed(3, _FLEET),
     ),
     "rollout-confirmation": Rule(
         "a check that has stopped running during the bake counts as passing",
-        [(commands._begin_phase, "asked_again(tx, trial)", "trial")],
-        Seed(10, _FLEET),
+        [(commands._asked_again, "tx.index if trial.instance.is_attested else 0", "0")],
+        Seed(2, _FLEET),
     ),
     "rollout-exits": Rule(
         "instances that exit on a release are replaced until none is left",
-        [(deciding._departures, "gone > max(1, len(trials) // 2)", "False")],
-        Seed(21, _FLEET),
-    ),
-    "rollout-bake": Rule(
-        "a step ends before a late failure shows",
-        [(deciding._next_phase, "has_passed(rollout.bake_ms, since)", "has_passed(0, since)")],
-        Seed(4, _FLEET),
+        [(choosing.Group.lacking, "if self.is_deserted:", "if False:")],
+        Seed(14, _FLEET),
     ),
     "rollout-last-step": Rule(
         "the last step is not watched",
-        [
-            (
-                deciding._next_phase,
-                "has_passed(rollout.bake_ms, since)",
-                "has_passed(0 if rollout.is_open else rollout.bake_ms, since)",
-            )
-        ],
-        Seed(10, _FLEET),
+        [(deciding.decide, "if rollout.phase == BAKING:", _SKIPS_LAST_BAKE)],
+        f"{_RULES}::test_the_example_of_the_manual",
     ),
     "rollout-silent": Rule(
         "programs that name no instance get a release only after its promotion",
-        [(commands._begin_phase, "open_rollout(tx, owner)", "pass")],
-        Seed(10, _FLEET),
+        [
+            (
+                commands._begin_phase,
+                "current_of(tx, rollout.app), is_open=True",
+                "current_of(tx, rollout.app)",
+            )
+        ],
+        f"{_RULES}::test_the_example_of_the_manual",
+    ),
+    "rollout-untried": Rule(
+        "an untried release is not watched",
+        [
+            (
+                deciding._watch_untried,
+                "if not watch.has_passed(rollout.terms.bake_ms, rollout.phase_index):",
+                "if False:",
+            )
+        ],
+        f"{_RULES}::test_an_untried_release_is_watched_for_one_bake",
+    ),
+    "rollout-replaced": Rule(
+        "each further release harms another instance",
+        [(lifecycle._run, "rollout.number, kept,", "rollout.number, [],")],
+        Seed(1, _FLEET),
+    ),
+    "rollout-return": Rule(
+        "all instances restart together to go back",
+        [(deciding._return_more, "if service not in restarting:", "if True:")],
+        f"{_RULES}::test_a_rollback_is_paced_unless_it_is_immediate",
     ),
     "rollout-rollback": Rule(
         "a rollout goes on after a rollback",
-        [(ApplyRelease.apply, "in prepared.aborts:", "in ():")],
-        Seed(10, _FLEET),
-    ),
-    "rollout-verdict": Rule(
-        "a release that was aborted can still be promoted",
-        [(commands.RolloutCommand.apply, "running_rollout(", "get_rollout(")],
+        [(_end_rollouts, "in prepared.ended:", "in ():")],
         Seed(0, _FLEET),
     ),
 }

@@ -48,11 +48,10 @@ def _list(name: str, metavar: str, about: str, convert: Callable[[str], Any] = s
 
 SHARED = (
     _list("profile", "name", "A profile"),
-    _text("instance", "id", "The id of the service instance, for its overrides and rollouts."),
+    _text("instance", "id", "The id of the service instance, so that it takes part in rollouts."),
     _text("node", "name", "The node of the instance, if the agent does not hold it."),
     Flag("format", "json, yaml, toml, env or properties. Default: json", default="json"),
     switch("flat", "Write full names instead of a tree."),
-    switch("typed", "Guess the types of values from formats that have only text."),
     _list("out", "[format=]path", "Write the merged configuration to this file"),
     _list("file", "name=path", "Write this file of the release, byte for byte"),
     Flag("mode", "The permissions of the files; default 0600.", _mode, 0o600),
@@ -62,8 +61,8 @@ SHARED = (
     duration_flag("settle", "Apply a change when it has been stable this long; default 1s.", 1),
     Flag(
         "wait",
-        "How long to wait for the agent at the start. Default: no limit; for render without "
-        "-follow 1m, or 0 if it prints.",
+        "How long to wait at the start for the agent, and for a first release. Default: no limit; "
+        "for render without -follow 1m, or 0 if it prints.",
         duration,
         metavar="duration",
     ),
@@ -85,7 +84,6 @@ SHARED = (
 RENDER = (
     switch("origins", "Show the file or override that has set each value."),
     switch("masked", "Hide the values that contain secrets. It needs no right to read them."),
-    Flag("release", "Read as of this stored release, also one that awaits approval.", integer),
     switch("follow", "Keep running, and write the files after each change."),
     switch("report", "Report that the instance runs this release now. Needs -instance."),
 )
@@ -120,8 +118,6 @@ def validate_render(call: Invocation) -> None:
     _need(call, "report", "instance")
     _need(call, "register", "follow")
     _need(call, "follow check reload", "out", "file")
-    if call["release"] is not None and (call["follow"] or call["report"]):
-        raise UsageError("-release cannot be combined with -follow or -report")
 
 
 def validate_exec(call: Invocation) -> None:
@@ -161,7 +157,7 @@ def target_of(
     *,
     starts_program: bool,
 ) -> Target:
-    names = ["format", "flat", "typed"] + ([] if starts_program else ["origins", "masked"])
+    names = ["format", "flat"] + ([] if starts_program else ["origins", "masked"])
     style = {name: call[name] for name in names}
     outputs = [_merged(each, style) for each in call["out"]] + [*map(_whole, call["file"])]
     paths = [each.path for each in outputs]

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
-from registry.hooks import SelfCheck, hookimpl
 from registry.http.extensions import HttpExtension, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
@@ -17,24 +16,31 @@ if TYPE_CHECKING:
     from registry.agent.api.actor import Actor
     from registry.agent.facade import AgentFacade
     from registry.agent.telemetry.server_gauges import StateGauge
-    from registry.plugin_api import Configurations
+    from registry.plugin_api import Configurations, Releases
     from registry.storage.store import Reader
 
 
 @state_hook
 def registry_state() -> list[ModuleType]:
-    from registry.features.appconfig.releases import applications, applying, purging, queries
-    from registry.features.appconfig.rollouts import commands, confirmations, evidence, hints
+    from registry.features.appconfig.releases import applications, applying, queries, retention
+    from registry.features.appconfig.rollouts import commands, confirmations, evidence
     from registry.features.appconfig.rollouts import queries as rollout_queries
     from registry.features.appconfig.rollouts import storage as rollout_storage
-    from registry.features.appconfig.serving import instances, query, recording, self_check, status
-    from registry.features.appconfig.store import objects, releases, reports, secrets
+    from registry.features.appconfig.serving import instances, query, recording, status
+    from registry.features.appconfig.store import (
+        current,
+        objects,
+        releases,
+        reports,
+        repositories,
+        secrets,
+    )
 
     return [
-        *(objects, releases, secrets, reports),
-        *(rollout_storage, evidence, commands, confirmations, rollout_queries, hints),
-        *(applying, purging, queries, applications),
-        *(instances, query, recording, self_check, status),
+        *(objects, repositories, current, releases, secrets, reports),
+        *(rollout_storage, evidence, commands, confirmations, rollout_queries),
+        *(applying, retention, queries, applications),
+        *(instances, query, recording, status),
     ]
 
 
@@ -51,13 +57,6 @@ def registry_server(server: ServerParts) -> ServerExtension:
     )
 
 
-@hookimpl
-def registry_self_checks() -> list[SelfCheck]:
-    from registry.features.appconfig.serving.self_check import outdated_instances
-
-    return [SelfCheck(name="releases", run=outdated_instances, where="leader")]
-
-
 @agent_hook
 def registry_agent(config: AgentConfig) -> AgentExtension:
     from registry.features.appconfig.metrics import METRICS
@@ -67,6 +66,7 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
         state_gauges=[_gauges],
         tasks=[_confirm_checks, _send_reports],
         configurations=_configurations,
+        releases=_releases,
     )
 
 
@@ -80,6 +80,12 @@ def _configurations(actor: Actor) -> Configurations:
     from registry.features.appconfig.serving.for_plugins import AgentConfigurations
 
     return AgentConfigurations(actor)
+
+
+def _releases(actor: Actor) -> Releases:
+    from registry.features.appconfig.releases.for_plugins import AgentReleases
+
+    return AgentReleases(actor)
 
 
 async def _confirm_checks(agent: AgentFacade) -> None:
@@ -96,7 +102,6 @@ async def _send_reports(agent: AgentFacade) -> None:
 
 @http_hook
 def registry_http(agent: AgentFacade) -> HttpExtension:
-    from registry.features.appconfig.releases import applications
     from registry.features.appconfig.releases import endpoints as releases
     from registry.features.appconfig.rollouts import endpoints as rollouts
     from registry.features.appconfig.serving import endpoints as serving
@@ -106,7 +111,6 @@ def registry_http(agent: AgentFacade) -> HttpExtension:
         routes=[
             releases.routes,
             rollouts.routes,
-            applications.routes,
             serving.routes,
             kv_view.routes,
         ]

@@ -25,18 +25,20 @@ from support.leaks.cluster import GOSSIP_KEY, new_key
 Site = dict[str, str]
 
 _NODE, _SERVICE = "node:<node>:read", "service:<service>:read"
+_DEFAULTS = "key:config/<app>/default/a:read"
 _SESSION, _QUERY = "session:<node>:read", "query:<query>:read"
 
 #: Name -> the permissions that show it. An object that a token may read names the objects it refers
 #: to.
 SHOWN_BY = {
     **dict.fromkeys(("key", "value"), "key:<key>:read"),
-    **dict.fromkeys(("app", "setting", "override", "file"), "key:config/<app>/default/a:read"),
+    **dict.fromkeys(("setting", "override", "file"), _DEFAULTS),
+    **dict.fromkeys(("app", "message"), f"{_DEFAULTS} | key:approvals/<app>:write"),
     "password": "key:config/<app>/profile/prod/password:read-secret",
     **dict.fromkeys(("node", "node_check"), f"{_NODE} | {_SESSION}"),
     **dict.fromkeys(("node_id", "node_meta"), _NODE),
     "service": f"{_SERVICE} | {_QUERY} | query:<token_query>:read"
-    " | service:<proxy>:read | service:<gateway>:read",
+    " | service:<proxy>:read | service:<gateway>:read | key:config/<app>/:read",
     "token_query": "query:<token_query>:read",
     "tag": _SERVICE,
     **dict.fromkeys(("instance", "check", "output"), f"{_SERVICE} {_NODE}"),
@@ -77,7 +79,11 @@ SESSION = {"Name": "<session_name>", "Node": "<node>", "NodeChecks": ["<node_che
 LOCAL = {"Name": "<local>", "ID": "<local_id>", "Check": {"CheckID": "<local_check>", "TTL": "9h"}}
 COORDINATE = {"Node": "<node>", "Coord": {"Vec": [0.1] * 8, "Error": 1.5, "Height": 0.01}}
 DEFAULTS = {"Kind": "service-defaults", "Name": "<service>"}
-FILES = {"<app>/default.yaml": "a: <setting>", "<app>/notes.txt": "<file>"}
+FILES = {
+    "<app>/default.yaml": "a: <setting>",
+    "<app>/notes.txt": "<file>",
+    "registry.yaml": "rollout: {steps: [all], services: [<service>]}",
+}
 OVERRIDE = {"Application": "<app>", "Name": "b", "Value": "<override>"}
 PASSWORD = {
     **OVERRIDE,
@@ -86,8 +92,13 @@ PASSWORD = {
     "Value": "<password>",
     "Secret": True,
 }
-RELEASE = {"Files": FILES, "Set": [OVERRIDE, PASSWORD], "Message": "<setting>", "Retry": True}
-_TRIAL = {**RELEASE, "Rollout": {"Steps": ["all"], "Services": ["<service>"]}}
+RELEASE = {"Files": FILES, "Repository": "<app>", "Message": "<message>", "Now": True}
+_FIRST = {**RELEASE, "Files": {**FILES, "<app>/default.yaml": "a: 0", "<app>/notes.txt": ""}}
+_TRIAL = {
+    "Set": [{**OVERRIDE, "Name": "c", "Value": "<setting>"}],
+}
+ROLLBACK = {"Rollback": {"Application": "<app>"}}
+REPORT = {"Instance": "<instance>", "Node": "<node>"}
 ON_NODE = {"Node": "<node>", "SkipNodeUpdate": True}
 
 _REGISTRATION = {
@@ -160,17 +171,29 @@ def fill(template: Any, site: Site) -> str:
 def plant(site: Site, agents: Sequence[GuardedThread]) -> Site:
     """Create the objects of a site. Ids that the servers choose replace those in `site`."""
     agents[0].ok("PUT /v1/catalog/register", body=fill({**_REGISTRATION, "Checks": []}, site))
-    site["trial"] = str(agents[0].ok("PUT /v1/release/apply", body=fill(_TRIAL, site))["Number"])
-    rollout = fill("GET /v1/release/rollout/<trial>", site)
-    wait_until(lambda: agents[0].ok(rollout)["Taken"], "the first step")
-    agents[0].ok(fill("PUT /v1/release/abort/<trial>", site))
+    _plant_releases(site, agents[0])
     for line, body, name in _PLANTING:
         answer = agents[0].ok(fill(line, site), body=fill(body, site))
         if name:
             site[name] = answer["ID"]
-    site["release"] = str(agents[0].ok("PUT /v1/release/apply", body=fill(RELEASE, site))["Number"])
     legacy = agents[0].ok("GET /v1/acl/token/self", site["legacy"])
     site["legacy_accessor"] = legacy["AccessorID"]
     for agent in agents:
         agent.ok("PUT /v1/agent/service/register", body=fill(LOCAL, site))
     return site
+
+
+def _plant_releases(site: Site, agent: GuardedThread) -> None:
+    """`<trial>` was rolled back after its first step, and `<release>` has the present files."""
+
+    def release(body: dict[str, Any]) -> str:
+        return str(agent.ok("PUT /v1/release/apply", body=fill(body, site))["Number"])
+
+    release(_FIRST)
+    agent.ok(fill("PUT /v1/appconfig/<app>/running", site), body=fill(REPORT, site))
+    site["trial"] = release(_TRIAL)
+    rollout = fill("GET /v1/release/rollout/<app>", site)
+    wait_until(lambda: agent.ok(rollout)["Taken"], "the first step")
+    release(ROLLBACK)
+    release({"Set": [OVERRIDE, PASSWORD], "Now": True})
+    site["release"] = release(RELEASE)

@@ -244,11 +244,10 @@ _PLUGINS = [
 
 _FOLDER, _DEFAULTS = "key:config/<app>/:read", "key:config/<app>/default/:read"
 _OWNER, _ROLLBACK = "key:config/<app>/:write-tree", "key:config/<app>/rollback:write"
-_APPROVE = "key:config/<app>/approve:write"
+_APPROVE = "key:approvals/<app>:write"
+_LISTER = f"{_FOLDER} | {_ROLLBACK} | {_APPROVE}"
 _PROD = f"{_DEFAULTS} key:config/<app>/profile/prod/:read"
 _PASSWORD = f"{_PROD} {canaries.SHOWN_BY['password']}"
-_LAYERS = "key:config/<app>/default/:write-tree key:config/<app>/profile/prod/:write-tree"
-_RELEASER = f"{_FOLDER} {_LAYERS} | {_APPROVE} {_LAYERS}"  # it must also see the release
 _VIEW, _APPLY = "kv/_appconfig/<app>", "PUT /v1/release/apply"
 _CONFIGURATIONS = [
     *_gets(_DEFAULTS, "appconfig/<app> appconfig/<app>?masked&origins", shows="<setting>"),
@@ -276,56 +275,62 @@ _CONFIGURATIONS = [
     AccessRow(
         "PUT /v1/appconfig/<app>/running",
         f"{_DEFAULTS} {SERVICE_W}",
-        {"Instance": "<instance>", "Node": "<node>"},
+        canaries.REPORT,
     ),
 ]
 _RELEASES = [
     *_gets(_FOLDER, "release/overrides/<app>", shows="<override>"),
-    *_gets(f"{_FOLDER} | {_ROLLBACK} | {_APPROVE}", "release/list", shows="<setting>"),
-    *_gets(_FOLDER, "release/info/<release>", shows="<setting>"),
-    *_gets(_FOLDER, "release/diff/<release> release/diff/<release>?lines", shows="<setting>"),
+    *_gets(_LISTER, "release/list", shows="<message>"),
+    *_gets(_FOLDER, "release/info/<release>", shows="<file>"),
+    *_gets(_FOLDER, "release/diff/<release>", shows="<setting>"),
     *_gets(_FOLDER, "release/info/<release>?app=<app>"),
-    *_gets(_FOLDER, "timeline?kind=release&limit=1000", shows="<setting>"),
-    *_gets(_FOLDER, "appconfig/<app>?release=<trial>", shows="<setting>"),
+    *_gets(_FOLDER, "timeline?kind=release&limit=1000", shows="<message>"),
     *_gets(_DEFAULTS, "release/status/<app>"),
     *_gets(
         f"{_FOLDER} {INSTANCE} | {_ROLLBACK} {INSTANCE} | {_APPROVE} {INSTANCE}",
-        "release/rollout/<trial>",
+        "release/rollout/<app>?release=<trial>",
         shows="<instance>",
     ),
+    *_gets(_LISTER, "release/state/<release>", shows="<message>"),
     # It has ended.
     *(
-        AccessRow(f"PUT /v1/release/{path}", needs, refused=(403, 404), allowed=409)
-        for path, needs in (
-            ("promote/<trial>", f"{_ROLLBACK} {_LAYERS} | {_RELEASER}"),
-            ("abort/<trial>", f"{_ROLLBACK} | {_RELEASER}"),
-            ("pause/<trial>", f"{_ROLLBACK} | {_RELEASER}"),
-            ("resume/<trial>", f"{_ROLLBACK} | {_RELEASER}"),
-            ("approve/<trial>?app=<app>", _APPROVE),
+        AccessRow(f"PUT /v1/release/{path}", needs, refused=refused, allowed=409)
+        for path, needs, refused in (
+            ("promote/<app>", _OWNER, (403,)),
+            ("pause/<app>", _ROLLBACK, (403,)),
+            ("resume/<app>", _ROLLBACK, (403,)),
+            ("approve/<trial>?app=<app>", _LISTER, (404,)),
         )
     ),
-    *_gets(_FOLDER, "release/applications release/applications?app=<app>", shows="<setting>"),
-    *_gets(_FOLDER, "release/patch/<app>"),
+    *_gets(_LISTER, "release/applications release/applications?app=<app>", shows="<message>"),
+    *_gets(_FOLDER, "release/repositories", shows="<message>"),
     AccessRow("PUT /v1/release/purge/<trial>", _OWNER, refused=(403, 404)),
     AccessRow("PUT /v1/release/plan", _FOLDER, canaries.RELEASE),
     *(
         AccessRow("PUT /v1/release/plan", _FOLDER, body, "<setting>")
         for body in (
-            {"Files": {"<app>/default.yaml": "a: 1"}},
-            {"Digests": {"<app>/other.yaml": "<digest>"}},
-            {"Remove": ["<app>"]},
+            {"Files": {"<app>/default.yaml": "a: 1"}, "Repository": "<app>"},
+            {"Files": {"<app>/default.yaml": "a: 1"}, "TakeOver": True},
+            {
+                "Digests": {"<app>/prod.yaml": "<digest>"},
+                "Files": {"<app>/default.yaml": ""},
+                "Repository": "<app>",
+            },
+            {"Remove": "<app>"},
         )
     ),
     AccessRow("PUT /v1/release/init", "", {"Files": canaries.FILES}, allowed=403),  # no rule at all
-    AccessRow(_APPLY, _OWNER, {"Files": {**canaries.FILES, "<app>/schema.json": "{}"}}),
-    AccessRow(
-        _APPLY, f"{_FOLDER} key:config/<app>/default/:write-tree", {"Set": [canaries.OVERRIDE]}
+    AccessRow(_APPLY, _ROLLBACK, canaries.ROLLBACK),
+    *(
+        AccessRow(_APPLY, _OWNER, body)
+        for body in (
+            {**canaries.RELEASE, "Files": {"<app>/default.yaml": "a: 2"}},
+            {**canaries.RELEASE, "Only": ["<app>"], "Retry": True},
+            {"Set": [canaries.OVERRIDE], "Now": True},
+            {"Set": [canaries.PASSWORD], "Now": True},
+        )
     ),
-    AccessRow(
-        _APPLY, f"{_FOLDER} key:config/<app>/profile/prod/:write-tree", {"Set": [canaries.PASSWORD]}
-    ),
-    AccessRow(_APPLY, _OWNER, {"Remove": ["<app>"]}),
-    AccessRow(_APPLY, _ROLLBACK, '{"Rollback": <release>}', refused=(403, 404)),
+    AccessRow(_APPLY, _OWNER, {"Remove": "<app>"}, consumes=True),
 ]
 
 _KEYRING = "/v1/operator/keyring"

@@ -286,7 +286,7 @@ def test_follow_reports_stable_changes(
         (None, "d"),
         (["3"], "d"),
     ]
-    assert "which does not exist" in reports.rejects.call_args.args[0]
+    assert reports.rejects.call_args.args[0] == "invalid"
     said = capsys.readouterr().out
     assert "Remote end" in said
     assert said.count("which does not exist") == 1
@@ -329,6 +329,17 @@ SECRETS, CANARY = {"X-Registry-Secrets": "true"}, {"X-Registry-Canary": "true"}
 def test_it_waits_for_the_agent(server: Any) -> None:
     server.answers = [None, AWAY, (200, 5, "a", '{"A":"6"}')]
     assert run(server, "exec", "-once", "-env=A", "--", "sh", "-c", "exit $A") == 6
+
+
+@pytest.mark.parametrize(("wait", "status"), [("-wait=1h", 6), ("-wait=0", 1)])
+def test_it_waits_for_the_first_release(
+    server: Any, capsys: pytest.CaptureFixture[str], wait: str, status: int
+) -> None:
+    missing = 404, 3, "", "there is no configuration for web"
+    server.answers = [missing, missing, (200, 5, "a", '{"A":"6"}')]
+    assert run(server, "exec", "-once", wait, "-env=A", "--", "sh", "-c", "exit $A") == status
+    assert capsys.readouterr().err.count("there is no configuration for web") == 1
+    assert all("index=3" in path for path, _ in server.asked[1:])
 
 
 @pytest.mark.parametrize(

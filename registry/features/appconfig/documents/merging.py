@@ -8,15 +8,11 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from msgspec.structs import replace
-
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.json_format import guessed
 from registry.features.appconfig.documents.layering import Layers, Node
 from registry.features.appconfig.documents.names import INDEX, name_of, path_of, tree_of
 from registry.features.appconfig.documents.parsing import reading
-from registry.features.appconfig.documents.references import Resolver
-from registry.features.appconfig.documents.schemas import read_schema, type_errors
 from registry.features.appconfig.documents.sources import Source
 from registry.features.appconfig.documents.values import (
     Scalar,
@@ -61,7 +57,7 @@ class Configuration:
     def secrets(self) -> set[str]:
         """The ids of the secrets that the result uses."""
         values = [each.value for each in self.nodes] if self._has_secrets else []
-        return {each for secret in secrets_in(values) for each in secret.ids}
+        return {each.id for each in secrets_in(values)}
 
     def settings(self) -> dict[str, Setting]:
         """Each value by its full name. A list is one value."""
@@ -84,13 +80,8 @@ class Configuration:
 
 
 def merge(sources: Sequence[Source]) -> Configuration:
-    """Merge the sources, the lowest first. Raises `InvalidInput`, as for a broken reference."""
-    layers = Layers(sources)
-    if any(each.has_references for each in sources):
-        resolver = Resolver({each.name: each.value for each in layers.nodes})
-        for node in layers.nodes:
-            node.value = resolver.resolve(node.name, node.value)
-    return Configuration(sources, layers)
+    """Merge the sources, the lowest first. Raises `InvalidInput`."""
+    return Configuration(sources, Layers(sources))
 
 
 def displaced(old: Configuration, new: Configuration) -> Iterator[str]:
@@ -105,8 +96,7 @@ def displaced(old: Configuration, new: Configuration) -> Iterator[str]:
     if not places:
         return
     old_files, new_files = (
-        Layers([replace(it, has_references=False) for it in each.sources if it.document])
-        for each in (old, new)
+        Layers([it for it in each.sources if it.document]) for each in (old, new)
     )
     for name, list_name, at in places:
         before, after = _items(old_files, list_name), _items(new_files, list_name)
@@ -122,39 +112,18 @@ def _items(layers: Layers, name: str) -> list[bytes]:
     return []
 
 
-def typed_value(
-    text: str,
-    name: str,
-    configuration: Configuration,
-    schema: bytes | None,
-    *,
-    is_secret: bool = False,
-) -> str:
-    """The JSON for `name=text`: typed by the schema, else like the present value, else as YAML.
+def typed_value(text: str, name: str, configuration: Configuration) -> str:
+    """The JSON for `name=text`: typed like the present value, else as YAML.
 
-    A secret is text unless the schema needs another type.
     Raises `InvalidInput` rather than turn a boolean, a number or a list into text by mistake.
     """
-    readings = _readings(text)
-    present = "text" if is_secret else _kind(configuration.layers.find(name))
-    fitting = readings
-    if schema is not None:
-        compiled = read_schema(schema)
-
-        def errors(value: str) -> tuple[int, int]:
-            trial = merge([*configuration.sources, Source(origin="set", name=name, value=value)])
-            return type_errors(compiled, trial.tree())
-
-        counts = {kind: errors(value) for kind, value in readings.items()}
-        fitting = {kind: readings[kind] for kind in counts if counts[kind] == min(counts.values())}
-        # If the schema prefers the text to null or to a list, it has a say on this name.
-        if present not in fitting and counts["text"] < max(errors("null"), errors("[]")):
-            present = "null"
-    if present in fitting:
-        return fitting[present]
-    if present != "null" and next(iter(fitting)) == "text":
-        raise InvalidInput(f"{name} is a {present}, and the new value is not: name its type")
-    return next(iter(fitting.values()))
+    readings, present = _readings(text), _kind(configuration.layers.find(name))
+    if present in readings:
+        return readings[present]
+    if present != "null" and next(iter(readings)) == "text":
+        advice = "to change the type, write the value as JSON and pass -json"
+        raise InvalidInput(f"{name} is a {present}, and the new value is not: {advice}")
+    return next(iter(readings.values()))
 
 
 def _readings(text: str) -> dict[str, str]:

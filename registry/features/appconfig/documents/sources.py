@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 import msgspec
@@ -14,15 +15,19 @@ MEDIA: Final = {
     "properties": "text/plain; charset=utf-8",
     "env": "text/plain; charset=utf-8",
 }
+#: The name under which a document of Spring states the profiles for which it applies.
+ON_PROFILE: Final = re.compile(
+    r"spring\.config\.activate\.on[-_]?profile(?:\[\d+\])?", re.IGNORECASE
+)
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One input of a merge: a document, or the assignment of an override or a secret."""
 
     origin: str  # for people: the path of the file, or which override it is
-    is_shared: bool = False  # whether it belongs to `_shared`
-    has_references: bool = False  # whether `${…}` is resolved
     document: bytes = b""  # encoded
+    profile: str = ""  # the one to which the file or the section of the document belongs
+    position: int = 0  # of that profile among the active ones, from 1
     name: str = ""
     value: str = ""  # JSON; empty for a secret that is not revealed
     secret: str = ""  # identifies the version of a secret
@@ -34,4 +39,3 @@ class Style(msgspec.Struct, frozen=True):
     format: str = "json"
     is_flat: bool = False
     has_origins: bool = False
-    guesses_types: bool = False  # text from a format without types is written as JSON if it is JSON

@@ -11,20 +11,15 @@ from typing import Any, Final
 
 import msgspec
 
-from registry.features.appconfig.documents.json_format import guessed, write_json
-from registry.features.appconfig.documents.layering import Node
+from registry.features.appconfig.documents.json_format import write_json
+from registry.features.appconfig.documents.layering import Node, leaves_in
 from registry.features.appconfig.documents.line_formats import write_env, write_properties
 from registry.features.appconfig.documents.merging import Configuration
 from registry.features.appconfig.documents.names import name_of, scalars_of
+from registry.features.appconfig.documents.parsing import Document
 from registry.features.appconfig.documents.sources import Style
 from registry.features.appconfig.documents.toml_format import write_toml
-from registry.features.appconfig.documents.values import (
-    BYTES_MAX,
-    Unwritable,
-    mapped,
-    secrets_in,
-    text_of,
-)
+from registry.features.appconfig.documents.values import BYTES_MAX, Unwritable, secrets_in, text_of
 from registry.features.appconfig.documents.yaml_format import write_yaml
 
 __all__ = [
@@ -52,8 +47,7 @@ def write(configuration: Configuration, style: Style) -> bytes:
     elif style.format == "env":
         data = write_env(environment(configuration))
     else:
-        tree = _shaped(configuration, style)
-        data = _TREE_WRITERS[style.format](mapped(tree, guessed) if style.guesses_types else tree)
+        data = _TREE_WRITERS[style.format](_shaped(configuration, style))
     if len(data) > BYTES_MAX:
         raise Unwritable(f"it takes more than {BYTES_MAX >> 20} MiB as {style.format}")
     return data
@@ -89,19 +83,37 @@ def property_source(configuration: Configuration) -> bytes:
 
 
 def property_sources(configuration: Configuration) -> bytes:
-    """The same, divided by the source of each value, the lowest first. An override has no path."""
+    """One entry for each source that has values, the lowest first.
+
+    An override has no `path`. `document` is the number within a file that has several documents.
+    A document of Spring has all its values, also those that a higher source hides. Other dialects
+    merge in ways that Spring's client does not know, so their sources have only what is left.
+    They also name their `profile`, which Spring's client could not tell from their path.
+    """
     nodes: list[list[Node]] = [[] for _ in configuration.sources]
     for node in configuration.nodes:
         nodes[node.layer].append(node)
-    found = [
-        {
-            "path": source.origin if source.document else "",
-            "is_shared": source.is_shared,
-            "values": _properties(own, _for_java),
+    found = []
+    for source, own in zip(configuration.sources, nodes, strict=True):
+        document = Document.decode(source.document) if source.document else None
+        is_spring = document is not None and document.dialect == "spring"
+        if document and is_spring:
+            values = {
+                name_of(path): text
+                for top, value in leaves_in(document)
+                for path, text in scalars_of((name_of(top),), value, _for_java)
+            }
+        else:
+            values = _properties(own, _for_java)
+        entry = {
+            "path": source.origin if document else "",
+            "document": document.number if document else None,
+            "position": source.position,
+            "profile": "" if is_spring else source.profile,
+            "values": values,
         }
-        for source, own in zip(configuration.sources, nodes, strict=True)
-        if own
-    ]
+        if values:
+            found.append(entry)
     return msgspec.json.encode(found)
 
 

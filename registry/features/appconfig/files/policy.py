@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -25,7 +25,7 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     bake_ms: int = 0  # how long the instances of a step are watched
     grace_ms: int = 0  # how long an instance may be down, to restart
     timeout_ms: int = 0  # how long it may take to give evidence
-    services: tuple[str, ...] = ()  # if set, only their instances count
+    services: tuple[str, ...] = ()  # further services whose instances read the application
 
     @classmethod
     def parse(
@@ -76,17 +76,6 @@ DEFAULT_TERMS: Final = Terms(
 
 #: In a list of profiles that need approval: each configuration does.
 EACH_PROFILE: Final = "*"
-
-
-def is_looser(approval: Collection[str], than: Collection[str]) -> bool:
-    return EACH_PROFILE not in approval and not set(than) <= set(approval)
-
-
-def strictest(approval: tuple[str, ...], other: tuple[str, ...]) -> tuple[str, ...]:
-    """The policy that guards what either does."""
-    if not is_looser(approval, other):
-        return approval
-    return tuple(sorted({*approval, *other})) if is_looser(other, approval) else other
 
 
 def _milliseconds(name: str, text: str) -> int:

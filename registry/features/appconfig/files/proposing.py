@@ -1,4 +1,4 @@
-"""Proposes a manifest, from the names that well-known tools give to their files.
+"""Writes the manifest for a framework, from the names that it gives to its files.
 
 This may guess, because a person reads the result, and a plan shows what it means.
 """
@@ -10,7 +10,7 @@ import json
 import posixpath
 import re
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -20,15 +20,14 @@ from registry.errors import InvalidInput
 from registry.features.appconfig.documents.parsing import format_of, parse
 from registry.features.appconfig.files import spring
 from registry.features.appconfig.files.content import DEFAULT, MANIFEST, is_name
-from registry.features.appconfig.files.layers import Parser
-from registry.features.appconfig.files.layouts import CONFIG_FOLDERS, recognize
-from registry.features.appconfig.files.manifest import Manifest, Rule
+from registry.features.appconfig.files.layouts import recognize
+from registry.features.appconfig.files.manifest import Rule
 from registry.features.appconfig.files.paths import (
     is_documentation,
     is_hidden,
-    is_profile,
     is_project_file,
     is_server_file,
+    scripts_beside,
     stem_of,
 )
 from registry.features.appconfig.files.patterns import compiled
@@ -48,17 +47,14 @@ _UNRELEASED: Final = re.compile(
     r".*[-._](example|sample|template|dist|schema)(\..*)?|\.env.*\.local(\..*)?|\.secrets\..*"
     r"|custom-environment-variables\..*"
 )
-#: These folders do not name an application.
-_GENERIC: Final = {
-    *CONFIG_FOLDERS,
-    "",
-    "src",
-    "main",
-    "resources",
-    "wwwroot",
-    "env",
-    "environments",
-}
+_PROFILE: Final = re.compile(
+    r"(default|dev|develop|development|local|test|testing|qa|sit|uat|fat|stage|staging|stg"
+    r"|pre|preprod|pro|prd|prod|production)\d*",
+    re.IGNORECASE,
+)
+_CONFIG_FOLDERS: Final = ("config", "configs", "configuration", "conf", "etc", "settings")
+#: These folders do not name an application either.
+_GENERIC: Final = ("", "src", "main", "resources", "wwwroot", "env", "environments")
 #: Where a project states its name.
 _TITLES: Final = {
     "Chart.yaml": rb"(?m)^name: *[\"']?([\w.-]+)",
@@ -73,12 +69,14 @@ _SUFFIXES: Final = ("toml", "yaml", "yml", "ini", "json", "properties", "env")
 class _Folder:
     path: str
     names: list[str]
+    nested: list[str]  # the files in its subfolders, relative to it
     files: Mapping[str, bytes]  # of the whole directory
 
     def rules(self, *patterns: str, dialect: str = "") -> list[Rule]:
         """A rule for each pattern that matches a file. `EXT` stands for each suffix."""
         full = dict.fromkeys(each.replace("EXT", it) for each in patterns for it in _SUFFIXES)
-        found = (each for each in full if any(map(compiled(each).fullmatch, self.names)))
+        paths = self.names + self.nested
+        found = (each for each in full if any(map(compiled(each).fullmatch, paths)))
         return [Rule(path=each, dialect=dialect) for each in found]
 
     def has_sections(self, name: str) -> bool:
@@ -86,7 +84,7 @@ class _Folder:
         with contextlib.suppress(InvalidInput):
             document = parse(data, format_of(name) or "yaml", "yaml-1.1")[0]
             keys = document.tree.keys() - {"dynaconf_merge"}
-            usual = {each.lower() for each in keys if is_profile(each)}
+            usual = {each.lower() for each in keys if _PROFILE.fullmatch(each)}
             is_plausible = DEFAULT in usual or 2 * len(usual) >= len(keys) > 0
             return is_plausible and keys == document.sections().keys()
         return False
@@ -101,25 +99,68 @@ def _has_values(path: str) -> bool:
     return format_of(path) is not None and not (is_project_file(path) or _SKIPPED.search(path))
 
 
-def propose_manifest(paths: list[str], files: dict[str, bytes]) -> str:
-    """`files` has some of the telling ones. Raises `InvalidInput` if it finds no configuration."""
+def propose_manifest(paths: list[str], files: dict[str, bytes], framework: str = "") -> str:
+    """The manifest for one of `FRAMEWORKS`, or else for those whose files the directory has.
+
+    Its first line names them. `files` has some of the telling ones. Raises `InvalidInput`.
+    """
+    choice = f"name one of {', '.join(FRAMEWORKS)}"
+    if framework and framework not in FRAMEWORKS:
+        raise InvalidInput(f"{framework[:64]!r} is not a known framework: {choice}")
     paths = sorted(each for each in paths if each != MANIFEST and not is_documentation(each))
     visible = [each for each in paths if not is_hidden(each)]
-    folders, layout = _folders(paths, files), ""
-    with contextlib.suppress(InvalidInput):
-        layout = recognize(visible)
-    rules = {each.path: found for each in folders if (found := _rules(each))}
-    if layout == "spring":
-        lines = _spring(visible, files, ())
-    elif layout and _has_our_folders(visible, bool(rules)):
+    folders = _folders(paths, files)
+    kinds = _frameworks_of(folders, framework, has_gemfile="Gemfile" in paths)
+    name = framework or _suggested(visible, folders, kinds)
+    if name in ("spring", "nacos"):
+        lines = _spring(visible, folders, name)
+    elif name == "folders":
         lines = ["layout: folders"]
-    elif search_paths := _search_paths(folders, rules):
-        lines = _spring(visible, files, search_paths)
-    elif rules := rules or _last_resort(folders) or _of_one_server(visible):
-        lines = _with_rules(rules, paths, files)
+    elif name == "nginx":
+        lines = _with_rules(_of_one_server(visible), paths, files)
     else:
-        raise InvalidInput(f"no configuration found: write {MANIFEST} by hand")
-    return "\n".join(["# `registry release plan` shows what this makes of each file.", *lines, ""])
+        kinds = dict.fromkeys(_for_plain(folders), name) if name == "plain" else kinds
+        rules = {it.path: _RULES[kinds[it.path]](it) for it in folders if it.path in kinds}
+        lines = _with_rules(rules, paths, files)
+    if not lines:
+        what = f"no files of {framework} found" if framework else "no configuration found"
+        raise InvalidInput(f"{what}: {choice}, or write {MANIFEST} by hand")
+    title = f"# For {name}. `registry release plan` shows what each file means."
+    return "\n".join([title, *lines, ""])
+
+
+def _suggested(paths: list[str], folders: list[_Folder], kinds: dict[str, str]) -> str:
+    """The name of a framework, or "helm and dotenv" for programs of several kinds."""
+    free = (each for each in folders if kinds.get(each.path) in (None, "spring-boot"))
+    served = " ".join(f"/{each.path}" for each in free if _is_served(each))
+    return (
+        _layout(paths)
+        or (served and ("nacos" if re.search("nacos|_GROUP", served) else "spring"))
+        or " and ".join(each for each in _RULES if each in kinds.values())
+        or ("plain" if _for_plain(folders) else "nginx")
+    )
+
+
+def _layout(paths: list[str]) -> str:
+    """The layout that the directory has without a manifest, if there is no doubt."""
+    with contextlib.suppress(InvalidInput):
+        layout, foreign_file = recognize(paths)
+        is_filled = any(is_server_file(it) or _has_values(it) for it in paths)
+        return layout if is_filled and not foreign_file else ""
+    return ""
+
+
+def _frameworks_of(folders: list[_Folder], named: str, has_gemfile: bool) -> dict[str, str]:
+    """By folder, the first framework whose files it has."""
+    found: dict[str, str] = {}
+    for folder in folders:
+        is_ruby = has_gemfile or folder.rules("database.yml", "settings/*.yml")
+        likely = (it for it in _RULES if it != "plain" and (it != "rails" or is_ruby))
+        names = (it for it in (_RULES.keys() & {named} if named else likely) if _RULES[it](folder))
+        # The rules of Rails cover its subfolders.
+        if found.get(posixpath.dirname(folder.path)) != "rails" and (name := next(names, "")):
+            found[folder.path] = name
+    return found
 
 
 def _folders(paths: list[str], files: Mapping[str, bytes]) -> list[_Folder]:
@@ -128,39 +169,20 @@ def _folders(paths: list[str], files: Mapping[str, bytes]) -> list[_Folder]:
     below_charts = tuple(
         posixpath.join(each, it) for each in charts for it in ("charts/", "examples/")
     )
-    found = defaultdict(list)
+    names, nested = defaultdict(list), defaultdict(list)
     for path in paths:
         folder, name = posixpath.split(path)
         if _has_values(path) and not (path.startswith(below_charts) or _UNRELEASED.fullmatch(name)):
-            found[folder].append(name)
-    return [_Folder(path, names, files) for path, names in found.items()]
+            names[folder].append(name)
+            nested[posixpath.dirname(folder)].append(f"{posixpath.basename(folder)}/{name}")
+    return [_Folder(each, names[each], nested[each], files) for each in sorted(names)]
 
 
-def _has_our_folders(paths: list[str], needs_proof: bool) -> bool:
-    near = [it for it in paths if it.count("/") == 1 and it.split("/")[0] not in CONFIG_FOLDERS]
-    return any(_has_values(it) if needs_proof else not is_project_file(it) for it in near)
+def _is_stage(name: str) -> bool:
+    return _PROFILE.fullmatch(name) is not None
 
 
-def _is_stage(folder: str) -> bool:
-    """Whether a folder with this name has the files of one profile."""
-    return is_profile(folder) and folder not in {"docker", "k8s", "kubernetes"}
-
-
-# Rules
-
-
-def _rules(folder: _Folder) -> list[Rule]:
-    """The rules of the first tool whose files the folder has. Their paths are relative to it."""
-    return (
-        folder.rules("appsettings.json", "appsettings.{profile}.json", dialect="dotnet")
-        or folder.rules(*_variants("values"), dialect="helm")
-        or _dynaconf(folder)
-        or _with_sections(folder)
-        or folder.rules("application.EXT", "application-{profile}.EXT", dialect="spring")
-        or _named_after_profiles(folder)
-        or folder.rules(*_variants("config"))
-        or folder.rules(".env", "app.env", ".env.{profile}")
-    )
+# The rules of each framework. Their paths are relative to a folder.
 
 
 def _variants(stem: str) -> list[str]:
@@ -171,41 +193,66 @@ def _dynaconf(folder: _Folder) -> list[Rule]:
     found = folder.rules("settings.EXT", "settings.local.EXT", dialect="dynaconf")
     if any(folder.has_sections(each.path) for each in found):
         return [msgspec.structs.replace(each, sections=True) for each in found]
-    return folder.rules(*_variants("settings"))
+    others = [Rule(path=it, sections=True) for it in folder.names if folder.has_sections(it)]
+    return folder.rules(*_variants("settings")) or others
 
 
-def _with_sections(folder: _Folder) -> list[Rule]:
-    """Rails has several such files. Their names overlap, so each is an application."""
-    found = [each for each in folder.names if folder.has_sections(each)]
-    if all(each.endswith(".yml") for each in found) and folder.path.endswith("config"):
-        return [Rule(path=it, app=stem_of(it), dialect="rails", sections=True) for it in found]
-    return [Rule(path=each, sections=True) for each in found]
+def _rails(folder: _Folder) -> list[Rule]:
+    """The files of the gem `config` are one application. So is each file with sections."""
+    if posixpath.basename(folder.path) not in ("config", ""):
+        return []
+    own = [each for each in folder.names if each.endswith(".yml") and folder.has_sections(each)]
+    found = [Rule(path=it, app=stem_of(it), dialect="rails", sections=True) for it in own]
+    for suffix in () if "settings.yml" in own else (".yml", ".local.yml"):
+        stems = ("settings", "settings/{profile}", "environments/{profile}")
+        found += folder.rules(*(each + suffix for each in stems), dialect="rails")
+    return found
 
 
-def _named_after_profiles(folder: _Folder) -> list[Rule]:
+def _node_config(folder: _Folder) -> list[Rule]:
     stems = set(map(stem_of, folder.names))
-    if not any(map(is_profile, stems)):
+    if not any(map(_is_stage, stems)):
         return []
     bases = (f"{each}.EXT" for each in (DEFAULT, "base", "common", "config"))
-    on_top = ["local.EXT", "local-{profile}.EXT"] if DEFAULT in stems else []  # as in node-config
+    on_top = ["local.EXT", "local-{profile}.EXT"] if DEFAULT in stems else []
     return folder.rules(*bases, "{profile}.EXT", *on_top)
 
 
-def _last_resort(folders: list[_Folder]) -> dict[str, list[Rule]]:
-    """Each file in a folder for configuration, or else in the root, is an application."""
-    chosen = [it for it in folders if posixpath.basename(it.path) in CONFIG_FOLDERS]
-    chosen = chosen or [it for it in folders if _is_stage(posixpath.basename(it.path))]
-    found = {}
-    for folder in chosen or [each for each in folders if not each.path]:
-        stems = sorted(
-            {re.sub(r"[-._](\w+)$", _unless_profile, stem_of(it)) for it in folder.names}
-        )
-        found[folder.path] = [
-            msgspec.structs.replace(rule, app=stem)
-            for stem in filter(is_name, stems)
-            for rule in folder.rules(*_variants(stem))
-        ]
-    return {path: rules for path, rules in found.items() if rules}
+def _plain(folder: _Folder) -> list[Rule]:
+    """Each file is an application, unless its name ends in a usual profile."""
+    stems = {re.sub(rf"[-._]{_PROFILE.pattern}$", "", stem_of(it)) for it in folder.names}
+    return [
+        msgspec.structs.replace(rule, app=stem)
+        for stem in sorted(filter(is_name, stems))
+        for rule in folder.rules(*_variants(stem))
+    ]
+
+
+#: If several fit a folder, the first is suggested.
+_RULES: Final[dict[str, Callable[[_Folder], list[Rule]]]] = {
+    "dotnet": lambda it: it.rules(
+        "appsettings.json", "appsettings.{profile}.json", dialect="dotnet"
+    ),
+    "helm": lambda it: it.rules(*_variants("values"), dialect="helm"),
+    "rails": _rails,
+    "dynaconf": _dynaconf,
+    "spring-boot": lambda it: it.rules(
+        "application.EXT", "application-{profile}.EXT", dialect="spring"
+    ),
+    "node-config": _node_config,
+    "viper": lambda it: _node_config(it) or it.rules(*_variants("config")),
+    "dotenv": lambda it: it.rules(".env", "app.env", ".env.{profile}"),
+    "plain": _plain,
+}
+FRAMEWORKS: Final = ("spring", "nacos", "folders", *_RULES, "nginx")
+
+
+def _for_plain(folders: list[_Folder]) -> list[str]:
+    """The folders for configuration, or else those of profiles, or else the root."""
+    paths = [each.path for each in folders]
+    chosen = [each for each in paths if posixpath.basename(each) in _CONFIG_FOLDERS]
+    chosen = chosen or [each for each in paths if _is_stage(posixpath.basename(each))]
+    return chosen or [each for each in paths if not each]
 
 
 def _of_one_server(paths: list[str]) -> dict[str, list[Rule]]:
@@ -221,17 +268,12 @@ def _of_one_server(paths: list[str]) -> dict[str, list[Rule]]:
     return {"": [Rule(path=each, app=stem_of(main), format="whole") for each in patterns]}
 
 
-def _unless_profile(match: re.Match[str]) -> str:
-    return "" if is_profile(match[1]) else match[0]
-
-
 def _with_rules(
     by_folder: dict[str, list[Rule]], paths: list[str], files: Mapping[str, bytes]
 ) -> list[str]:
     apps = _application_names(list(by_folder), files)
     rules = [_placed(it, path, apps[path]) for path, each in by_folder.items() for it in each]
-    # The files of a profile's folder override the others.
-    rules = _generalized(sorted(rules, key=lambda each: bool(each.profile)), paths)
+    rules.sort(key=_precedence)
     unreleased = (each for each in paths if _UNRELEASED.fullmatch(posixpath.basename(each)))
     suspects = [*unreleased, *(it for it in paths if format_of(it) and is_project_file(it))]
     matched = (it for each in rules for it in filter(compiled(each.path).fullmatch, suspects))
@@ -239,7 +281,10 @@ def _with_rules(
     for rule in rules:
         fields = msgspec.structs.asdict(rule).items()
         lines.append("  - " + "\n    ".join(f"{key}: {_yaml(it)}" for key, it in fields if it))
-    return lines + _listed("ignore", sorted(set(map(posixpath.basename, matched))))
+    ignored = _listed("ignore", sorted(set(map(posixpath.basename, matched))))
+    scripts = scripts_beside(paths, (each.path for each in rules))
+    lines += (f"# Left out, because code is not run: {_yaml(each)}" for each in scripts)
+    return lines + ignored if rules else []
 
 
 def _placed(rule: Rule, folder: str, app: str) -> Rule:
@@ -252,9 +297,9 @@ def _application_names(folders: list[str], files: Mapping[str, bytes]) -> dict[s
     """The last telling word of each folder, or all of them if that is not unique."""
     titles = (re.search(pattern, files.get(name, b"")) for name, pattern in _TITLES.items())
     title = next((each[1].decode() for each in titles if each), "app")
+    generic = {*_CONFIG_FOLDERS, *_GENERIC}
     words = {
-        folder: [it for it in folder.split("/") if it not in _GENERIC and not _is_stage(it)]
-        or [title]
+        folder: [it for it in folder.split("/") if not (it in generic or _is_stage(it))] or [title]
         for folder in folders
     }
 
@@ -266,85 +311,51 @@ def _application_names(folders: list[str], files: Mapping[str, bytes]) -> dict[s
     return {it: re.sub(r"[^A-Za-z0-9_.]+", "-", names[it]).strip("-.") or "app" for it in folders}
 
 
-def _generalized(rules: list[Rule], paths: list[str]) -> list[Rule]:
-    """Replace the rules of several folders by one with `{app}`, if that takes no further file."""
-    groups = defaultdict(list)
-    for rule in rules:
-        path = f"/{rule.path}".replace(f"/{rule.app}/", "/{app}/", 1)[1:]
-        is_orderly = path != rule.path and not rule.sections and "local" not in path
-        groups[msgspec.structs.replace(rule, path=path, app=()) if is_orderly else rule].append(
-            rule
-        )
-    found = []
-    for general, group in groups.items():
-        matches = filter(None, map(compiled(general.path).fullmatch, paths))
-        is_exact = len(group) > 1 and {it["app"] for it in matches} == {it.app for it in group}
-        found += [general] if is_exact else group
-    return sorted(found, key=_precedence)
-
-
-def _precedence(rule: Rule) -> tuple[bool, bool]:
-    return "local" in posixpath.basename(rule.path), bool(rule.profile) or "{profile}" in rule.path
+def _precedence(rule: Rule) -> tuple[bool, bool, bool]:
+    """Local files are the highest, and the folder of a profile overrides its other files."""
+    has_profile = bool(rule.profile) or "{profile}" in rule.path
+    return "local" in posixpath.basename(rule.path), has_profile, bool(rule.profile)
 
 
 # Spring's layout, which Nacos has too
 
 
-def _search_paths(folders: list[_Folder], rules: Mapping[str, list[Rule]]) -> tuple[str, ...]:
-    """The folders whose files are named after applications."""
-    found = []
-    for folder in folders:
-        is_free = all(each.dialect == "spring" for each in rules.get(folder.path, []))
-        if is_free and _has_spring_applications(folder, bool(rules)):
-            parts = ["{profile}" if _is_stage(each) else each for each in folder.path.split("/")]
-            is_own = all(spring.is_in_own_folder(f"{parts[-1]}/{each}") for each in folder.names)
-            found.append("/".join([*parts[:-1], "{app}"] if is_own else parts))
-    return tuple(sorted(set(found), key=lambda each: (each.count("{"), each)))
+def _spring(paths: list[str], folders: list[_Folder], framework: str) -> list[str]:
+    """Folders are searched only if the root has no files, because they override the root."""
+    folders = [it for it in folders if any(name.endswith(spring.SUFFIXES) for name in it.names)]
+    served = [] if _layout(paths) == "spring" else [*filter(_is_served, folders)] or folders
+    parents = {posixpath.dirname(each.path) for each in served if each.path}
+    beside = [each for each in folders if posixpath.dirname(each.path) in parents]
+    served = [*served, *filter(_may_be_served, beside)]
+    found = set()
+    for folder in (each for each in served if each.path):
+        parts = ["{profile}" if _is_stage(each) else each for each in folder.path.split("/")]
+        is_own = all(spring.is_in_own_folder(f"{parts[-1]}/{each}") for each in folder.names)
+        found.add("/".join([*parts[:-1], "{app}"] if is_own else parts))
+    search_paths = _listed("search_paths", sorted(found, key=lambda it: (it.count("{"), it)))
+    encoding = ["encoding: utf-8"] if framework == "nacos" else []
+    return ["layout: spring", *search_paths, *encoding] if folders else []
 
 
-def _has_spring_applications(folder: _Folder, needs_proof: bool) -> bool:
+def _is_served(folder: _Folder) -> bool:
+    """Whether the files of a folder seem to be named after applications of Spring."""
     names = [each for each in folder.names if each.endswith(spring.SUFFIXES)]
     own = [each for each in names if not each.startswith((spring.COMMON, "bootstrap", "."))]
     if not own or folder.path.endswith("/resources"):  # those are the files of one program
         return False
     texts = (folder.files.get(posixpath.join(folder.path, each), b"") for each in own)
     return (
-        len(own) < len([each for each in names if not is_hidden(each)])
+        any(each.startswith(spring.COMMON) for each in names)
         or folder.path.endswith("_GROUP")
-        or any(
-            is_profile(stem_of(it).removeprefix(f"{posixpath.basename(folder.path)}-"))
-            for it in own
-        )
-        or any(re.search(rb"(?m)^(spring[.:]|eureka[.:]|server\.port)", each) for each in texts)
-        or (not needs_proof and any(is_profile(stem_of(it).rpartition("-")[2]) for it in own))
-        or (not folder.path and len({*map(spring.base_of, own)}) < len({*map(stem_of, own)}))
+        or any(map(spring.SETTING.search, texts))
     )
 
 
-def _spring(paths: list[str], files: Mapping[str, bytes], search: tuple[str, ...]) -> list[str]:
-    manifest, parser, parts = Manifest(search_paths=search), Parser(files), {}
-    values = [each for each in spring.search(paths, manifest) if each.has_values]
-    found = [each for each in values if is_name(stem_of(each.name))]
-    for file in (each for each in found if each.path in files):
-        with contextlib.suppress(InvalidInput):  # a plan reports it
-            parts[file.path] = spring.parts_of(file, parser)
-    names = spring.Names(found, manifest, parts)
-    apps = {each.app or names.split(each)[0] for each in found} - {spring.COMMON}
-    lines = ["layout: spring", *_listed("search_paths", list(filter(None, search)))]
-    if re.search("nacos|_GROUP", " ".join(search)):
-        lines.append("encoding: utf-8")
-    doubts = sorted(set(filter(None, map(names.doubt, found))))
-    if doubts:
-        lines.append(
-            "# Spring reads these names in two ways, and so do the lists. Keep one of each:"
-        )
-        lines += ("#   the application {0}, or the profile {2} of {1}".format(*it) for it in doubts)
-        lines += _listed("applications", sorted(apps.union(each[0] for each in doubts)))
-        lines += _listed("profiles", sorted({each[2] for each in doubts}))
-    elif not apps:
-        own = (part.application for each in parts.values() for part in each)
-        lines += _listed("applications", [next(filter(is_name, own), "app")])
-    return lines + _listed("ignore", sorted(each.path for each in {*values} - {*found}))
+def _may_be_served(folder: _Folder) -> bool:
+    """Beside a folder of Spring, a properties file or the name of a profile is enough."""
+    has_profile = any(_is_stage(stem_of(each).rpartition("-")[2]) for each in folder.names)
+    is_likely = has_profile or any(each.endswith(".properties") for each in folder.names)
+    return is_likely and not folder.path.endswith("/resources")
 
 
 def _listed(key: str, items: list[str]) -> list[str]:

@@ -1,10 +1,12 @@
-"""Rollouts: a release goes to its instances step by step, and is rolled back if they fail.
+"""Rollouts: a release goes to the instances of an application step by step, or goes back.
 
     records     a rollout, and the trial of each instance that has got it. Start here
     fleet       the instances of an application, as the catalog and their reports show them
+    planning    how a new release begins: at once, or in which steps
     choosing    which instances a step takes next. Pure
     deciding    what the evidence means, and what the leader does next. Pure
-    storage     the rollouts in the state; how one begins and ends
+    storage     the rollouts in the state, and which instances are served which release
+    lifecycle   how a rollout begins and ends, and how its instances return
     evidence    records checks and reports, inside `apply`
     attesting   each agent's task that confirms that checks have run; `confirmations` has its calls
     renewals    the same for leased instances, on the leader
@@ -13,7 +15,7 @@
     judging     asks the judges of plugins, beside that task
     gauges      what monitoring sees
     queries     the read of one rollout
-    endpoints   its part of the API
+    endpoints   its part of the API; `schemas` has the objects
 
 `../DESIGN.md` has the reasons.
 """

@@ -8,234 +8,274 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.errors import NotFound, PermissionDenied
-from registry.features.appconfig.rollouts.choosing import grouped
-from registry.features.appconfig.rollouts.evidence import asked_again, new_trial
+from registry.features.appconfig.rollouts.lifecycle import (
+    begin_rollout,
+    end_activity,
+    end_rollout,
+    take,
+)
+from registry.features.appconfig.rollouts.planning import with_first_state
 from registry.features.appconfig.rollouts.records import (
-    APPROVAL,
     BAKING,
     CONFIRMING,
+    RETURNING,
     STARTING,
     Gap,
     Instance,
+    Place,
     Rollout,
+    State,
+    Step,
+    Trial,
 )
 from registry.features.appconfig.rollouts.storage import (
-    TAKEN,
-    Taken,
-    end_rollout,
+    TRIALS,
+    attended_rollout,
     get_rollout,
     in_phase,
     note_rollout,
-    place_hash,
     put_rollout,
     put_trial,
-    running_rollout,
-    taken_of,
-    taken_topic,
     trials_of,
+    unfinished_rollout,
 )
+from registry.features.appconfig.store.current import current_of, put_current
 from registry.features.appconfig.store.releases import (
-    ABORTED,
-    APPLIED,
     MESSAGE_CHARACTERS_MAX,
-    PROMOTED,
+    Release,
     get_release,
-    open_rollout,
+    may_see,
+    touch_release,
     unknown_release,
 )
 from registry.features.appconfig.store.rights import (
-    may_list,
-    may_roll_back,
+    person_of,
     validate_approver,
     validate_rollback,
+    validate_writer,
 )
-from registry.state.acl.declarations import servers_only, validate_stored
+from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Refused, Transaction
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR
 from registry.values.bounds import Bound, Unsigned
 
+_App = Annotated[str, Bound(max_length=128)]
 _Reason = Annotated[str, Bound(max_length=MESSAGE_CHARACTERS_MAX)]
 
 OVERTAKEN: Final = Refused("the rollout has changed since it was judged", "conflict")
 
+# The decisions of people
 
-class RolloutCommand(Command, frozen=True, kw_only=True):
-    """A change of a running rollout."""
 
-    number: Unsigned
+class _Steering(Command, frozen=True, kw_only=True):
+    """A change of the running rollout of an application."""
+
+    app: _App
     reason: _Reason = ""
-    #: The `modify_index` of the rollout as the leader has judged it; 0 for any.
-    judged_index: Unsigned = 0
 
     is_slow = True  # it may change the trials of thousands of instances
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        rollout = get_rollout(reader, self.number)
-        # An unknown number may belong to another team's rollout by the time of `apply`.
-        if rollout is None or not may_see(permissions, rollout):
-            raise NotFound(unknown_release(self.number).reason)
-        self.validate_right(permissions, rollout)
-
-    def validate_right(self, permissions: Permissions, rollout: Rollout) -> None:
-        validate_stopper(permissions, rollout)
+        validate_rollback(permissions, self.app)
 
     def apply(self, tx: Transaction) -> Refused | None:
-        if (rollout := running_rollout(tx, self.number)) is not None:
-            is_current = self.judged_index in (0, rollout.modify_index)
-            return self.change(tx, rollout) if is_current else OVERTAKEN
-        if (release := get_release(tx, self.number)) is None:
-            return unknown_release(self.number)
-        advice = ": `registry release rollback` returns to an earlier one" * release.is_published
-        return Refused(f"release {self.number} was already {release.state}{advice}", "conflict")
+        if (rollout := unfinished_rollout(tx, self.app)) is None:
+            return Refused(f"no release of {self.app} is being rolled out", "conflict")
+        if rollout.state is State.WAITING:
+            return Refused(f"release {rollout.number} needs approval first", "conflict")
+        self.change(tx, rollout)
+        touch_release(tx, rollout.number)
+        return None
 
-    def change(self, tx: Transaction, rollout: Rollout) -> Refused | None:
+    def change(self, tx: Transaction, rollout: Rollout) -> None:
         raise NotImplementedError
 
 
-def applications_of(rollout: Rollout) -> list[str]:
-    """Those that it changes, also by way of `_shared`."""
-    return sorted({*rollout.owners, *rollout.unapproved, *(each.app for each in rollout.targets)})
-
-
-def may_see(permissions: Permissions, rollout: Rollout) -> bool:
-    return any(may_list(permissions, app) for app in applications_of(rollout))
-
-
-def may_promote(permissions: Permissions, rollout: Rollout) -> bool:
-    return all(
-        permissions.enforced.would_allow("key", each, "write-tree") for each in rollout.prefixes
-    )
-
-
-def validate_stopper(permissions: Permissions, rollout: Rollout) -> None:
-    """A token may stop what it could have released, and what changes an application that it may
-    roll back."""
-    if not may_promote(permissions, rollout):
-        own = [app for app in applications_of(rollout) if may_roll_back(permissions, app)]
-        validate_rollback(permissions, own[:1] or rollout.owners)
-
-
-def _validate_writer(permissions: Permissions, rollout: Rollout) -> None:
-    for prefix in rollout.prefixes:
-        validate_stored(permissions, "key", prefix, "write-tree")
-
-
-class AbortRollout(RolloutCommand, tag="config-rollout-abort", frozen=True, kw_only=True):
-    """Serve the former release to all instances again."""
-
-    culprit: Annotated[str, Bound(max_length=128)] = ""
-
-    def change(self, tx: Transaction, rollout: Rollout) -> None:
-        end_rollout(tx, rollout, ABORTED, self.reason, self.culprit)
-
-
-class PromoteRollout(RolloutCommand, tag="config-rollout-promote", frozen=True, kw_only=True):
+class PromoteRollout(_Steering, tag="config-rollout-promote", frozen=True, kw_only=True):
     """Serve the release to all instances, and stop watching them."""
 
-    def validate_right(self, permissions: Permissions, rollout: Rollout) -> None:
-        _validate_writer(permissions, rollout)
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        validate_writer(permissions, [self.app])
 
-    def change(self, tx: Transaction, rollout: Rollout) -> Refused | None:
-        if rollout.unapproved:
-            return Refused(f"release {self.number} needs approval first", "conflict")
-        end_rollout(tx, rollout, PROMOTED, self.reason)
-        return None
+    def change(self, tx: Transaction, rollout: Rollout) -> None:
+        end_rollout(tx, rollout, State.PROMOTED, self.reason)
 
 
-class PauseRollout(RolloutCommand, tag="config-rollout-pause", frozen=True, kw_only=True):
+class PauseRollout(_Steering, tag="config-rollout-pause", frozen=True, kw_only=True):
     """Take no further instance. A failure still rolls the release back."""
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         if not rollout.is_paused:
             put_rollout(tx, replace(rollout, is_paused=True))
-            note_rollout(tx, self.number, "paused", self.reason)
+            note_rollout(tx, rollout, "paused", self.reason)
 
 
-class ResumeRollout(RolloutCommand, tag="config-rollout-resume", frozen=True, kw_only=True):
+class ResumeRollout(_Steering, tag="config-rollout-resume", frozen=True, kw_only=True):
     """Continue after a pause, with new confirmations of the checks."""
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         if rollout.is_paused:
-            rollout = in_phase(tx, rollout, BAKING) if rollout.phase == CONFIRMING else rollout
-            put_rollout(tx, rollout := replace(rollout, is_paused=False))
-            note_rollout(tx, self.number, "resumed", self.reason)
-            _apply_if_due(tx, rollout)
+            rollout = _afresh(tx, rollout)
+            put_rollout(tx, replace(rollout, is_paused=False))
+            note_rollout(tx, rollout, "resumed", self.reason)
 
 
-class ApproveRollout(RolloutCommand, tag="config-rollout-approve", frozen=True, kw_only=True):
-    """Approve a release for these applications. It starts once it has the approval of all."""
+def _afresh(tx: Transaction, rollout: Rollout) -> Rollout:
+    """After a standstill, the time limit begins again, and so do the confirmations."""
+    if rollout.phase == BAKING:
+        return rollout
+    return in_phase(tx, rollout, STARTING if rollout.phase == STARTING else BAKING)
 
-    applications: tuple[str, ...] = ()
 
-    def validate_right(self, permissions: Permissions, rollout: Rollout) -> None:
-        validate_approver(permissions.enforced, self.applications or rollout.unapproved)
-        if permissions.accessor in (rollout.accessor, ANONYMOUS_ACCESSOR):
-            raise PermissionDenied("Permission denied: approval needs the token of somebody else")
+def is_second_person(permissions: Permissions, reader: Reader, release: Release) -> bool:
+    accessor = permissions.accessor
+    return accessor != ANONYMOUS_ACCESSOR and person_of(reader, accessor) != release.person
 
-    def change(self, tx: Transaction, rollout: Rollout) -> Refused | None:
-        left = tuple(
-            it for it in rollout.unapproved if self.applications and it not in self.applications
-        )
-        if left == rollout.unapproved:
+
+class ApproveRelease(Command, tag="config-release-approve", frozen=True, kw_only=True):
+    """Begin the rollouts of a release for those of these applications that wait for approval."""
+
+    number: Unsigned
+    applications: tuple[_App, ...]
+    reason: _Reason = ""
+
+    is_slow = True
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        release = get_release(reader, self.number)
+        # An unknown number may belong to a release of the same person by the time of `apply`.
+        if release is None or not may_see(permissions, release):
+            raise NotFound(unknown_release(self.number).reason)
+        for app in self.applications:
+            validate_approver(permissions, app)
+        if not is_second_person(permissions, reader, release):
+            raise PermissionDenied("Permission denied: a release is approved by a second person")
+
+    def apply(self, tx: Transaction) -> Refused | None:
+        found = (get_rollout(tx, app, self.number) for app in dict.fromkeys(self.applications))
+        waiting = [each for each in found if each and each.state is State.WAITING]
+        if not waiting:
             return Refused(f"release {self.number} is not waiting for this approval", "conflict")
-        note_rollout(tx, self.number, "approved", self.reason)
-        rollout = replace(rollout, unapproved=left, began_ms=tx.now_ms)
-        put_rollout(tx, rollout := in_phase(tx, rollout, APPROVAL if left else STARTING))
-        _apply_if_due(tx, rollout)
+        for rollout in waiting:
+            note_rollout(tx, rollout, "approved", self.reason)
+            approved = replace(rollout, state=State.APPLIED)
+            # The instances may be others than when it was planned.
+            begin_rollout(tx, with_first_state(tx, approved) if rollout.steps else approved)
         return None
 
 
-def _apply_if_due(tx: Transaction, rollout: Rollout) -> None:
-    """A release without steps is applied as soon as it is approved and not paused."""
-    if not (rollout.targets or rollout.unapproved or rollout.is_paused):
-        end_rollout(tx, rollout, APPLIED, "it was approved")
+# The decisions of the leader
 
 
-class AdvanceRollout(RolloutCommand, tag="config-rollout-advance", frozen=True, kw_only=True):
-    """Store a decision of the leader. With a `reason`, the rollout is held."""
+class LeaderCommand(Command, frozen=True, kw_only=True):
+    app: _App
+    number: Unsigned
+    reason: _Reason = ""
+    #: The `modify_index` of the rollout as the leader has judged it; 0 for any.
+    judged_index: Unsigned = 0
+
+    is_slow = True
+    authorize = servers_only
+
+    def apply(self, tx: Transaction) -> Refused | None:
+        rollout = attended_rollout(tx, self.app)
+        if rollout is None or rollout.number != self.number or not self.fits(rollout):
+            return OVERTAKEN
+        if self.judged_index not in (0, rollout.modify_index):
+            return OVERTAKEN
+        self.change(tx, rollout)
+        return None
+
+    def fits(self, rollout: Rollout) -> bool:
+        return True
+
+    def change(self, tx: Transaction, rollout: Rollout) -> None:
+        raise NotImplementedError
+
+
+class EndRollout(LeaderCommand, tag="config-rollout-end", frozen=True, kw_only=True):
+    """Serve the release to all instances, or the former release again."""
+
+    state: State
+
+    def fits(self, rollout: Rollout) -> bool:
+        return rollout.phase != RETURNING
+
+    def change(self, tx: Transaction, rollout: Rollout) -> None:
+        withdraws = self.state in (State.FAILED, State.UNCONFIRMED)
+        end_rollout(tx, rollout, self.state, self.reason, withdraws=withdraws)
+
+
+class AbandonRollout(LeaderCommand, tag="config-rollout-abandon", frozen=True, kw_only=True):
+    """Serve the current release to all instances at once, and abort a running rollout."""
+
+    def change(self, tx: Transaction, rollout: Rollout) -> None:
+        running = unfinished_rollout(tx, self.app)
+        if running is not None and running.state is State.RUNNING:
+            end_rollout(tx, running, State.ABORTED, self.reason)
+        end_activity(tx, self.app)
+
+
+class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, kw_only=True):
+    """Go to a step or a phase, or change trials, as in `Advance`. With a `reason`, it is held."""
 
     step: Unsigned
     phase: str
     taken: tuple[Instance, ...] = ()
-    gaps: tuple[Gap, ...] | None = None
+    baked: tuple[Place, ...] = ()
+    freed: tuple[Place, ...] = ()
+    steps: tuple[Step, ...] = ()  # the new forecast, if it has one
+    gaps: tuple[Gap, ...] = ()
 
-    authorize = servers_only
+    def fits(self, rollout: Rollout) -> bool:
+        """After its verdict, a rollout only stays in its phase, or ends it."""
+        if rollout.state is State.RUNNING:
+            return self.phase in (STARTING, BAKING, CONFIRMING)
+        return self.phase in (rollout.phase, "")
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
-        gaps = rollout.gaps if self.gaps is None else self.gaps
-        new = replace(rollout, step=self.step, held=self.reason, gaps=gaps)
+        if not self.phase:
+            end_activity(tx, self.app)
+            return
+        new = replace(rollout, step=self.step, held=self.reason)
+        if self.steps:
+            new = replace(new, planned_steps=self.steps, gaps=self.gaps)
+        if new.step != rollout.step:
+            _forget_departures(tx, self.app)
         if (rollout.step, rollout.phase) != (self.step, self.phase):
             new = _begin_phase(tx, in_phase(tx, new, self.phase))
         if bool(new.held) != bool(rollout.held):
-            note_rollout(tx, self.number, "held" if new.held else "resumed", new.held)
-        if self.taken and all(each.step < new.step for each in trials_of(tx, new)):
-            note_rollout(tx, self.number, "step", f"step {new.step + 1} of {new.steps} begins")
-        by_application = grouped(self.taken, lambda each: each.app)
-        for target in new.targets:
-            if instances := by_application.get(target.app):
-                _take(tx, new, instances, tx.now_ms + target.terms.grace_ms)
+            note_rollout(tx, new, "held" if new.held else "resumed", new.held)
+        if self.taken or self.freed:
+            self._take(tx, new)
+        for trial in filter(None, [TRIALS.get(tx, *place, self.app) for place in self.baked]):
+            put_trial(tx, trial, _asked_again(tx, new, trial))
         put_rollout(tx, new)
+
+    def _take(self, tx: Transaction, rollout: Rollout) -> None:
+        freed = set(self.freed)
+        trials = [each for each in trials_of(tx, self.app) if each.instance.place not in freed]
+        is_first = all(it.step < rollout.step for it in trials if it.number == rollout.number)
+        if self.taken and is_first and rollout.phase == STARTING:
+            note_rollout(tx, rollout, "step", f"step {rollout.step + 1} of {rollout.steps} begins")
+        take(tx, rollout, list(self.taken), trials)
+
+
+def _forget_departures(tx: Transaction, app: str) -> None:
+    for trial in trials_of(tx, app):
+        if trial.has_left and trial.has_served:
+            put_trial(tx, trial, replace(trial, has_served=False))
+
+
+def _asked_again(tx: Transaction, rollout: Rollout, trial: Trial) -> Trial:
+    asked_index = tx.index if trial.instance.is_attested else 0
+    return replace(trial, baked_index=rollout.phase_index, asked_index=asked_index)
 
 
 def _begin_phase(tx: Transaction, rollout: Rollout) -> Rollout:
-    if rollout.phase == CONFIRMING:
-        for trial in trials_of(tx, rollout):
-            put_trial(tx, trial, asked_again(tx, trial))
     if rollout.phase != BAKING or rollout.is_open or not rollout.is_last_step:
         return rollout
-    for owner in rollout.owners:
-        open_rollout(tx, owner)
-    note_rollout(tx, rollout.number, "step", "released to all instances; watching their health")
-    return replace(rollout, is_open=True)
-
-
-def _take(tx: Transaction, rollout: Rollout, instances: list[Instance], until_ms: int) -> None:
-    """Begin the trials of some instances of one application."""
-    for each in instances:
-        put_trial(tx, None, replace(new_trial(tx, rollout, each), restart_until_ms=until_ms))
-    old = taken_of(tx, app := instances[0].app)
-    hashes = {place_hash(node, it.id) for it in instances if it.follows for node in (it.node, "")}
-    places = (*old.places, *(each.place for each in instances))
-    TAKEN.put(tx, Taken(places, tuple(sorted(hashes.union(old.hashes))), tx.index), app)
-    tx.touch(taken_topic(app))
+    put_current(tx, replace(current_of(tx, rollout.app), is_open=True))
+    note_rollout(tx, rollout, "step", "released to all instances; watching their health")
+    return replace(rollout, open_index=tx.index)

@@ -1,69 +1,68 @@
-"""The rollouts in the state, and how one begins and ends.
+"""The rollouts in the state.
 
-    config-rollouts         number                      -> Rollout, while its release is stored
-    config-rollout-results  number                      -> Evidence, after its end
-    config-rollout-running  "all"                       -> Running, while any runs
-    config-rollout-taken    application                 -> Taken, while one runs
-    config-trials           node, instance, application -> Trial, likewise
+    config-rollouts          application, number         -> Rollout, while its release is stored
+    config-rollout-results   application, number         -> Evidence, after it has run
+    config-rollout-activity  application                 -> Activity, while a rollout has a phase
+    config-trials            node, instance, application -> Trial, likewise
 
-An application is in at most one rollout, also by way of `_shared`. So a failure has one suspect.
+An application has at most one unfinished rollout. `Current.rollout` has its number.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
+from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.records import (
-    APPROVAL,
     BAKING,
     STARTING,
     Place,
     Rollout,
+    State,
     Trial,
 )
-from registry.features.appconfig.store.releases import (
-    ABORTED,
-    Release,
-    get_release,
-    mark_rollout,
-    note_release,
-    part_of,
-    publish,
-    put_release,
-)
-from registry.state.base import Refused, Transaction
+from registry.features.appconfig.store.current import CURRENT, Current, current_of
+from registry.features.appconfig.store.objects import discard, retain
+from registry.features.appconfig.store.releases import part_of
+from registry.features.appconfig.store.rights import folder_of
+from registry.state.base import Event, Transaction
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
-from registry.storage.store import Reader
-from registry.values.catalog import PASSING, fold
+from registry.storage.store import Reader, prefix_stop
+from registry.values.catalog import fold
 
-#: The rollouts that one token may run at a time, and that all may.
-RUNNING_MAX, ALL_RUNNING_MAX = 64, 512
 #: The trials that are shown, and kept after the end.
 SHOWN_MAX: Final = 200
 
-#: Touched when a rollout begins or ends.
+#: Touched when an activity begins or ends.
 TOPIC: Final = table_topic("config-rollouts")
 
 
-class Running(msgspec.Struct, frozen=True):
-    """One row, so that a write without any rollout pays for one lookup."""
+class Pin(msgspec.Struct, frozen=True):
+    """The instances that are served another release than the current one."""
 
-    numbers: tuple[int, ...] = ()
+    number: int
+    revision: str  # its id, which is retained
+    #: Sorted. For each instance, its `place_hash` with its node and with "".
+    hashes: tuple[int, ...]
 
 
-class Taken(msgspec.Struct, frozen=True):
-    """The instances of one application that have a trial."""
+class Activity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What is going on among the instances of one application."""
 
-    places: tuple[Place, ...] = ()
-    #: Sorted. For each of them that follows, its `place_hash` with its node and with "".
-    hashes: tuple[int, ...] = ()
-    modify_index: int = 0
+    app: str
+    number: int = 0  # of the rollout that the leader attends to. A later one waits for a return
+    began_index: int = 0
+    places: tuple[Place, ...] = ()  # of the trials
+    pins: tuple[Pin, ...] = ()
+    modify_index: int = 0  # of the pins
+    #: While an untried release is watched: what harm brings back. Its revision is retained.
+    fallback: Current | None = None
 
 
 class Evidence(msgspec.Struct, frozen=True):
@@ -72,29 +71,28 @@ class Evidence(msgspec.Struct, frozen=True):
     trials: tuple[Trial, ...] = ()  # some of them, those with problems first
 
     @classmethod
-    def of(cls, trials: Iterable[Trial]) -> Evidence:
-        ranked = sorted(trials, key=lambda it: (not (it.error or it.failures), it.is_ready))
+    def of(cls, trials: Iterable[Trial], number: int) -> Evidence:
+        own = (each for each in trials if each.number == number)
+        ranked = sorted(own, key=lambda it: (not (it.error or it.is_critical), it.runs_release))
         taken, ready = sum(not it.has_left for it in ranked), sum(it.is_ready for it in ranked)
         return cls(taken, ready, tuple(ranked[:SHOWN_MAX]))
 
 
 ROLLOUTS: Final = Table("config-rollouts", Rollout)
 RESULTS: Final = Table("config-rollout-results", Evidence)
-RUNNING: Final = Table("config-rollout-running", Running)
-TAKEN: Final = Table("config-rollout-taken", Taken)
+ACTIVITIES: Final = Table("config-rollout-activity", Activity)
 TRIALS: Final = Table("config-trials", Trial)
 
-_ALL: Final = "all"
-_RUNNING_KEY: Final = RUNNING.key(_ALL)
+_TRIALS_STOP: Final = prefix_stop(TRIALS.prefix)
 
 
-def rollout_topic(number: int) -> Topic:
-    """Touched by each change of the rollout or of a trial."""
-    return ("config-rollout", str(number))
+def rollout_topic(app: str) -> Topic:
+    """Touched by each change of a rollout of the application, or of a trial."""
+    return ("config-rollout", app)
 
 
-def taken_topic(app: str) -> Topic:
-    return ("config-rollout-taken", app)
+def pins_topic(app: str) -> Topic:
+    return ("config-rollout-pins", app)
 
 
 def asked_topic(node: str) -> Topic:
@@ -107,36 +105,56 @@ def place_hash(node: str, instance: str) -> int:
     return int.from_bytes(hashlib.sha256(fold(f"{node}\0{instance}").encode()).digest()[:8]) >> 1
 
 
-def get_rollout(reader: Reader, number: int) -> Rollout | None:
-    return ROLLOUTS.get(reader, part_of(number))
+def get_rollout(reader: Reader, app: str, number: int) -> Rollout | None:
+    return ROLLOUTS.get(reader, app, part_of(number)) if app.isascii() else None
 
 
-def running_numbers(reader: Reader) -> tuple[int, ...]:
-    raw = reader.get(_RUNNING_KEY)
-    return () if raw is None else RUNNING.decode(raw).numbers
+def rollouts_of(reader: Reader, app: str) -> list[Rollout]:
+    """The stored rollouts of an application, the oldest first."""
+    return list(ROLLOUTS.scan(reader, app)) if app.isascii() else []
 
 
-def running_rollout(reader: Reader, number: int) -> Rollout | None:
-    return get_rollout(reader, number) if number in running_numbers(reader) else None
+def last_rollout(reader: Reader, app: str) -> Rollout | None:
+    if not app.isascii():
+        return None
+    start = ROLLOUTS.key(app)
+    rows = reader.scan(start, prefix_stop(start), reverse=True, limit=1)
+    return next((ROLLOUTS.decode(raw) for _, raw in rows), None)
+
+
+def unfinished_rollout(reader: Reader, app: str) -> Rollout | None:
+    """The rollout that waits for approval or runs."""
+    current = CURRENT.get(reader, app) if app.isascii() else None
+    return get_rollout(reader, app, current.rollout) if current and current.rollout else None
 
 
 def running_rollouts(reader: Reader) -> Iterator[Rollout]:
-    return filter(None, (get_rollout(reader, number) for number in running_numbers(reader)))
+    found = (unfinished_rollout(reader, each.app) for each in ACTIVITIES.scan(reader))
+    return (each for each in found if each and each.state is State.RUNNING)
 
 
-def taken_of(reader: Reader, app: str) -> Taken:
-    return TAKEN.get(reader, app) or Taken()
+def activity_of(reader: Reader, app: str) -> Activity:
+    return (ACTIVITIES.get(reader, app) if app.isascii() else None) or Activity(app=app)
 
 
-def trials_of(reader: Reader, rollout: Rollout) -> list[Trial]:
-    """Those of a running rollout."""
-    keys = ((*at, it.app) for it in rollout.targets for at in taken_of(reader, it.app).places)
-    return list(filter(None, (TRIALS.get(reader, *key) for key in keys)))
+def attended_rollout(reader: Reader, app: str) -> Rollout | None:
+    """The rollout that runs, is watched, or whose instances return."""
+    number = activity_of(reader, app).number
+    return get_rollout(reader, app, number) if number else None
+
+
+def has_any_trial(reader: Reader) -> bool:
+    return next(reader.scan(TRIALS.prefix, _TRIALS_STOP, limit=1), None) is not None
+
+
+def trials_of(reader: Reader, app: str) -> list[Trial]:
+    found = (TRIALS.get(reader, *place, app) for place in activity_of(reader, app).places)
+    return list(filter(None, found))
 
 
 def put_rollout(tx: Transaction, rollout: Rollout) -> None:
-    ROLLOUTS.put(tx, replace(rollout, modify_index=tx.index), part_of(rollout.number))
-    tx.touch(rollout_topic(rollout.number))
+    ROLLOUTS.put(tx, replace(rollout, modify_index=tx.index), rollout.app, part_of(rollout.number))
+    tx.touch(rollout_topic(rollout.app))
 
 
 def in_phase(tx: Transaction, rollout: Rollout, phase: str) -> Rollout:
@@ -146,86 +164,63 @@ def in_phase(tx: Transaction, rollout: Rollout, phase: str) -> Rollout:
 
 
 def put_trial(tx: Transaction, old: Trial | None, new: Trial) -> None:
-    """Store a trial, with the indexes from which the leader measures its times."""
-    if old is None or (old.health, old.has_release) != (new.health, new.has_release):
-        new = replace(new, changed_index=tx.index)
-    if old is None or old.is_ready or old.has_left:
-        new = replace(new, unready_index=tx.index)
-    if new.health == PASSING:
-        new = replace(new, is_recovering=False)
-    new = replace(new, was_ready=new.was_ready or new.is_ready)
     TRIALS.put(tx, new, *new.instance.place, new.instance.app)
-    tx.touch(rollout_topic(new.number))
+    tx.touch(rollout_topic(new.instance.app))
     if new.asked_index != (old.asked_index if old else 0):
         tx.touch(asked_topic(new.instance.node))
 
 
-def note_rollout(tx: Transaction, number: int, action: str, reason: str) -> None:
-    if (release := get_release(tx, number)) is not None:
-        note_release(tx, release, reason, action)
+def put_trials(tx: Transaction, activity: Activity, trials: Sequence[Trial], served: int) -> None:
+    """Store an activity with exactly these trials. Of two for one instance, the later one counts.
 
-
-def begin_rollout(tx: Transaction, release: Release, rollout: Rollout) -> Refused | None:
-    """Start the rollout of a stored release. The leader then takes its first instances."""
-    accessor, numbers = tx.origin.accessor if tx.origin else "", running_numbers(tx)
-    own = sum(each.accessor == accessor for each in running_rollouts(tx))
-    if own >= RUNNING_MAX or len(numbers) >= ALL_RUNNING_MAX:
-        return Refused("too many rollouts are running: wait until one has finished", "conflict")
-    rollout = replace(
-        rollout, number=release.number, create_index=tx.index, accessor=accessor, began_ms=tx.now_ms
-    )
-    put_rollout(tx, in_phase(tx, rollout, APPROVAL if rollout.unapproved else STARTING))
-    _put_running(tx, (*numbers, release.number))
-    for owner in release.changed:
-        mark_rollout(tx, owner, release.number, release.revisions[owner])
-    return None
-
-
-def end_rollout(
-    tx: Transaction, rollout: Rollout, state: str, reason: str, culprit: str = ""
-) -> None:
-    """Serve the release to all, or after an abort to none.
-
-    An abort withdraws the changes of the `culprit`, or of all applications if that is not known.
+    All other readers get the release `served`. Call this before `Current` loses a revision.
     """
-    number, trials = rollout.number, trials_of(tx, rollout)
-    release = get_release(tx, number)
-    assert release is not None, "the release of a running rollout is never removed"
-    RESULTS.put(tx, evidence := Evidence.of(trials), part_of(number))
-    for each in trials:
-        TRIALS.delete(tx, *each.instance.place, each.instance.app)
+    app, by_place = activity.app, {each.instance.place: each for each in trials}
+    before = {each.instance.place: each for each in trials_of(tx, app)}
+    for place, each in by_place.items():
+        if each != (old := before.pop(place, None)):
+            put_trial(tx, old, each)
+    for place, each in before.items():
+        TRIALS.delete(tx, *place, app)
         if each.asked_index:
             tx.touch(asked_topic(each.instance.node))
-    for target in rollout.targets:
-        TAKEN.delete(tx, target.app)
-    for owner in release.changed:
-        mark_rollout(tx, owner)
-    _put_running(tx, tuple(each for each in running_numbers(tx) if each != number))
-    tx.touch(rollout_topic(number))
-    size_bytes = release.size_bytes + len(msgspec.msgpack.encode((rollout, evidence)))
-    release = replace(
-        release, state=state, reason=reason, modify_index=tx.index, size_bytes=size_bytes
-    )
-    if state == ABORTED:
-        release = replace(release, failed_ms=tx.now_ms if tx.origin is None else 0)
-        release = replace(release, withdrawn=(culprit,) if culprit else tuple(release.changes))
-    else:
-        publish(tx, release)
-    put_release(tx, release)
-    note_release(tx, release, reason)
+    pinned = (it for it in by_place.values() if it.instance.follows and it.number != served)
+    activity = _with_pins(tx, activity, grouped(pinned, lambda each: each.number))
+    if ACTIVITIES.get(tx, app) is None:
+        activity = replace(activity, began_index=tx.index)
+        tx.touch(TOPIC)
+    ACTIVITIES.put(tx, replace(activity, places=tuple(by_place)), app)
 
 
-def _put_running(tx: Transaction, numbers: tuple[int, ...]) -> None:
-    if numbers:
-        RUNNING.put(tx, Running(numbers), _ALL)
-    else:
-        RUNNING.delete(tx, _ALL)
-    tx.touch(TOPIC)
+def _with_pins(tx: Transaction, activity: Activity, pinned: dict[int, list[Trial]]) -> Activity:
+    current = current_of(tx, activity.app)
+    revisions = {current.number: current.revision, current.rollout: current.rollout_revision}
+    revisions |= {each.number: each.revision for each in activity.pins}
+    pins = tuple(Pin(it, revisions[it], _hashes(own)) for it, own in sorted(pinned.items()))
+    if pins == activity.pins:
+        return activity
+    for each in pins:
+        retain(tx, each.revision, {})
+    for each in activity.pins:
+        discard(tx, each.revision)
+    tx.touch(pins_topic(activity.app))
+    return replace(activity, pins=pins, modify_index=tx.index)
 
 
-def forget_rollout(tx: Transaction, number: int) -> None:
-    """Remove the rollout of a release that is no longer stored, if it had one."""
-    if get_rollout(tx, number) is not None:
-        ROLLOUTS.delete(tx, part_of(number))
-        RESULTS.delete(tx, part_of(number))
-        tx.touch(rollout_topic(number))
+def _hashes(trials: Iterable[Trial]) -> tuple[int, ...]:
+    instances = (each.instance for each in trials)
+    return tuple(sorted({place_hash(node, it.id) for it in instances for node in (it.node, "")}))
+
+
+def note_rollout(tx: Transaction, rollout: Rollout, action: str, reason: str) -> None:
+    """Tell the timeline of an action."""
+    name, prefix = f"release {rollout.number}", folder_of(rollout.app)
+    tx.events.append(Event("release", action, name, reason=reason, prefix=prefix))
+
+
+def forget_rollout(tx: Transaction, rollout: Rollout) -> None:
+    """Remove a finished rollout, whose release is no longer stored."""
+    discard(tx, rollout.revision)
+    ROLLOUTS.delete(tx, rollout.app, part_of(rollout.number))
+    RESULTS.delete(tx, rollout.app, part_of(rollout.number))
+    tx.touch(rollout_topic(rollout.app))

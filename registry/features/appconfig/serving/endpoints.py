@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from functools import cache, partial
 from typing import Annotated, Final
 
@@ -12,20 +11,15 @@ from msgspec.structs import replace
 
 from registry.acl.filtering import Filtered
 from registry.features.appconfig.documents.sources import MEDIA, Style
-from registry.features.appconfig.rollouts.endpoints import RolloutObject, rollout_object
+from registry.features.appconfig.rollouts.schemas import RolloutObject
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
-from registry.features.appconfig.serving.reading import (
-    Form,
-    Reading,
-    read_as_of,
-    read_configuration,
-)
+from registry.features.appconfig.serving.reading import Form, Reading, read_configuration
 from registry.features.appconfig.serving.recording import (
     APPLICATIONS_MAX,
     DIGEST_CHARACTERS_MAX,
-    ERROR_CHARACTERS_MAX,
     Outcome,
 )
+from registry.features.appconfig.serving.rejections import describe_rejection
 from registry.features.appconfig.serving.rendering import VARIABLES, as_document
 from registry.features.appconfig.serving.reporting import Outbox
 from registry.features.appconfig.serving.status import ReleaseStatus, Status
@@ -85,20 +79,13 @@ _PROFILE: Final = Parameter(
 )
 _INSTANCE: Final = Parameter(
     "instance",
-    "The id of the service instance that reads. It gets its overrides and perhaps a canary. If the "
-    "token may write its service, the read is also its report.",
+    "The id of the service instance that reads. A rollout may then try a release on it. If the "
+    "token may write its service, and that belongs to the application, the read is its report.",
 )
 _NODE: Final = Parameter("node", "The node of the instance, if several nodes have its id.")
 _BAD_REPORT: Final = ErrorResponse(400, "report must be true or false")
 _REPORT: Final = Parameter(
     "report", "With false, the read is no report.", one_of("true", "false"), errors=(_BAD_REPORT,)
-)
-_BAD_RELEASE: Final = ErrorResponse(400, "release must be the number of a release")
-_RELEASE: Final = Parameter(
-    "release",
-    "Read as of this stored release, whatever its state is. It needs read on all of `config/APP/`, "
-    "does not block, and is no report.",
-    errors=(_BAD_RELEASE, ErrorResponse(404, "release … cannot be read: …")),
 )
 _UNKNOWN_FORMAT: Final = ErrorResponse(400, "unknown format: …; known formats: …")
 _FORMAT: Final = Parameter(
@@ -117,7 +104,6 @@ _FILE: Final = Parameter(
 _FLAT: Final = QueryFlag(
     "flat", "Write JSON and YAML as one object with full names, not as a tree."
 )
-_TYPED: Final = QueryFlag("typed", "Guess the types of values from formats that have only text.")
 _NO_ORIGINS: Final = ErrorResponse(400, "origins needs the format json or yaml")
 _ORIGINS: Final = QueryFlag(
     "origins",
@@ -135,7 +121,7 @@ _KNOWN: Final = Parameter(
     "configuration or release ends the wait.",
     location="header",
 )
-_FORM: Final = (_FORMAT, _FILE, _FLAT, _TYPED, _ORIGINS, _MASKED)
+_FORM: Final = (_FORMAT, _FILE, _FLAT, _ORIGINS, _MASKED)
 _FORM_NAMES: Final = frozenset(each.name for each in _FORM)
 _HEADERS: Final = (
     *INDEX_HEADERS,
@@ -146,21 +132,20 @@ _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values(
 
 @routes.get(
     "/v1/appconfig/",
-    *(_APP, *READ, _PROFILE, _INSTANCE, _NODE, _REPORT, _RELEASE, *INVALID_NAMES),
+    *(_APP, *READ, _PROFILE, _INSTANCE, _NODE, _REPORT, *INVALID_NAMES),
     *(*_FORM, _KNOWN),
     SuccessResponse({}, "The configuration", media=_MEDIA, headers=_HEADERS),
     SuccessResponse(NOTHING, "Not changed", 304, headers=_HEADERS),
     ErrorResponse(403, "Permission denied: the token may not read …"),
     ErrorResponse(404, "there is no configuration for …"),
-    ErrorResponse(404, "… has no profile …"),
     ErrorResponse(404, "… has no file …"),
     ErrorResponse(422, "…"),
 )
 async def configuration(request: ApiRequest) -> ApiResponse:
     """Return the configuration of an application, or one of its files.
 
-    It is merged from the released files and the overrides of `_shared` and of the application. The
-    status is 422 if the format cannot hold it.
+    It is merged from the released files and the application's overrides. The status is 422 if the
+    format cannot hold it, or if it selects a file of which only a broken version was released.
     """
     selection = Selection.parse(
         _APP.of(request), _PROFILE.of(request), _INSTANCE.of(request), _NODE.of(request)
@@ -169,14 +154,9 @@ async def configuration(request: ApiRequest) -> ApiResponse:
         raise _BAD_REPORT.error()
     form = _form(request)
     etags = {tag.strip().removeprefix("W/") for tag in _KNOWN.of(request).split(",")} - {""}
-    if not _RELEASE.is_in(request):
-        reading = await read_configuration(
-            request, selection, form, reports=report != "false", etags=etags
-        )
-    elif re.fullmatch("[1-9][0-9]{0,14}", number := _RELEASE.of(request)):
-        reading = await read_as_of(request, selection, form, int(number))
-    else:
-        raise _BAD_RELEASE.error()
+    reading = await read_configuration(
+        request, selection, form, reports=report != "false", etags=etags
+    )
     if reading.matches(etags):
         return ApiResponse(304, headers=_headers(reading))
     assert form.respond is not None
@@ -189,7 +169,7 @@ def _form(request: ApiRequest) -> Form:
     is_masked = _MASKED.of(request)
     if not _FILE.is_in(request):
         name = _FORMAT.of(request) or "json"
-        style = Style(name, _FLAT.of(request), _ORIGINS.of(request), _TYPED.of(request))
+        style = Style(name, _FLAT.of(request), _ORIGINS.of(request))
         return _document_form(style, is_masked)
     file = _FILE.of(request)
     if not (0 < len(file) <= NAMES_BYTES_MAX and file.isprintable()):
@@ -248,9 +228,13 @@ _REFUSALS: Final = {
 class RunningBody(ApiObject, frozen=True):
     """`Release` and `Digest` are those that the instance runs, or null without any.
 
-    `Error` says why the release `Rejected` is not used. `Follows` is false for a program that reads
-    only at its start. `Node` is needed if several nodes have the id, and the agent does not hold
-    the instance.
+    With an `Error`, the instance does not use the release `Rejected`. It is the type of the error:
+    invalid, missing, exited, check-failed, reload-failed, write-failed, or the name of a class such
+    as ValueError. Any other text is stored as "other". `Setting` is stored only as far as it is a
+    name in the configuration.
+
+    `Follows` is false for a program that reads only at its start. `Node` is needed if several nodes
+    have the id, and the agent does not hold the instance.
     """
 
     instance: Annotated[str, Meta(min_length=1)]
@@ -259,6 +243,7 @@ class RunningBody(ApiObject, frozen=True):
     release: Annotated[int, Meta(ge=0, le=1 << 53)] | None = None
     digest: Annotated[str, Meta(max_length=DIGEST_CHARACTERS_MAX)] | None = None
     error: str | None = None
+    setting: str | None = None
     rejected: Annotated[int, Meta(ge=0, le=1 << 53)] | None = None
     follows: bool = True
 
@@ -274,8 +259,8 @@ async def running(request: ApiRequest) -> ApiResponse:
     """Report that a service instance has applied a configuration, or has rejected one.
 
     It needs write on the instance's service, and read on `config/APP/default/`. The report stays
-    until the next one, or until the instance is deregistered. If the instance is not registered,
-    the agent keeps the report for 15 minutes.
+    until the next one, or until the instance is deregistered. If the application has no such
+    instance, the agent only keeps the report for 15 minutes.
     """
     try:
         body = msgspec.convert(await read_json(request), RunningBody)
@@ -285,7 +270,9 @@ async def running(request: ApiRequest) -> ApiResponse:
     if rest != "running" or not app:
         raise _NO_REPORT.error()
     selection = Selection.parse(app, body.profiles or (), body.instance, body.node or "")
-    reason = (body.error or "")[:ERROR_CHARACTERS_MAX]
+    reason = ""
+    if body.error:
+        reason = await describe_rejection(request, selection, body.error, body.setting or "")
     outcome = await request.agent.part(Outbox).confirmed(
         request,
         selection,
@@ -306,7 +293,7 @@ async def running(request: ApiRequest) -> ApiResponse:
 
 
 class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
-    """`State` is fetched, applied or rejected. Like `Time`, it is missing without a report.
+    """`State` is fetched, applied or rejected. The instance has had its `Release` since `Time`.
 
     `Canary`: the instance gets the release of the running rollout. `Follows`: it takes a new
     release while it runs, so a rollout can try it. `Rejected` is the release of its `Error`.
@@ -328,9 +315,14 @@ class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
 
 
 class ReleaseStatusObject(ApiObject, frozen=True, omit_defaults=True):
-    """`Release` is what instances get, except for those of a running `Rollout`."""
+    """`Release` is what instances get, except for those of an unfinished `Rollout`.
+
+    `Behind`: its `Repository` has newer files for it.
+    """
 
     release: int
+    repository: str
+    behind: bool
     instances: list[ReleaseReportObject]
     rollout: RolloutObject | None = None
 
@@ -339,8 +331,8 @@ class ReleaseStatusObject(ApiObject, frozen=True, omit_defaults=True):
 async def status(request: ApiRequest) -> ReadResponse[ReleaseStatusObject]:
     """Return the release of an application, and what each instance reports.
 
-    Instances of the service with the application's name are listed also without a report. `Error`
-    needs read on all of `config/APP/`, and `Digest` also on all of `config/_shared/` if it is used.
+    Instances are listed also without a report. `Error` and `Digest` need read on all of
+    `config/APP/`.
     """
     query = ReleaseStatus(app=_APP.of(request))
     request.declare([*of_key(folder_of(query.app), is_prefix=True), *of_service(query.app)])
@@ -351,11 +343,12 @@ async def status(request: ApiRequest) -> ReadResponse[ReleaseStatusObject]:
 
 def _status_object(status: Status, throttle: Throttle) -> ReleaseStatusObject:
     def show(report: Report, health: str, is_canary: bool) -> ReleaseReportObject:
-        time = time_text(report.time_ms, digits_min=3) if report.time_ms else ""
+        time = time_text(report.since_ms, digits_min=3) if report.state else ""
         return ReleaseReportObject.of(
             report, profiles=list(report.profiles), time=time, health=health, canary=is_canary
         )
 
     rows = list(map(show, throttle.through(status.reports), status.health, status.is_canary))
-    rollout = rollout_object(status.rollout) if status.rollout else None
-    return ReleaseStatusObject(status.release, rows, rollout)
+    return ReleaseStatusObject(
+        status.release, status.repository, status.is_behind, rows, status.rollout
+    )

@@ -11,13 +11,12 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.sources import Source
-from registry.features.appconfig.files.content import DEFAULT, SHARED, digest_of
+from registry.features.appconfig.files.content import DEFAULT, digest_of
 from registry.features.appconfig.rollouts.storage import (
     TRIALS,
-    Taken,
-    place_hash,
-    taken_of,
-    taken_topic,
+    Activity,
+    activity_of,
+    pins_topic,
 )
 from registry.features.appconfig.serving.instances import (
     bucket_indexes,
@@ -25,15 +24,15 @@ from registry.features.appconfig.serving.instances import (
     is_on_other_host,
     with_ids,
 )
-from registry.features.appconfig.store.objects import packed_object
-from registry.features.appconfig.store.releases import (
-    revision_as_of,
-    served_release,
-    served_revisions,
+from registry.features.appconfig.store.current import (
+    current_of,
+    revision_of,
+    served_index,
     served_topics,
 )
+from registry.features.appconfig.store.objects import get_revision, packed_object
 from registry.features.appconfig.store.reports import bucket_of
-from registry.features.appconfig.store.revisions import Revision, Scope, sources_of
+from registry.features.appconfig.store.revisions import Revision
 from registry.features.appconfig.store.rights import folder_of, may_read, prefix_of
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Kept, Query
@@ -41,7 +40,7 @@ from registry.state.catalog.records import fold
 from registry.state.indexes import last_indexes
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.bounds import Bound, Unsigned
+from registry.values.bounds import Bound
 
 #: Profiles in one request.
 PROFILES_MAX: Final = 32
@@ -82,11 +81,7 @@ class Selection(NamedTuple):
     @property
     def prefixes(self) -> list[bytes]:
         """The names of its layers in permissions."""
-        owners = dict.fromkeys((SHARED, self.app))
-        scopes = [Scope(owner, profile) for owner in owners for profile in ("", *self.profiles)]
-        if self.instance:
-            scopes.append(Scope(self.app, instance=self.instance))
-        return list(map(prefix_of, scopes))
+        return [prefix_of(self.app, profile) for profile in ("", *self.profiles)]
 
 
 class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -98,12 +93,10 @@ class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     file: bytes = b""
     #: Of the sources or the file.
     digest: str = ""
-    #: These instances may get another result. The `place_hash` of each that has an override, and
-    #: `Taken.hashes` of the running rollout.
-    overridden: tuple[int, ...] = ()
-    canaries: tuple[int, ...] = ()
-    rollout: int = 0
+    #: These instances may get another release: `Pin.hashes`, by the number of that release.
+    pinned: dict[int, tuple[int, ...]] = {}
     release: int = 0
+    repository: str = ""
     is_canary: bool = False
     #: No later index has changed the number of the release.
     release_index: int = 0
@@ -113,13 +106,13 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     """What a selection is served.
 
     Most instances get the same. They all share the query without `instance`, which tells the
-    others that they need another: their own, or the one that all canaries share.
+    pinned ones that they need another: one that they share, or their own if their node is unknown.
     """
 
     app: str
     profiles: Annotated[tuple[str, ...], Bound(max_length=PROFILES_MAX)] = ()
     file: str = ""
-    rollout: int = 0  # while this one runs, answer as to its canaries
+    pin: int = 0  # while instances are pinned to this release, answer as to them
     instance: str = ""
     node: str = ""  # of the instance; without it, there is no canary
     is_node_guessed: bool = False  # then the instance may be on another node
@@ -130,143 +123,89 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     visible = unfiltered
 
     def listed_prefixes(self) -> list[bytes]:
-        return Selection(self.app, self.profiles, self.instance).prefixes
+        return Selection(self.app, self.profiles).prefixes
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Served]:
-        # The answer must not tell whether these layers exist. Others count only if they do.
         named = (each for each in self.profiles if each != DEFAULT)  # some clients must name one
-        own = (prefix_of(Scope(self.app, each)) for each in ("", *named))
-        if denial := _denial(permissions, own):
+        if denial := _denial(permissions, (prefix_of(self.app, each) for each in ("", *named))):
             return 0, denial
-        release, taken = served_release(reader, self.app), taken_of(reader, self.app)
+        current, activity = current_of(reader, self.app), activity_of(reader, self.app)
         floor = last_indexes(reader).restore_index  # a restore may change the number of the release
-        index = max(release.modify_index, taken.modify_index, floor)
-        is_shared = release.is_open or 0 < self.rollout == release.rollout
-        is_canary = is_shared or self._is_among(reader, taken)
+        index = max(served_index(reader, current), activity.modify_index, floor)
         # A restored rollout may have been rolled back since. The leader is about to abort it.
-        is_canary = is_canary and release.modify_index >= floor
-        revisions = served_revisions(reader, self.app, is_canary=is_canary)
-        find = self._file if self.file else self._sources
+        is_valid = activity.began_index >= floor
+        pins = activity.pins if is_valid and not current.is_open else ()
+        number = self.pin or self._pin_of(reader, activity)
+        revisions = {each.number: each.revision for each in pins}
+        if is_valid and current.is_open:
+            number, revisions = current.rollout, {current.rollout: current.rollout_revision}
+        is_canary = number in revisions
+        revision = (
+            get_revision(reader, revisions[number]) if is_canary else revision_of(reader, current)
+        )
         served = replace(
-            self._unknown(revisions) or find(permissions, reader, revisions),
-            overridden=() if self.instance else _overridden(revisions[self.app]),
-            canaries=() if self.instance or is_shared else taken.hashes,
-            rollout=release.rollout,
-            release=release.rollout if is_canary else release.number,
+            self._find(permissions, reader, revision),
+            pinned={} if self.instance else {each.number: each.hashes for each in pins},
+            release=number if is_canary else current.number,
+            repository=current.repository,
             is_canary=is_canary,
             # The steps of a rollout are no news for the other instances.
-            release_index=index if is_canary or not release.rollout else 0,
+            release_index=index if is_canary or not current.rollout else 0,
         )
         return max([index, *bucket_indexes(reader, self._buckets)]), served
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (*served_topics(self.app), taken_topic(self.app), *map(bucket_topic, self._buckets))
+        served = served_topics(current_of(reader, self.app))
+        return (*served, pins_topic(self.app), *map(bucket_topic, self._buckets))
 
     @property
     def _buckets(self) -> list[int]:
         return [bucket_of(self.instance)] if self.is_node_guessed else []
 
-    def _is_among(self, reader: Reader, taken: Taken) -> bool:
-        """With a guessed node, it is enough that all instances with the id are canaries."""
+    def _pin_of(self, reader: Reader, activity: Activity) -> int:
+        """The release of its trial, or 0. With a guessed node, all with the id have to agree."""
         wanted = fold(self.instance)
-        trials = (TRIALS.get(reader, *at, self.app) for at in taken.places if at[1] == wanted)
-        same = [each.instance for each in trials if each and each.instance.follows]
-        nodes = {fold(each.node) for each in same}
-        if fold(self.node) in nodes:
-            return True
-        if not (same and self.is_node_guessed):
-            return False
-        services = sorted({self.app, *(each.service for each in same)})
+        trials = (TRIALS.get(reader, *at, self.app) for at in activity.places if at[1] == wanted)
+        same = [each for each in trials if each and each.instance.follows]
+        numbers = {fold(each.instance.node): each.number for each in same}
+        if fold(self.node) in numbers or not (same and self.is_node_guessed):
+            return numbers.get(fold(self.node), 0)
+        services = sorted({self.app, *(each.instance.service for each in same)})
         found = (each for name in services for each in with_ids(reader, [self.instance], name))
         meant = {
-            fold(each.node)
+            numbers.get(fold(each.node), 0)
             for each in found
             if not (self.is_loopback and is_on_other_host(reader, each, self.node))
         }
-        return bool(meant) and meant <= nodes
+        return meant.pop() if len(meant) == 1 else 0
 
-    def _unknown(self, revisions: dict[str, Revision]) -> Served | None:
-        if not revisions[self.app].content.files:  # it may have secrets already
+    def _find(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
+        # Spring's server answers each name, if need be with no values.
+        if not (revision.content.files or revision.content.prefers_first_file):
             return _missing(
                 f"there is no configuration for {self.app}: release its files with `registry "
                 "release apply DIRECTORY`"
             )
-        content = revisions[self.app].content
-        files = (each for each in content.files if each.role in ("values", "whole"))
-        is_spring = content.prefers_first_file  # whose server answers with no values
-        if content.layers and self.profiles and not is_spring and all(it.profile for it in files):
-            # Spring reads `default` before its own profiles, so that has to succeed.
-            known = {DEFAULT, *(name for each in revisions.values() for name in each.profiles)}
-            if known.isdisjoint(self.profiles):
-                text = "it has only files of profiles, so name one of those"
-                return _missing(f"{self.app} has no profile {self.profiles[0]}: {text}")
-        if content.needs_known_profiles:
-            known = {DEFAULT, *(name for each in revisions.values() for name in each.profiles)}
-            if unknown := [name for name in self.profiles if name not in known]:
-                text = "its manifest allows only profiles that have a file"
-                return _missing(f"{self.app} has no profile {unknown[0]}: {text}")
-        return None
-
-    def _sources(
-        self, permissions: Permissions, reader: Reader, revisions: dict[str, Revision]
-    ) -> Served:
+        if self.file:
+            return self._file(permissions, reader, revision)
+        if errors := revision.content.errors_for(self.profiles):
+            return Served(status=422, problem=errors[0])
         # At first each source has the id of its document, which is cheaper to hash.
-        found = list(sources_of(revisions, self.profiles, self.instance, str.encode))
-        if denial := _denial(permissions, map(prefix_of, dict(found))):
-            return denial
-        sources = tuple(
-            replace(each, document=packed_object(reader, each.document.decode()))
-            for _, each in found
+        found = revision.sources(self.profiles, str.encode)
+        sources = (
+            replace(it, document=packed_object(reader, it.document.decode())) for it in found
         )
-        return Served(sources=sources, digest=digest_of(msgspec.msgpack.encode(found)))
+        return Served(sources=tuple(sources), digest=digest_of(msgspec.msgpack.encode(found)))
 
-    def _file(
-        self, permissions: Permissions, reader: Reader, revisions: dict[str, Revision]
-    ) -> Served:
-        is_guarded = bool(revisions[self.app].content.approval)
-        for owner, revision in reversed(revisions.items()):
-            paths = self.file, f"{owner}/{self.file}"
-            by_path = (it for it in revision.content.files if not it.name and it.path in paths)
-            if is_guarded:  # the files of other profiles may change without approval
-                active = revision.content.positions(self.profiles)
-                by_path = (it for it in by_path if it.profile in active)
-            if file := revision.content.find_file(self.file, self.profiles) or next(by_path, None):
-                # A file with values may have those of any profile.
-                is_whole = file.role == "whole"
-                prefix = prefix_of(Scope(owner, file.profile)) if is_whole else folder_of(owner)
-                denial = _denial(permissions, [prefix])
-                return denial or Served(file=packed_object(reader, file.digest), digest=file.digest)
-        advice = "name its profile, or see" if is_guarded else "see"
-        return _missing(f"{self.app} has no file {self.file!r}: {advice} `registry release plan`")
-
-
-class ReadSourcesAsOf(ReadSources, tag="config-sources-as-of", frozen=True, kw_only=True):
-    """What a selection was served with a stored release, or would be. It does not block."""
-
-    number: Unsigned
-
-    is_slow = True
-
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Served]:
-        if denial := _denial(permissions, [folder_of(self.app)]):
-            return 0, denial
-        revisions, failed = {}, f"release {self.number} cannot be read"
-        for owner in (SHARED, self.app):
-            if (revision := revision_as_of(reader, owner, self.number)) is None:
-                return 0, _missing(f"{failed}: its files are not stored; see the list of releases")
-            revisions[owner] = revision
-        if not revisions[self.app].content.files:
-            return 0, _missing(f"{failed}: {self.app} had no files then")
-        find = self._file if self.file else self._sources
-        served = self._unknown(revisions) or find(permissions, reader, revisions)
-        return 0, replace(served, release=self.number)
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return ()
-
-
-def _overridden(revision: Revision) -> tuple[int, ...]:
-    return tuple(sorted(place_hash("", name) for name in revision.instances))
+    def _file(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
+        content, paths = revision.content, (self.file, f"{self.app}/{self.file}")
+        by_path = (each for each in content.files if not each.name and each.path in paths)
+        file = content.find_file(self.file, self.profiles) or next(by_path, None)
+        if file is None:
+            return _missing(f"{self.app} has no file {self.file!r}: see `registry release plan`")
+        # A file with values may have those of any profile.
+        denial = None if file.role == "whole" else _denial(permissions, [folder_of(self.app)])
+        return denial or Served(file=packed_object(reader, file.digest), digest=file.digest)
 
 
 def _missing(problem: str) -> Served:

@@ -22,12 +22,7 @@ from registry.errors import InvalidInput, Unavailable
 from registry.features.appconfig.documents.sources import Source, Style
 from registry.features.appconfig.rollouts.storage import place_hash
 from registry.features.appconfig.serving.instances import is_loopback
-from registry.features.appconfig.serving.query import (
-    ReadSources,
-    ReadSourcesAsOf,
-    Selection,
-    Served,
-)
+from registry.features.appconfig.serving.query import ReadSources, Selection, Served
 from registry.features.appconfig.serving.rendering import Written, as_document
 from registry.features.appconfig.serving.reporting import Outbox, known_node
 from registry.features.appconfig.store.rights import folder_of
@@ -46,6 +41,9 @@ _ENTRY_BYTES: Final = 1024
 
 #: How long a failed rendering is kept. Not for ever: the host may have killed the child.
 FAILURE_KEPT_S: Final = 60.0
+
+#: How long a read waits for one view to learn what another view has told.
+_CATCH_UP_MS: Final = 1000
 
 #: How often the sources are read again because a secret has been removed since.
 _READINGS_MAX: Final = 3
@@ -140,18 +138,6 @@ async def read_configuration(
     return reading
 
 
-async def read_as_of(request: ApiRequest, selection: Selection, form: Form, number: int) -> Reading:
-    """Return the configuration of a stored release."""
-    app, profiles, instance, _ = selection
-    prefixes = (*selection.prefixes, folder_of(app))
-    request.declare(each for prefix in prefixes for each in of_key(prefix, is_prefix=True))
-    query = ReadSourcesAsOf(
-        app=app, profiles=profiles, instance=instance, file=form.file, number=number
-    )
-    result = await ask(request, query, replace(request.options, min_index=0, wait_ms=0))
-    return await request.agent.part(Renderer).for_group(request, query, form, result)
-
-
 def _report(request: ApiRequest, selection: Selection, form: Form, reading: Reading) -> None:
     if reading.rendering.status == 200:
         digest = "" if form.file else reading.rendering.digest
@@ -162,15 +148,15 @@ def _report(request: ApiRequest, selection: Selection, form: Form, reading: Read
 def _narrower(
     request: ApiRequest, selection: Selection, query: ReadSources, served: Served
 ) -> ReadSources | None:
-    """The query that the instance needs in place of this shared one, if any."""
-    if not (selection.instance and (served.overridden or served.canaries)):
+    """The query that the instance needs in place of this one, if any."""
+    if not (selection.instance and served.pinned and request.agent.is_home):
         return None
-    if _has(served.overridden, place_hash("", selection.instance)):
-        return _own_query(request, selection, query)
     node = known_node(request.agent, selection)
-    if not (request.agent.is_home and _has(served.canaries, place_hash(node, selection.instance))):
+    wanted = place_hash(node, selection.instance)
+    pin = next((number for number, hashes in served.pinned.items() if _has(hashes, wanted)), 0)
+    if pin == query.pin:
         return None
-    return replace(query, rollout=served.rollout) if node else _own_query(request, selection, query)
+    return replace(query, pin=pin) if node else _own_query(request, selection, query)
 
 
 def _has(hashes: tuple[int, ...], wanted: int) -> bool:
@@ -179,13 +165,15 @@ def _has(hashes: tuple[int, ...], wanted: int) -> bool:
 
 
 def _own_query(request: ApiRequest, selection: Selection, shared: ReadSources) -> ReadSources:
-    agent, query = request.agent, replace(shared, instance=selection.instance)
-    if not agent.is_home:  # the reader is no instance of another datacenter, whatever its id is
-        return query
-    if node := known_node(agent, selection):
-        return replace(query, node=node)
-    is_near = is_loopback(request.client[0])
-    return replace(query, node=agent.node_name, is_node_guessed=True, is_loopback=is_near)
+    """For an instance whose node is not known. The servers find out whether it is a canary."""
+    return replace(
+        shared,
+        pin=0,
+        instance=selection.instance,
+        node=request.agent.node_name,
+        is_node_guessed=True,
+        is_loopback=is_loopback(request.client[0]),
+    )
 
 
 class _Until(NamedTuple):
@@ -219,8 +207,12 @@ class Renderer:
         query = ReadSources(app=selection.app, profiles=selection.profiles, file=form.file)
         result = await ask(request, query, options)
         while narrower := _narrower(request, selection, query, result.value):
+            told_index = result.index
             query, result = narrower, await ask(request, narrower, options)
-            if result.value.rollout < query.rollout:  # it has ended, or this view is behind
+            if result.index < told_index:  # this view is behind, and would send the instance back
+                catching_up = replace(options, min_index=told_index - 1, wait_ms=_CATCH_UP_MS)
+                result = await ask(request, query, catching_up)
+            if result.index < told_index:
                 break
         return query, await self._rendered(request, query, form, result)
 

@@ -1,7 +1,6 @@
 <script lang="ts">
   import Ago from "../../parts/Ago.svelte";
   import Icon from "../../parts/Icon.svelte";
-  import Hint from "../timeline/Hint.svelte";
   import type { Trouble } from "./troubles";
   import { t } from "./words";
 
@@ -32,7 +31,6 @@
               <span class={["line", trouble.remedy && "whole"]}>{#if line.name}<b>{line.name}</b>{/if}<span title={line.text}>{line.text}</span></span>
             {/each}
             {#if trouble.lines.length > LINES_MAX}<span class="faint">{t("more", { n: trouble.lines.length - LINES_MAX })}</span>{/if}
-            {#if trouble.hint}<Hint hint={trouble.hint} since={trouble.since} />{/if}
             {#if trouble.remedy}
               <span class="remedy">{#each trouble.remedy.split("`") as part, at (at)}{#if at % 2}<code>{part}</code>{:else}{part}{/if}{/each}</span>
             {/if}
@@ -66,7 +64,7 @@
   .about { font-size: 0.92em; font-weight: 550; }
   .line { display: flex; gap: 0.6rem; min-width: 0; white-space: nowrap; color: var(--faint); font-size: 0.92em; }
   .line b { flex: none; max-width: 45%; overflow: hidden; text-overflow: ellipsis; font-weight: 550; }
-  .line span { overflow: hidden; text-overflow: ellipsis; }
+  .line span { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 4; line-clamp: 4; overflow: hidden; white-space: normal; overflow-wrap: anywhere; }
   .whole, .remedy { white-space: normal; overflow-wrap: anywhere; font-size: 0.92em; }
   .button { width: 100%; }
   @media (max-width: 40rem) {

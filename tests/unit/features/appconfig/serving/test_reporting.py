@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import httpx
 import pytest
 
 from registry.errors import NoLeader
 from registry.features.appconfig.serving import reporting
-from registry.features.appconfig.serving.recording import StoreReports
+from registry.features.appconfig.serving.recording import APPLICATIONS_MAX, StoreReports
 from registry.features.appconfig.serving.reporting import Outbox
 from registry.state.base import Refused
 from support.access.configured import after, client_of, get, release
@@ -20,12 +22,17 @@ from support.access.guarded import AS_ROOT, ROOT, Guarded, guarded_agent
 from support.timing.waiting import until
 
 
+def files(pool: int, services: str = "front") -> dict[str, str]:
+    manifest = f"rollout: {{applications: {{web: {{services: [{services}]}}}}}}"
+    return {"web/default.yaml": f"pool: {pool}", "registry.yaml": manifest}
+
+
 @pytest.fixture
 async def agent(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Guarded]:
     monkeypatch.setattr(reporting, "LINGER_S", 0)
     monkeypatch.setattr(reporting, "KEPT_MAX", 48)
     async with guarded_agent() as started:
-        await release(started, {"web/default.yaml": "pool: 1"})
+        await release(started, files(1))
         yield started
 
 
@@ -79,9 +86,13 @@ async def follow(agent: Guarded, parameters: str) -> httpx.Response:
 
 
 async def canary(agent: Guarded, instance: str, pool: int = 2) -> None:
-    terms = {"Steps": [f"id:{instance}", "all"], "Bake": "1h", "Timeout": "1h"}
-    made = await release(agent, {"web/default.yaml": f"pool: {pool}"}, Rollout=terms)
-    await agent.until(f"release/rollout/{made['Number']}", lambda it: it["Taken"])
+    terms = {
+        "Steps": [f"id:{instance}", "all"],
+        "Bake": "1h",
+        "Timeout": "1h",
+    }
+    made = await release(agent, files(pool), Rollout=terms)
+    await agent.until(f"release/rollout/web?release={made['Number']}", lambda it: it["Taken"])
 
 
 async def follows(agent: Guarded) -> bool:
@@ -99,7 +110,7 @@ async def test_a_read_is_a_report_and_a_write_only_after_a_change(
 ) -> None:
     await register(agent, "w1", service="front")
     target = "web?instance=w1&profile=prod,eu"
-    for more in ("masked", "report=false", "release=1"):
+    for more in ("masked", "report=false"):
         await get(agent, f"{target}&{more}")
     await flush(agent)
     assert not writes
@@ -111,7 +122,7 @@ async def test_a_read_is_a_report_and_a_write_only_after_a_change(
     (row,) = (await agent.ok("GET release/status/web"))["Instances"]
     assert (row["Service"], row["Profiles"], row["State"]) == ("front", ["prod", "eu"], "fetched")
     assert (row["Digest"], writes) == (first.headers["X-Registry-Digest"], [1])
-    change = release(agent, {"web/default.yaml": "pool: 2"}, Now=True)
+    change = release(agent, files(2), Now=True)
     await asyncio.gather(get(agent, f"{target}&{after(first)}"), change)
     await shows(agent, {"far/w1": "fetched 2"})
     for _ in range(2):
@@ -131,11 +142,72 @@ async def test_a_report_needs_write_on_the_service(agent: Guarded, service: str)
 
 async def test_an_error_and_a_digest_need_read_on_all_layers(agent: Guarded) -> None:
     await register(agent, "w1")
-    await put(agent, "w1", Error="port 2 is taken", Digest="abc")
+    await put(agent, "w1", Error="invalid", Setting="pool", Digest="abc")
     reader = await agent.token(key="config/web/default/:read", service=":read", node=":read")
-    for token, shown in (ROOT, ("port 2 is taken", "abc")), (reader, ("<hidden>", None)):
+    for token, shown in (ROOT, ("invalid: pool", "abc")), (reader, ("<hidden>", None)):
         (row,) = (await agent.ok("GET release/status/web", token))["Instances"]
         assert (row["Error"], row.get("Digest")) == shown
+
+
+@pytest.mark.parametrize(
+    ("error", "setting", "stored"),
+    [
+        ("ValueError", "db.hosts[0]", "ValueError: db.hosts"),
+        ("missing", "db.s3cr3t", "missing: db"),
+        ("cannot reach pg://u:s3cr3t@db", "pg://u:s3cr3t@db", "other"),
+        ("s3cr3t", "s3cr3t", "other"),
+        ("ValueError: s3cr3t", "db.hosts=s3cr3t", "other: db"),
+    ],
+)
+async def test_no_text_of_a_rejection_is_stored(
+    agent: Guarded, error: str, setting: str, stored: str
+) -> None:
+    await release(agent, files(1) | {"web/default.yaml": "db: {hosts: [a]}"})
+    await register(agent, "w1")
+    await put(agent, "w1", Release=2)
+    await canary(agent, "w1")
+    await put(agent, "w1", Release=2, Rejected=3, Error=error, Setting=setting)
+    rollout = await agent.until("release/rollout/web?release=3", lambda it: it["State"] == "failed")
+    assert rollout["Instances"][0]["Error"] == stored
+    snapshot = gzip.decompress((await agent.send("GET snapshot")).content)
+    assert stored.encode() in snapshot
+    assert b"s3cr3t" not in snapshot
+
+
+async def test_another_service_has_no_report_until_the_manifest_lists_it(agent: Guarded) -> None:
+    await register(agent, "w1")
+    await register(agent, "s1", service="stranger")
+    await put(agent, "w1")
+    await canary(agent, "w1")
+    token = await agent.token(key=":read", service="stranger:write")
+    for node in ("", "far"):
+        assert (await put(agent, "s1", token, Node=node, Error="exited", Rejected=2)).is_success
+    assert (await get(agent, "web?instance=s1", token, etag='"former"')).json() == {"pool": 1}
+    await flush(agent, token)
+    assert await states(agent) == {"far/w1": "applied 1"}
+    assert (await agent.ok("GET release/rollout/web"))["State"] == "running"
+
+    await release(agent, files(1, "stranger"), Now=True)
+    await get(agent, "web?instance=s1", token, etag='"former"')
+    await shows(agent, {"far/w1": "applied 1", "far/s1": "fetched 3"})
+    await release(agent, files(1), Now=True)
+    assert await states(agent) == {"far/w1": "applied 1"}
+
+
+@pytest.mark.parametrize("confirms", [False, True])
+async def test_a_plain_read_does_not_replace_the_report_of_a_follower(
+    agent: Guarded, confirms: bool
+) -> None:
+    await register(agent, "w1")
+    await follow(agent, "instance=w1&profile=prod")
+    await (put(agent, "w1") if confirms else flush(agent))
+    await release(agent, files(2), Now=True)
+    before = (await agent.ok("GET release/status/web"))["Instances"]
+    for token in ROOT, await agent.token(key=":read", service=":write"):
+        for profile in ("prod", "dev"):
+            assert (await get(agent, f"web?instance=w1&profile={profile}", token)).is_success
+            await flush(agent, token)
+    assert (await agent.ok("GET release/status/web"))["Instances"] == before
 
 
 async def test_reports_share_entries_and_each_has_its_own_result(
@@ -143,7 +215,7 @@ async def test_reports_share_entries_and_each_has_its_own_result(
 ) -> None:
     own = [f"w{n}" for n in range(34)]
     await asyncio.gather(
-        *(register(agent, each) for each in own), register(agent, "o", service="o")
+        *(register(agent, each) for each in own), register(agent, "o", service="front")
     )
     token = await agent.token(key=":read", service="web:write")
     send_all = Outbox._send_all
@@ -161,6 +233,16 @@ async def test_reports_share_entries_and_each_has_its_own_result(
     assert all(each.is_success and "X-Registry-Waiting" not in each.headers for each in others)
     assert await states(agent) == {f"far/{each}": "applied 1" for each in own}
     assert sorted(writes) == [2, 32]
+
+
+async def test_an_instance_reports_about_a_limited_number_of_applications(agent: Guarded) -> None:
+    apps = [f"app{number}" for number in range(APPLICATIONS_MAX + 1)]
+    listed = {f"{app}/default.yaml": "a: 1" for app in apps}
+    await release(agent, files(1) | listed | {"registry.yaml": "rollout: {services: [front]}"})
+    await register(agent, "w1", service="front")
+    body = {"Instance": "w1", "Release": 2}
+    statuses = [await agent.status(f"PUT appconfig/{app}/running", body=body) for app in apps]
+    assert statuses == [200] * APPLICATIONS_MAX + [400]
 
 
 async def test_a_known_instance_needs_the_permission_again(agent: Guarded) -> None:
@@ -216,26 +298,16 @@ async def test_a_program_follows_from_its_first_blocking_read(
     assert await follows(agent)
 
 
-@pytest.mark.parametrize(
-    ("pauses_s", "status", "expected"),
-    [
-        pytest.param((0, 3600), "passing", True, id="polls"),
-        pytest.param((0, 3600), "critical", False, id="crashes"),
-        pytest.param((3600, 7200), "passing", False, id="one-start"),
-        pytest.param((0, 0), "passing", False, id="rare-starts"),
-    ],
-)
-async def test_plain_reads_are_polls_if_they_go_on(
-    agent: Guarded, monkeypatch: pytest.MonkeyPatch, pauses_s: Any, status: str, expected: bool
+@pytest.mark.parametrize(("parameter", "expected"), [("", False), ("index=1", True)])
+async def test_repeated_reads_follow_only_with_an_index(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch, parameter: str, expected: bool
 ) -> None:
-    monkeypatch.setattr(reporting, "POLL_S_MIN", pauses_s[0])
-    monkeypatch.setattr(reporting, "POLL_S_MAX", pauses_s[1])
-    service = {"Name": "web", "Check": {"TTL": "1h", "Status": status}}
-    await agent.ok("PUT agent/service/register", body=service)
-    for _ in range(reporting.POLLS_MIN + 1):
-        assert not await follows(agent)
-        await get(agent, "web?instance=web")
-    assert await follows(agent) == expected
+    """Without one, they may be the starts of a program that reads only once."""
+    await register(agent, "w1")
+    for now_s in range(0, 30, 5):
+        monkeypatch.setattr(reporting, "time", Mock(monotonic=Mock(return_value=now_s)))
+        assert await pool(agent, f"instance=w1&{parameter}") == 1
+        assert await follows(agent) == expected
 
 
 @pytest.mark.parametrize("names_it", [False, True])
@@ -245,13 +317,17 @@ async def test_a_rejection_counts_for_its_own_release(agent: Guarded, names_it: 
     for number in (2, 3):
         await canary(agent, "w1", pool=number)
         if number == 3:
-            for late in ({}, {"Error": "late", "Rejected": 2}, {"Rejected": 2}):
+            for late in ({}, {"Error": "exited", "Rejected": 2}, {"Rejected": 2}):
                 await put(agent, "w1", **{"Error": "no", **late})
-            assert not (await agent.ok("GET release/rollout/3"))["Instances"][0]["Error"]
+            assert not (await agent.ok("GET release/rollout/web?release=3"))["Instances"][0][
+                "Error"
+            ]
         if not names_it:
             assert await pool(agent, "instance=w1") == number
         await put(agent, "w1", Error="no", Rejected=number * names_it)
-        await agent.until(f"release/rollout/{number}", lambda it: it["State"] == "aborted")
+        await agent.until(
+            f"release/rollout/web?release={number}", lambda it: it["State"] == "failed"
+        )
 
 
 # Waiting for the instance
@@ -319,6 +395,7 @@ async def test_an_id_on_several_nodes_needs_its_node(agent: Guarded) -> None:
     await canary(agent, "a/w")
     assert [await pool(agent, f"instance=w&node={each}") for each in ("a", "b", "")] == [2, 1, 1]
     assert (await put(agent, "w")).status_code == 409
+    await follow(agent, "instance=w&node=a")
     await shows(agent, {"a/w": "fetched 2", "b/w": "fetched 1"})
 
 
@@ -353,9 +430,9 @@ async def test_a_fetch_runs_a_canary_only_for_a_client_that_never_says_more(
     )
     assert (tried.json(), tried.headers["X-Registry-Canary"]) == ({"pool": 2}, "true")
     await shows(agent, {"far/w1": "fetched 2"})
-    assert (await agent.ok("GET release/rollout/2"))["Ready"] == (not confirms)
+    assert (await agent.ok("GET release/rollout/web?release=2"))["Ready"] == (not confirms)
     await put(agent, "w1", Release=2)
-    assert (await agent.ok("GET release/rollout/2"))["Ready"] == 1
+    assert (await agent.ok("GET release/rollout/web?release=2"))["Ready"] == 1
 
 
 @pytest.mark.slow
@@ -365,9 +442,9 @@ async def test_a_client_may_change_its_agent(agent: Guarded, tmp_path: Path) -> 
         await agent.ok("PUT agent/service/register", body={"Name": "web", "ID": "w1"})
         await shows(agent, {"test-node/w1": "fetched 1"})
         await canary(agent, "w1")
-        tried = await get(agent, "web?instance=w1")
+        tried = await follow(agent, "instance=w1")
         assert await pool(client, "instance=w1&report=false") == 2
         await shows(agent, {"test-node/w1": "fetched 2"})
-        await agent.ok("PUT release/abort/2")
+        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}, "Now": True})
         assert await pool(client, f"instance=w1&{after(tried)}") == 1
         await shows(agent, {"test-node/w1": "fetched 1"})

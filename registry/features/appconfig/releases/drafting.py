@@ -1,0 +1,392 @@
+"""Turns each kind of proposal into a draft, and checks the right to ask for it."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import PurePosixPath
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
+
+from registry.acl.permissions import Permissions
+from registry.errors import InvalidInput, NotFound, PermissionDenied
+from registry.features.appconfig.files.content import MANIFEST, Content, is_name, validate_name
+from registry.features.appconfig.files.tree import ANY, Tree
+from registry.features.appconfig.releases import comparing, uploads
+from registry.features.appconfig.releases.claims import Ownership, has_service, named_in
+from registry.features.appconfig.releases.drafts import AppDraft, Draft
+from registry.features.appconfig.releases.history import rollback_target, served_before
+from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
+from registry.features.appconfig.rollouts.choosing import grouped
+from registry.features.appconfig.store.current import Current, current_of, known_applications
+from registry.features.appconfig.store.objects import (
+    SECRET,
+    Stored,
+    get_revision,
+    get_tree,
+    packed_object,
+)
+from registry.features.appconfig.store.releases import get_release
+from registry.features.appconfig.store.repositories import get_repository, head_of, held_claims
+from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, label_of
+from registry.features.appconfig.store.rights import (
+    claim_prefix,
+    may_list,
+    may_read_claims,
+    may_read_folder,
+    secret_key,
+    validate_reader,
+    validate_rollback,
+)
+from registry.runtime.background import in_background
+from registry.runtime.sandbox import in_sandbox
+from registry.state.acl.declarations import validate_stored
+from registry.storage.store import Reader, Snapshot
+from registry.storage.throttled import ThrottledReader
+
+T = TypeVar("T")
+
+#: The limit for the JSON of an override or a secret.
+VALUE_BYTES_MAX: Final = 32 << 10
+REPOSITORY_CHARACTERS_MAX: Final = 256
+#: The repository of a directory that has neither a name nor a remote of git.
+UNNAMED: Final = "default"
+
+
+class Conflict(Exception):
+    """The proposal wants what belongs to another repository."""
+
+
+@dataclass(slots=True)
+class Attempt:
+    """One attempt at one proposal, on one snapshot."""
+
+    proposal: Proposal
+    snapshot: Snapshot
+    team: str  # whose share of the sandbox it uses
+    permissions: Permissions
+    is_dry_run: bool  # then it needs only the right to read
+    draft: Draft = field(default_factory=Draft)
+    plan: Plan = field(default_factory=Plan)
+
+    async def read(self, read: Callable[..., T], *args: Any) -> T:
+        """Call `read(*args, reader)` in the background."""
+        return await in_background(lambda it: read(*args, ThrottledReader(self.snapshot, it)))
+
+    def validate_right(self, claims: Collection[str]) -> None:
+        """Raise `PermissionDenied` unless the token may release these applications or claims."""
+        for prefix in map(claim_prefix, claims):
+            if not self.is_dry_run:
+                self.permissions.validate("key", prefix, "write-tree")
+            validate_reader(self.permissions, prefix)
+
+    def validate_stored_right(self, claims: Collection[str]) -> None:
+        """Likewise for names from the state. The error has none that the token may not read."""
+        for each in claims:
+            validate_stored(self.permissions, "key", claim_prefix(each).decode(), "read")
+        self.validate_right(claims)
+
+    def load(self, app: str, reader: Reader) -> AppDraft:
+        is_immediate = self.proposal.is_immediate or bool(self.proposal.rollback)
+        self.draft.apps[app] = AppDraft.of(reader, app, is_immediate=is_immediate)
+        return self.draft.apps[app]
+
+
+# Files
+
+
+async def draft_files(attempt: Attempt) -> dict[str, str]:
+    """Returns how each file was understood. It stops early if files are `missing` in the plan."""
+    upload, only, plan = attempt.proposal.upload, attempt.proposal.only, attempt.plan
+    unsent = await in_sandbox(attempt.team, uploads.unsent, upload, only)
+    stored = await attempt.read(_stored_files, attempt, set(unsent.values()))
+    plan.missing = [path for path, digest in unsent.items() if digest not in stored]
+    if plan.missing:
+        return {}
+    parsed = await in_sandbox(attempt.team, uploads.parse, upload, stored, only)
+    attempt.draft.objects = {digest: Stored(packed) for digest, packed in parsed.objects.items()}
+    plan.warnings += parsed.warnings
+    await attempt.read(_take_some if only else _take_all, attempt, parsed.tree)
+    return parsed.meanings
+
+
+def _stored_files(attempt: Attempt, digests: set[str], reader: Reader) -> dict[str, bytes]:
+    """Those of these files that the repository has and the token may read, compressed.
+
+    Others do not count: a digest must not fetch a file, nor confirm a guess of one.
+    """
+    repository = get_repository(reader, attempt.proposal.repository)
+    head = get_tree(reader, repository.tree)
+    files = list(head.files) if may_read_claims(attempt.permissions, head.claims) else []
+    for each in known_applications(reader) if digests else ():
+        if each.repository == repository.name and may_read_folder(attempt.permissions, each.app):
+            files += get_revision(reader, each.revision).content.files
+    sizes = {each.digest: each.size_bytes for each in files if each.digest in digests}
+    if sum(sizes.values()) > uploads.BYTES_MAX:
+        raise uploads.too_large(f"{uploads.BYTES_MAX >> 20} MiB")
+    return {each: packed_object(reader, each) for each in sizes}
+
+
+def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
+    """The directory becomes the head, and each known application gets its files."""
+    draft, plan = attempt.draft, attempt.plan
+    old = get_repository(reader, attempt.proposal.repository)
+    asserted = set(tree.claims).difference(() if attempt.proposal.takes_over else old.claims)
+    ownership = _claim(attempt, tree.claims, asserted, reader)
+    if old.name == UNNAMED and not attempt.proposal.takes_over:
+        _validate_same_directory(draft.old_tree, tree)
+    if ANY in tree.stopped_names:
+        errors = tree.selectable("").errors or [each.error for each in tree.files if each.error]
+        raise InvalidInput(f"nothing is released, because each application reads {errors[0]}")
+    draft.tree = None if tree == draft.old_tree else tree
+    plan.foreign = [app for app in named_in(tree) if not ownership.owns(app)]
+    known = ownership.known_names(draft.old_tree, tree, reader)
+    named = set(named_in(tree))
+    for app in known:
+        _take_content(attempt, own := attempt.load(app, reader), tree)
+        is_used = app in named or own.base.overrides or has_service(reader, app)
+        if attempt.proposal.prunes and own.current.is_known and not is_used:
+            attempt.validate_right([app])
+            own.new, own.is_removal = EMPTY, True  # the name reads the head again
+        if own.is_removal and old.name == UNNAMED and not tree.content_of(app).files:
+            raise Conflict(
+                f"{app} may belong to another directory, because all directories without a name "
+                f"are the repository {UNNAMED}. Leave out -prune. To remove {app} with its "
+                f"secrets, apply again after that with -prune -app={app}"
+            )
+    broken = (app for app in tree.stopped_names if is_name(app) and tree.is_claimed(app))
+    held = (app for app, row in ownership.rows.items() if row.is_held)
+    for app in sorted(filter(ownership.owns, {*broken, *held}.difference(known))):
+        _hold_or_free(attempt, attempt.load(app, reader), tree.content_of(app))
+
+
+def _validate_same_directory(old: Tree, new: Tree) -> None:
+    """All directories without a name are one repository. Raises `Conflict` for a second one.
+
+    In other layouts than Spring's it does no harm: the first one's applications stay as they are.
+    """
+    first, second = (
+        {PurePosixPath(it.path).stem: it.path for it in tree.places if set(it.owners) - {ANY}}
+        for tree in (old, new)
+    )
+    if first and first.keys().isdisjoint(second) and (old.is_spring or new.is_spring):
+        raise Conflict(
+            f"the repository {UNNAMED} has other files, such as {min(first.values())}. If this is "
+            "a second directory, name it with -repository. To replace them, use -take-over"
+        )
+
+
+def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
+    """Some applications get their files, and the head stays."""
+    only, name = sorted(set(attempt.proposal.only)), attempt.proposal.repository
+    for app in only:
+        validate_name(app)
+    attempt.validate_right(only)
+    added = [app for app in only if current_of(reader, app).repository != name]
+    for app in (each for each in only if not tree.content_of(each).files):
+        if app in added or not attempt.proposal.prunes:
+            raise InvalidInput(f"the directory has no application {app}")
+        if head_of(reader, name).content_of(app).files:  # which it would read without its row
+            raise InvalidInput(f"the repository still has {app}: first apply without -app")
+    if added:
+        _claim(attempt, sorted({*get_repository(reader, name).claims, *added}), added, reader)
+    attempt.plan.claims = sorted({*attempt.plan.claims, *only})
+    for app in only:
+        _take_content(attempt, attempt.load(app, reader), tree)
+
+
+def _claim(
+    attempt: Attempt, claims: Iterable[str], asserted: Collection[str], reader: Reader
+) -> Ownership:
+    """Give the repository these claims. Raises `PermissionDenied` and `Conflict`."""
+    draft, claims = attempt.draft, tuple(claims)
+    old = get_repository(reader, attempt.proposal.repository)
+    ownership = Ownership.of(old, claims, asserted, reader)
+    advised = (
+        (
+            partial(attempt.validate_stored_right, held_claims(reader, old)),
+            "if this is another directory, name it with -repository",
+        ),
+        (
+            partial(attempt.validate_right, ownership.held),
+            f"list the directory's applications under `applications:` in {MANIFEST}",
+        ),
+    )
+    for validate, advice in advised:
+        try:
+            validate()
+        except PermissionDenied as error:
+            text = f"{error}. A release needs the right to all that its repository claims: {advice}"
+            raise PermissionDenied(text, error.decision) from error
+    if ownership.taken and not attempt.proposal.takes_over:
+        raise Conflict(ownership.conflict_text())
+    draft.repository, draft.new_repository = old, replace(old, claims=claims)
+    draft.old_tree = get_tree(reader, old.tree)
+    draft.held_claims, draft.claims = ownership.held, ownership.changes
+    attempt.plan.claims = sorted({*ownership.held, *ownership.changes})
+    attempt.plan.taken_over = sorted(ownership.taken)
+    return ownership
+
+
+def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree) -> None:
+    assert draft.row is not None
+    draft.row = replace(draft.row, repository=attempt.proposal.repository)
+    content = tree.content_of(draft.app)
+    if attempt.proposal.prunes and not content.files and draft.old.content.files:
+        draft.new, draft.is_removal = EMPTY, True
+    elif not tree.is_claimed(draft.app):
+        if may_list(attempt.permissions, draft.app):
+            attempt.plan.unclaimed.append(draft.app)
+    elif content != draft.old.content or (
+        draft.pending and content != draft.pending_revision.content
+    ):
+        draft.new, draft.files_number = Revision(content, draft.base.overrides), 0
+        if content.errors and not draft.current.has_row and draft.old == EMPTY:
+            draft.row = None  # its reads get the error from the head
+    if draft.new is not None:  # its row may be all that ties it to the repository
+        attempt.validate_stored_right([draft.app])
+
+
+def _hold_or_free(attempt: Attempt, draft: AppDraft, content: Content) -> None:
+    """Keep a name that is not known on its last good files, for as long as the head is broken."""
+    draft.row = None
+    if content.errors:
+        draft.new = Revision(content)
+        if draft.old.content.files:
+            draft.row = replace(draft.current, repository=attempt.proposal.repository, is_held=True)
+
+
+def draft_removal(attempt: Attempt, reader: Reader) -> None:
+    """A repository goes, with its applications."""
+    name = attempt.proposal.repository
+    ownership = _claim(attempt, (), (), reader)
+    own = [app for app, row in ownership.rows.items() if row.repository == name]
+    if not (own or get_repository(reader, name).claims):
+        raise NotFound(f"there is no repository {name}: see the list of repositories")
+    attempt.validate_stored_right(own)
+    for app in own:
+        draft = attempt.load(app, reader)
+        if draft.current.is_held:
+            draft.row = None
+        else:
+            draft.new, draft.is_removal = EMPTY, True
+
+
+def validate_repository(name: str) -> None:
+    if not (0 < len(name) <= REPOSITORY_CHARACTERS_MAX and name.isprintable()):
+        limit = REPOSITORY_CHARACTERS_MAX
+        raise InvalidInput(f"the name of a repository has 1 to {limit} printable characters")
+
+
+# Rollbacks
+
+
+def draft_rollback(attempt: Attempt, reader: Reader) -> None:
+    """Secrets stay, because an old one may be revoked. So does the approval policy."""
+    app, number = attempt.proposal.rollback, attempt.proposal.rollback_to
+    validate_name(app)
+    if not (attempt.is_dry_run and may_read_folder(attempt.permissions, app)):
+        validate_rollback(attempt.permissions, app)
+    attempt.plan.claims = [app]
+    draft = attempt.load(app, reader)
+    current, old = draft.current, draft.old
+    draft.ends_pending = draft.pending is not None
+    if number == current.number > 0 or (draft.pending and not number):
+        return
+    target = rollback_target(reader, current, number)
+    if not current.is_known:
+        _validate_own_file(reader, current, target.number)
+    plain = {each.target: each for each in target.revision.overrides if not each.secret}
+    secrets = {each.target: each for each in old.overrides if each.secret}
+    content = replace(target.revision.content, approval=old.content.approval)
+    draft.new = Revision(content, tuple((plain | secrets).values()))
+    before = served_before(reader, current) if number else target
+    draft.needs_approval = before is None or before.number != target.number
+    draft.rollback_of = target.rollback_of or target.number
+    draft.files_number = target.files_number
+
+
+def _validate_own_file(reader: Reader, current: Current, number: int) -> None:
+    """Any mistyped name reads the shared files of a Spring repository. Raises `NotFound`."""
+    release = get_release(reader, number)
+    trees = head_of(reader, current.repository), get_tree(reader, release.tree if release else "")
+    if not any(current.app in named_in(each) for each in trees):
+        raise NotFound(
+            f"{current.app} is not a known application, and has no file of its own: see `registry "
+            "release status`. To go back for a whole repository, revert the commit and apply it"
+        )
+
+
+# Overrides
+
+Encrypt = Callable[[bytes, bytes], Awaitable[bytes]]
+
+
+async def draft_assignments(attempt: Attempt, stamp: Override, encrypt: Encrypt) -> None:
+    """Each new override gets the time, the author and the message of the `stamp`."""
+    assignments = attempt.proposal.assignments
+    for each in assignments:
+        _validate_assignment(each)
+    by_application = grouped(assignments, lambda each: each.application)
+    attempt.plan.claims = sorted(by_application)
+    attempt.validate_right(by_application)
+    for app, own in sorted(by_application.items()):
+        draft = await attempt.read(attempt.load, app)
+        base = draft.base
+        # A secret may come before the first files, because their schema may require it.
+        if not base.content.files and any(it.value is not None and not it.is_secret for it in own):
+            raise NotFound(f"there is no configuration for {app}: release its files first")
+        case = await attempt.read(attempt.draft.case, app, base, base)
+        values = await in_sandbox(attempt.team, comparing.typed, case, own)
+        overrides = {each.target: each for each in base.overrides}
+        make = partial(_override, attempt.draft, stamp, encrypt)
+        for each, value in zip(own, values, strict=True):
+            if _is_news(overrides.get(target := (each.profile, each.name)), each, value):
+                overrides.pop(target, None)
+                if each.value is not None:
+                    overrides[target] = await make(each, value)
+        draft.new = replace(base, overrides=tuple(overrides.values()))
+        # No repository could prune a name that has only had secrets.
+        draft.is_removal = draft.new == EMPTY and not draft.current.repository
+        for name in sorted({each.profile for each in own} - {"", *base.profiles}):
+            attempt.plan.warnings.append(f"{app} has no file for the profile {name}")
+
+
+def _validate_assignment(each: Assignment) -> None:
+    validate_name(each.application)
+    if each.profile:
+        validate_name(each.profile)
+    if not (each.name and each.name.isprintable()):
+        raise InvalidInput("an override needs a name, without control characters")
+    if each.is_secret and not each.value:
+        raise InvalidInput(f"the secret {each.name} is empty")
+
+
+def _is_news(old: Override | None, wanted: Assignment, value: str) -> bool:
+    """Whether the assignment changes the override. Raises `NotFound` and `InvalidInput`."""
+    where = f"{wanted.name} in {wanted.application} ({label_of(wanted.profile)})"
+    if wanted.value is None:
+        if old is None:
+            raise NotFound(f"there is no override of {where}: see `registry release status`")
+        return True
+    if len(value.encode()) > VALUE_BYTES_MAX:
+        raise InvalidInput(f"the value of {where} has over {VALUE_BYTES_MAX >> 10} KiB")
+    if old and old.secret and not wanted.is_secret:
+        raise InvalidInput(f"{where} is a secret: use -secret")
+    return wanted.is_secret or old is None or old.value != value
+
+
+async def _override(
+    draft: Draft, stamp: Override, encrypt: Encrypt, wanted: Assignment, value: str
+) -> Override:
+    override = replace(stamp, name=wanted.name, profile=wanted.profile)
+    if not wanted.is_secret:
+        return replace(override, value=value)
+    secret_id = SECRET + uuid.uuid4().hex
+    key = secret_key(wanted.application, wanted.profile, wanted.name)
+    draft.objects[secret_id] = Stored(await encrypt(key, value.encode()), key)
+    draft.secrets[secret_id] = value
+    return replace(override, secret=secret_id)

@@ -1,0 +1,105 @@
+"""What an application was served before: its releases, and the heads from before it was known."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from registry.errors import InvalidInput, NotFound
+from registry.features.appconfig.rollouts.storage import get_rollout, rollouts_of
+from registry.features.appconfig.store.current import Current, revision_of
+from registry.features.appconfig.store.objects import get_revision, get_tree
+from registry.features.appconfig.store.releases import RELEASES, Release, get_release
+from registry.features.appconfig.store.repositories import best_claim
+from registry.features.appconfig.store.revisions import EMPTY, Revision
+from registry.storage.store import Reader
+
+
+class Earlier(NamedTuple):
+    number: int
+    revision: Revision  # `EMPTY` after a purge
+    files_number: int = 0
+    rollback_of: int = 0
+    is_withdrawn: bool = False
+
+
+def was_head_for(current: Current, release: Release) -> bool:
+    """Whether the application read this release as the head of its repository."""
+    if release.repository != current.repository or release.number > current.last_head:
+        return False
+    return bool(best_claim(release.claims, current.app))  # only a head has claims
+
+
+def _history(reader: Reader, current: Current, until: int) -> Iterator[Earlier]:
+    """Yield the stored releases up to a number that all readers got, the newest first."""
+    for each in reversed(rollouts_of(reader, current.app)):
+        if each.number <= until and each.state.is_published:
+            revision = get_revision(reader, each.revision)
+            yield Earlier(
+                each.number, revision, each.files_number, each.rollback_of, each.is_withdrawn
+            )
+    heads = [it for it in RELEASES.scan(reader) if it.number <= until and was_head_for(current, it)]
+    for head in reversed(heads):
+        content = get_tree(reader, "" if head.is_purged else head.tree).content_of(current.app)
+        if not (content.errors or content.approval):
+            yield Earlier(head.number, Revision(content), head.number)
+
+
+def revision_as_of(reader: Reader, current: Current, number: int) -> Revision:
+    """The revision in a stored release, or else the one that was served then. `EMPTY` if gone."""
+    if rollout := get_rollout(reader, current.app, number):
+        return get_revision(reader, rollout.revision)
+    if get_release(reader, number) is None:
+        return EMPTY
+    if current.number <= number:
+        return revision_of(reader, current)
+    return next((each.revision for each in _history(reader, current, number)), EMPTY)
+
+
+def _restored(revision: Revision) -> object:
+    """What a rollback restores: all but the secrets and the approval policy."""
+    plain = {each.target: each.value for each in revision.overrides if not each.secret}
+    return replace(revision.content, approval=()), plain
+
+
+def served_before(reader: Reader, current: Current) -> Earlier | None:
+    """The last release with other files or overrides. After a rollback, the one before that."""
+    own = get_rollout(reader, current.app, current.number)
+    until = (own.rollback_of if own and own.rollback_of else current.number) - 1
+    present = _restored(revision_of(reader, current))
+    served = (each for each in _history(reader, current, until) if not each.is_withdrawn)
+    return next((each for each in served if _restored(each.revision) != present), None)
+
+
+def _changed_only_secrets(reader: Reader, current: Current) -> bool:
+    """Whether the current release has changed nothing that a rollback restores."""
+    own = get_rollout(reader, current.app, current.number)
+    if own is None or own.rollback_of:
+        return False
+    former = revision_as_of(reader, current, own.former)
+    return _restored(former) == _restored(revision_of(reader, current))
+
+
+def rollback_target(reader: Reader, current: Current, number: int) -> Earlier:
+    """The release with this number, or with 0 the one before. Raises `NotFound`, `InvalidInput`."""
+    app, see = current.app, f"see `registry release list -app={current.app}`"
+    if number:
+        found = next(_history(reader, current, number), None)
+        if found is None or found.number != number:
+            raise NotFound(f"release {number} is not stored, or was never served to {app}: {see}")
+    elif (found := served_before(reader, current)) is None:
+        raise NotFound(f"{app} has no earlier release with other files or overrides: {see}")
+    elif _changed_only_secrets(reader, current):
+        # Somebody who wants to undo a wrong secret must not lose the last files instead.
+        raise InvalidInput(
+            f"release {current.number} has changed only secrets or the approval policy, which a "
+            f"rollback leaves alone: set them again, or use -to={found.number} to undo the last "
+            "change of the files or overrides"
+        )
+    if found.is_withdrawn:
+        raise NotFound(f"release {number} was rolled back: apply its files again, with -retry")
+    if not found.revision.content.files:
+        raise NotFound(f"release {found.number} has no files for {app}, or was purged: {see}")
+    return found
