@@ -252,3 +252,28 @@ async def test_a_rollout_and_its_rollback_refresh_only_the_chosen_instance(
     await agent.ok("PUT release/apply", body={"Rollback": {"Application": "my-shop"}})
     await until(lambda: len(instances.asked) > 1)
     assert instances.asked == ["POST /a/refresh"] * 2
+
+
+@pytest.mark.slow
+async def test_a_paced_rollback_refreshes_each_instance_in_its_turn(
+    agent: Guarded, instances: Instances
+) -> None:
+    await allow_refreshing(agent)
+    for name in "ab":
+        await instances.start(agent, name, f"/{name}/refresh", "prod", "127.0.0.1")
+    await reports(agent, 2)
+    body = {"Files": FILES | CHANGE, "Now": True}
+    number = (await agent.ok("PUT release/apply", body=body))["Number"]
+    await until(lambda: len(instances.asked) == 2)
+    for name in "ab":
+        await agent.ok(f"{GET}/instance={name}/my-shop/prod")
+    await agent.until(
+        "release/status/my-shop",
+        lambda it: {each["Release"] for each in it["Instances"]} == {number},
+    )
+    await agent.ok("PUT release/apply", body={"Rollback": {"Application": "my-shop"}})
+    await until(lambda: len(instances.asked) == 3)
+    first = instances.asked[-1].split("/")[1]
+    await agent.ok(f"{GET}/instance={first}/my-shop/prod")
+    await until(lambda: len(instances.asked) == 4, "the second instance's turn")
+    assert sorted(instances.asked[2:]) == ["POST /a/refresh", "POST /b/refresh"]

@@ -342,13 +342,14 @@ async def status(request: ApiRequest) -> ReadResponse[ReleaseStatusObject]:
 
 
 def _status_object(status: Status, throttle: Throttle) -> ReleaseStatusObject:
-    def show(report: Report, health: str, is_canary: bool) -> ReleaseReportObject:
+    def show(report: Report, health: str, served: int) -> ReleaseReportObject:
+        is_canary = served != status.release
         time = time_text(report.since_ms, digits_min=3) if report.state else ""
         return ReleaseReportObject.of(
             report, profiles=list(report.profiles), time=time, health=health, canary=is_canary
         )
 
-    rows = list(map(show, throttle.through(status.reports), status.health, status.is_canary))
+    rows = list(map(show, throttle.through(status.reports), status.health, status.served))
     return ReleaseStatusObject(
         status.release, status.repository, status.is_behind, rows, status.rollout
     )

@@ -167,14 +167,10 @@ def _reports(declared: Permissions, status: Status) -> Sequence[InstanceReport]:
             profiles=each.profiles,
             release=each.release,
             digest=each.digest,
-            served_release=status.rollout.release
-            if status.rollout and is_canary
-            else status.release,
-            is_canary=is_canary,
+            served_release=served,
+            is_canary=served != status.release,
         )
-        for each, health, is_canary in zip(
-            status.reports, status.health, status.is_canary, strict=True
-        )
+        for each, health, served in zip(status.reports, status.health, status.served, strict=True)
         if each.state
         and declared.allows("service", each.service, "read")
         and declared.allows("node", each.node, "read")

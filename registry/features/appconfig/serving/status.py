@@ -11,7 +11,13 @@ from registry.features.appconfig.rollouts.fleet import health_by_place
 from registry.features.appconfig.rollouts.queries import progress_of
 from registry.features.appconfig.rollouts.records import GONE
 from registry.features.appconfig.rollouts.schemas import RolloutObject
-from registry.features.appconfig.rollouts.storage import TRIALS, rollout_topic, unfinished_rollout
+from registry.features.appconfig.rollouts.storage import (
+    TRIALS,
+    activity_of,
+    pins_topic,
+    rollout_topic,
+    unfinished_rollout,
+)
 from registry.features.appconfig.store.current import current_of, member_services, served_topics
 from registry.features.appconfig.store.reports import REPORTS, Report, reports_topic
 from registry.features.appconfig.store.repositories import head_topic
@@ -29,7 +35,7 @@ class Status(msgspec.Struct, frozen=True):
     reports: list[Report]
     health: list[str]  # of the instance of each report
     rollout: RolloutObject | None  # the unfinished one
-    is_canary: list[bool]  # whether the instance of each report gets its release
+    served: list[int]  # the release that the instance of each report gets
     repository: str
     is_behind: bool
 
@@ -67,18 +73,26 @@ class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
         health = [known.get(place, GONE) for place in sorted(found)]
         rollout = unfinished_rollout(reader, self.app)
         progress = None if rollout is None else progress_of(permissions, reader, rollout)
-        trials = (rollout and TRIALS.get(reader, *place, self.app) for place in sorted(found))
-        is_canary = [
-            served.is_open or bool(it and it.instance.follows and it.number == served.rollout)
-            for it in trials
-        ]
+        # After a rollback, an instance keeps the withdrawn release until it is its turn.
+        pinned = {each.number for each in activity_of(reader, self.app).pins}
+        numbers = dict.fromkeys(sorted(found), served.rollout if served.is_open else served.number)
+        for place in numbers if pinned and not served.is_open else ():
+            trial = TRIALS.get(reader, *place, self.app)
+            if trial and trial.instance.follows and trial.number in pinned:
+                numbers[place] = trial.number
         is_behind = stays_behind(reader, served)
         return 0, Status(
-            served.number, reports, health, progress, is_canary, served.repository, is_behind
+            served.number,
+            reports,
+            health,
+            progress,
+            list(numbers.values()),
+            served.repository,
+            is_behind,
         )
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         current = current_of(reader, self.app)
-        served = *served_topics(current), head_topic(current.repository)
+        served = *served_topics(current), head_topic(current.repository), pins_topic(self.app)
         health = map(service_topic, sorted(member_services(reader, current)))
         return (reports_topic(self.app), rollout_topic(self.app), *health, *served)
