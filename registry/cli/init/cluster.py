@@ -20,6 +20,9 @@ HTTPS_PORT = 8501
 #: The directories of an agent on its host, as in the unit for systemd.
 CONFIG_DIR, DATA_DIR = Path("/etc/registry.d"), Path("/var/lib/registry")
 
+#: The files that all servers, or all clients, share. An agent reads them after its `agent.json`.
+SERVER_SETTINGS, CLIENT_SETTINGS = "server.json", "client.json"
+
 #: The audit log shares a disk with the data, so it has a limit: about 250 MB.
 _AUDIT_ROTATION = {"rotate_bytes": 25_000_000, "rotate_max_files": 10}
 
@@ -39,6 +42,10 @@ class Host(Struct, frozen=True):
     def is_local(self) -> bool:
         """Whether its agent runs on this machine."""
         return bool(self.address) and ipaddress.ip_address(self.address).is_loopback
+
+    @property
+    def settings_file(self) -> str:
+        return SERVER_SETTINGS if self.is_server else CLIENT_SETTINGS
 
     @property
     def url_address(self) -> str:
@@ -97,16 +104,43 @@ def cli_files(cluster: Cluster, secrets: Secrets) -> Files:
     return _certificate_files("cli", cluster, secrets, addresses=[])
 
 
+def shared_files(secrets: Secrets) -> Files:
+    """Return the first settings of all servers and of all clients. The operator edits them."""
+    acl = {"enabled": True, "default_policy": "deny", "enable_token_persistence": True}
+    verifies = {"verify_incoming": True, "verify_outgoing": True, "verify_server_hostname": True}
+    common = {"retry_interval": "3s", "tls": {"defaults": verifies}, "audit": {"enabled": True}}
+    server = {
+        "server": True,
+        "ports": {"https": HTTPS_PORT},
+        "auto_encrypt": {"allow_tls": True},
+        "acl": acl | {"tokens": {"initial_management": secrets.management_token.strip()}},
+        "ui_config": {"enabled": True},
+    }
+    client = {"auto_encrypt": {"tls": True}, "acl": acl}
+    return {SERVER_SETTINGS: _json(server | common), CLIENT_SETTINGS: _json(client | common)}
+
+
 def host_files(
     cluster: Cluster, secrets: Secrets, host: Host, token: str, config_dir: Path, data_dir: Path
 ) -> Files:
-    """Return the files of one agent. The two directories are those on its host."""
+    """Return the files that one agent has for itself. The two directories are those on its host."""
     config = _agent_config(cluster, host, token, config_dir, data_dir)
-    files = {"ca.pem": secrets.authority, "agent.json": _json(config)}
     if not host.is_server:
-        return files | {"client.json": _json({"auto_encrypt": {"tls": True}})}
-    return files | {
-        "server.json": _json(_server_config(cluster, secrets, host, config_dir)),
+        return {"ca.pem": secrets.authority, "agent.json": _json(config)}
+    config["tls"]["defaults"] |= {
+        "cert_file": str(config_dir / "server.pem"),
+        "key_file": str(config_dir / "server-key.pem"),
+    }
+    # A server that expects only itself would found a second cluster beside the running one.
+    founds_another = cluster.bootstrap_expect == 1 and len(cluster.servers) > 1
+    config |= {
+        "bootstrap_expect": 0 if founds_another else cluster.bootstrap_expect,
+        "addresses": {"https": host.address},
+        "secrets": {"key_file": str(config_dir / "secrets.keys")},
+    }
+    return {
+        "ca.pem": secrets.authority,
+        "agent.json": _json(config),
         "secrets.keys": keys_in_use(secrets.secrets_keys),
         **_certificate_files("server", cluster, secrets, ["127.0.0.1", host.address]),
     }
@@ -123,53 +157,14 @@ def _agent_config(
         # Plain HTTP and DNS are not encrypted, so they stay on loopback.
         "client_addr": host.address if host.is_local else "127.0.0.1",
         "retry_join": [each.url_address for each in cluster.servers if each != host],
-        "retry_interval": "3s",
         "encrypt": cluster.gossip_key,
-        "tls": {
-            "defaults": {
-                "ca_file": str(config_dir / "ca.pem"),
-                "verify_incoming": True,
-                "verify_outgoing": True,
-                "verify_server_hostname": True,
-            }
-        },
-        "acl": {
-            "enabled": True,
-            "default_policy": "deny",
-            "enable_token_persistence": True,
-            "tokens": {"agent": token, "dns": cluster.dns_token},
-        },
-        "audit": {
-            "enabled": True,
-            "sink": {"file": {"path": str(data_dir / "audit.json"), **_AUDIT_ROTATION}},
-        },
+        "tls": {"defaults": {"ca_file": str(config_dir / "ca.pem")}},
+        "acl": {"tokens": {"agent": token, "dns": cluster.dns_token}},
+        "audit": {"sink": {"file": {"path": str(data_dir / "audit.json"), **_AUDIT_ROTATION}}},
     }
     if host.is_local:
         return config | {"pid_file": f"{data_dir}.pid", "performance": {"raft_multiplier": 1}}
     return config
-
-
-def _server_config(
-    cluster: Cluster, secrets: Secrets, host: Host, config_dir: Path
-) -> dict[str, Any]:
-    # A server that expects only itself would found a second cluster beside the running one.
-    founds_another = cluster.bootstrap_expect == 1 and len(cluster.servers) > 1
-    return {
-        "server": True,
-        "bootstrap_expect": 0 if founds_another else cluster.bootstrap_expect,
-        "ports": {"https": HTTPS_PORT},
-        "addresses": {"https": host.address},
-        "tls": {
-            "defaults": {
-                "cert_file": str(config_dir / "server.pem"),
-                "key_file": str(config_dir / "server-key.pem"),
-            }
-        },
-        "auto_encrypt": {"allow_tls": True},
-        "acl": {"tokens": {"initial_management": secrets.management_token.strip()}},
-        "secrets": {"key_file": str(config_dir / "secrets.keys")},
-        "ui_config": {"enabled": True},
-    }
 
 
 def _certificate_files(

@@ -19,7 +19,7 @@ from registry.cli.command import (
     command,
     duration_flag,
 )
-from registry.cli.init.cluster import CONFIG_DIR, Host
+from registry.cli.init.cluster import CLIENT_SETTINGS, CONFIG_DIR, SERVER_SETTINGS, Host
 from registry.cli.init.directory import DNS_TOKEN, ClusterDirectory, validate_hosts
 from registry.cli.init.tokens import create_tokens
 from registry.cli.output import warn
@@ -68,6 +68,7 @@ def init(call: Invocation) -> None:
 
     Each host gets a directory with its keys, certificates and tokens. The command replaces none of
     them, and prints the next commands. Without hosts, it prepares three servers on this machine.
+    All servers share the settings in server.json, and all client agents those in client.json.
 
     $ registry init
     $ registry init -server=a=10.0.0.1 -server=b=10.0.0.2 -server=c=10.0.0.3 -client=web-1
@@ -116,6 +117,8 @@ def _create(directory: ClusterDirectory, datacenter: str, hosts: Sequence[Host])
     validate_hosts(hosts)
     directory.create(datacenter, hosts)
     _print_hosts(directory, hosts)
+    print(f"  {directory.path / SERVER_SETTINGS}: the settings of all servers; add yours here")
+    print(f"  {directory.path / CLIENT_SETTINGS}: the settings of all client agents")
     print(f"  {directory.admin}: the CA key and the management token; do not copy it to any host")
     print(
         f"The certificates expire on {_day_in(CERTIFICATE_DAYS)}, and their CA on "

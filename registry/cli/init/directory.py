@@ -1,7 +1,8 @@
 """The directory that `init` writes. Only its owner can read anything in it.
 
 admin/         the authority's key, the management token, env.sh; it goes to no host
-hosts/NAME/    the configuration directory of one agent
+server.json    the settings of all servers, which the operator edits; client.json likewise
+hosts/NAME/    the configuration directory of one agent, with a link to one of those two files
 data/          data, logs and process ids of the agents that run on this machine
 """
 
@@ -25,6 +26,7 @@ from registry.cli.init.cluster import (
     DATA_DIR,
     DOMAIN,
     HTTPS_PORT,
+    SERVER_SETTINGS,
     Cluster,
     Files,
     Host,
@@ -34,6 +36,7 @@ from registry.cli.init.cluster import (
     dns_token,
     host_files,
     new_id,
+    shared_files,
 )
 from registry.cli.init.tokens import Revocations
 from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME
@@ -73,7 +76,7 @@ class ClusterDirectory:
         authority = new_authority(key, AUTHORITY_NAME, timedelta(days=AUTHORITY_DAYS))
         secrets = Secrets(authority, key, f"{new_id()}\n", f"{new_gossip_key()}\n")
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _write(self.path, {".gitignore": "*\n"})
+        _write(self.path, {".gitignore": "*\n", **shared_files(secrets)})
         for folder in (self.admin, self.hosts):
             folder.mkdir(mode=0o700)
         if servers[0].is_local:
@@ -96,6 +99,8 @@ class ClusterDirectory:
                 raise CommandError(
                     f"{self.hosts / host.name} exists: delete it to replace the host"
                 )
+            if not (settings := self.path / host.settings_file).exists():
+                raise CommandError(f"{settings} is missing: copy it from one of the hosts")
         replaced = {each.name for each in hosts}
         kept = [each for each in cluster.servers if each.name not in replaced]
         validate_hosts([*kept, *hosts])
@@ -156,7 +161,7 @@ class ClusterDirectory:
                 name = secret = ""
             if not (name and secret and isinstance(secret, str)):
                 raise CommandError(f"{path} must be JSON with node_name and acl.tokens.agent")
-            is_removed = path.with_name("server.json").exists() and name not in servers
+            is_removed = path.with_name(SERVER_SETTINGS).exists() and name not in servers
             # A folder with another name was moved aside when its host was replaced.
             if name == path.parent.name and not is_removed:
                 tokens[name] = agent_token(cluster, name, secret)
@@ -204,6 +209,7 @@ class ClusterDirectory:
             files = host_files(cluster, secrets, host, new_id(), *places)
             folder.mkdir(mode=0o700)
             _write(folder, files)
+            (folder / host.settings_file).symlink_to(Path("..", "..", host.settings_file))
         self.replace(self.described(cluster))
 
 

@@ -70,10 +70,25 @@ def test_an_added_server_joins_and_never_founds_a_cluster(cli: RunCommand) -> No
     assert "fewer than three servers" in cli("init", "-server=a=10.0.0.1").out
     assert cli("init", "-add", "-server=b=fd00::2").status == 0
     assert cli("init", "-add", "-client=web").status == 0
-    assert [config(host, "server.json")["bootstrap_expect"] for host in "ab"] == [1, 0]
+    assert [config(host)["bootstrap_expect"] for host in "ab"] == [1, 0]
     assert config("b")["retry_join"] == ["10.0.0.1"]
     assert config("web")["retry_join"] == ["10.0.0.1", "[fd00::2]"]
     assert config("web")["encrypt"] == config("a")["encrypt"]
+
+
+def test_a_setting_reaches_all_hosts_of_its_kind_also_added_ones(cli: RunCommand) -> None:
+    cli("init", *SERVERS, "-client=web")
+    for name, level in {"server.json": "debug", "client.json": "warn"}.items():
+        edited = json.loads((CLUSTER / name).read_text()) | {"log_level": level}
+        (CLUSTER / name).unlink()  # as many editors do
+        (CLUSTER / name).write_text(json.dumps(edited))
+    assert cli("init", "-add", "-server=d=10.0.0.4", "-client=db").status == 0
+    assert {config(host, "server.json")["log_level"] for host in "abcd"} == {"debug"}
+    assert {config(host, "client.json")["log_level"] for host in ("web", "db")} == {"warn"}
+
+    (CLUSTER / "server.json").unlink()
+    assert "server.json is missing" in cli("init", "-add", "-server=e=10.0.0.5").err
+    assert not (CLUSTER / "hosts" / "e").exists()
 
 
 def test_no_file_changes_while_no_server_answers(cli: RunCommand) -> None:
