@@ -70,8 +70,6 @@ COMMANDS = {
     "exec": ("remote_exec", "Run a command on many nodes"),
     "force-leave": ("cluster", "Mark a failed member as left"),
     "from-consul check": ("from_consul.commands", "Report what a move from Consul would lose"),
-    "from-consul run": ("from_consul.commands", "Switch from Consul's servers to these"),
-    "from-consul status": ("from_consul.commands", "Show which agents still run Consul"),
     "to-consul abort": ("to_consul.commands", "Abort an unfinished switch to Consul"),
     "to-consul check": ("to_consul.commands", "Report what a move to Consul would lose"),
     "to-consul client": ("from_consul.client_back", "Replace a client agent with Consul"),

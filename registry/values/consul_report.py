@@ -9,9 +9,7 @@ import msgspec
 from registry.values.limits import printable
 from registry.values.quote import quote
 
-#: The key with the plan of a switch to new servers, in both clusters. Consul's state keeps it.
-PLAN_KEY: Final = "registry-from-consul"
-#: The same for a switch back. Servers that have handed over still show it.
+#: The key with the plan of a switch to Consul. Servers that have handed over still show it.
 HANDOVER_KEY: Final = "registry-to-consul"
 
 #: A finding names this many of its records, each with this many characters.
@@ -21,6 +19,9 @@ _NAME_LENGTH_MAX: Final = 128
 #: Different findings in one list. Further ones are counted together.
 FINDINGS_MAX: Final = 100
 
+#: Records that Consul writes by itself, also if nobody uses its mesh.
+_NO_LOSS: Final = {"records of the mesh's CA", "federation states", "virtual IPs", "coordinates"}
+
 
 class Finding(msgspec.Struct, rename="pascal"):
     """The records of one kind to which one reason applies. No field has a secret."""
@@ -29,6 +30,11 @@ class Finding(msgspec.Struct, rename="pascal"):
     reason: str
     count: int = 0
     names: list[str] = []  # of the first records
+
+    @property
+    def is_loss(self) -> bool:
+        """Whether a user would miss these records of Consul, if they are skipped."""
+        return self.kind not in _NO_LOSS
 
     def __str__(self) -> str:
         more = ", …" if self.count > len(self.names) else ""

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_each_harm_is_noticed(tmp_path: Path) -> None:
-    with Fleet(tmp_path, servers=1, clients=1, new=0) as fleet, fleet.under_load() as (load, lock):
+    with Fleet(tmp_path, servers=1, clients=1) as fleet, fleet.under_load() as (load, lock):
         assert load.failures() + lock.failures() == []
         client = fleet.clients[0].client
         key = client.get("/v1/kv/load/consul-client1/", {"keys": True}).json()[0]

@@ -25,7 +25,7 @@ def test_a_server_with_the_old_configuration_stays_out(tmp_path: Path, disabled:
         with AgentProcess(tmp_path / "new", name="new", config=config) as new:
             wait_until(lambda: all(text in new.log_tail(10**6) for text in REFUSALS), new.log_tail)
             for port in new.ports["serf_lan"], f"{new.ports['serf_wan']}?wan=1":
-                with pytest.raises(ApiError, match="from-consul run"):
+                with pytest.raises(ApiError, match="registry docs from-consul"):
                     old.client.put(f"/v1/agent/join/{new.address}:{port}")
             assert (alive_seen_by(old), alive_seen_by(new)) == ({"old"}, {"new"})
             assert len(old.client.get("/v1/agent/members", {"wan": 1}).json()) == 1

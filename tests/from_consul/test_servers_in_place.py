@@ -20,6 +20,7 @@ from support.from_consul.consul import (
     the_consul,
     use_token,
 )
+from support.from_consul.consul_fleet import BRIDGE_FLAG
 
 pytestmark = pytest.mark.slow
 
@@ -27,7 +28,6 @@ Successor = Callable[..., AgentProcess]
 
 #: Gossip does not notice a stopped server, so the clients go on listing it as Consul's.
 PATIENT = {"gossip_lan": {"suspicion_mult": 100}}
-BRIDGE = "-hcl=plugins { settings { consul-bridge { enabled = true } } }"
 
 
 @pytest.fixture
@@ -126,7 +126,7 @@ def test_three_servers_of_which_one_lags_and_comes_first(
         sessions, before = set(map(hold_lock, old.servers)), voters(client)
         leader = client.client.get("/v1/status/leader").json()
         servers = sorted(old.servers, key=lambda each: leader.startswith(f"{each.address}:"))
-        ours = [successor(each, "-bootstrap-expect=3", BRIDGE) for each in servers]
+        ours = [successor(each, "-bootstrap-expect=3", BRIDGE_FLAG) for each in servers]
         sessions.add(hold_lock(client))
 
         servers[0].kill()

@@ -10,26 +10,21 @@ from typing import Any
 
 import pytest
 
-from registry.cli.to_consul import beside
 from registry.cli.to_consul.arrival import Arrivals, finish
 from registry.cli.to_consul.handover import Plan
 from registry.client import ApiError
-from registry.testing.agent_cluster import loopback_address, rpc_address
+from registry.testing.agent_cluster import loopback_address
 from registry.testing.process import AgentProcess, wait_until
-from registry.values.consul_report import HANDOVER_KEY
 from support.agents.commands import command
 from support.from_consul.consul import (
     MASTER_TOKEN,
     ConsulAgent,
     FleetSecurity,
-    joining,
     the_consul,
     use_token,
 )
-from support.from_consul.consul_fleet import BRIDGE
 from support.from_consul.ways import (
     BACK_IN_PLACE_STEPS,
-    BACK_STEPS,
     run_with_kills,
     shell_command,
     swap,
@@ -41,7 +36,6 @@ from support.log_engines.engines import engine_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
-FRESH_TOKEN = "ffffffff-2222-3333-4444-555555555555"
 PATIENT = {"gossip_lan": {"suspicion_mult": 200}}
 
 
@@ -110,43 +104,10 @@ def make_history(agent: AgentProcess) -> Callable[[], None]:
     return check
 
 
-def test_locks_deletions_and_revocations_go_back_although_each_step_is_killed(site: Site) -> None:
-    """The client has its certificate from our auto_encrypt, and Consul another first token."""
-    signing = site.security.server() | {"auto_encrypt": {"allow_tls": True}}
-    ours = site.start(signing | BRIDGE | PATIENT)
-    keys = {k: v for k, v in site.security.client().items() if k not in ("cert_file", "key_file")}
-    keys |= {"verify_incoming": False, "auto_encrypt": {"tls": True}} | joining(ours)
-    client = site.consul("client", keys, ()).start()
-    trusted = ours.root / "both.pem"
-    roots = [each["RootCert"] for each in ours.client.get("/v1/connect/ca/roots").json()["Roots"]]
-    trusted.write_text("".join([Path(signing["ca_file"]).read_text(), *roots]))
-    signing["acl"]["tokens"]["master"] = FRESH_TOKEN
-    consul = site.consul("fresh", signing | {"ca_file": str(trusted)}).start()
-    first_token = {"X-Consul-Token": FRESH_TOKEN}
-    eventually(partial(consul.client.get, "/v1/acl/token/self", headers=first_token), "ACLs")
-    check = make_history(client)
-
-    words = [f"-consul-token={FRESH_TOKEN}", consul.http_address]
-    assert "[auto-encrypt]" in site.to_consul("check", *words, status=2)
-    with shell_command(lambda _: ours.kill()) as stop:
-        words += [f"-stop-command={stop}", "-accept=auto-encrypt,gossip-key"]
-        run_with_kills(ours, ["to-consul", "run", *words], BACK_STEPS)
-    check()
-    assert consul.client.get("/v1/status/peers").json() == [rpc_address(consul)]
-    nodes = consul.client.get("/v1/catalog/service/consul").json()
-    assert [each["Node"] for each in nodes] == ["fresh"]
-
-    ours.start()
-    for method, path in ("GET", "kv/leader"), ("PUT", "kv/leader"), ("GET", "acl/token/self"):
-        with pytest.raises(ApiError, match="No cluster leader"):
-            ours.client.request(method, f"/v1/{path}", {"stale": True})
-    assert "stop Consul on fresh" in site.to_consul("abort", "-force", status=1)
-
-
 def test_a_server_goes_back_in_place_although_each_step_is_killed(site: Site) -> None:
     consul = site.consul("ours", {})
     ours = site.start(site.security.server())
-    check, words = make_history(ours), ["-in-place", version_flag(), "-accept=streaming"]
+    check, words = make_history(ours), [version_flag(), "-accept=streaming"]
     printed = site.to_consul("run", *words, "-swap-command=echo oops; false", status=1)
     assert "failed: exit status 1. oops" in printed
     assert "handed over" in site.to_consul("status", status=2)
@@ -171,7 +132,7 @@ def test_a_server_on_an_engine_goes_back_and_over_with_a_new_address_at_each_sta
     """As in a container, where the swap also ends the command."""
     monkeypatch.setenv("REGISTRY_CONSUL_PROGRAM", the_consul().command[0])
     flags = "-server", "-bootstrap", *shared_engine("postgres").founding_arguments, name_argument()
-    run = "to-consul", "run", "-in-place", version_flag(), "-accept=config-keys"
+    run = "to-consul", "run", version_flag(), "-accept=config-keys"
     with AgentProcess(tmp_path, arguments=flags, address=loopback_address()) as ours:
         assert engine_of(ours.client) == "postgres"
         ours.client.kv_put("of-ours", b"")
@@ -184,58 +145,6 @@ def test_a_server_on_an_engine_goes_back_and_over_with_a_new_address_at_each_sta
         assert engine_of(ours.client) == "raft"
 
 
-def test_a_failed_copy_thaws_and_a_slow_run_overwrites_nothing(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    consul = site.consul("fresh", {}).start(wait=False)
-    ours = site.start({})
-    eventually(consul.is_ready, "Consul's leader")
-    ours.client.kv_put("a", b"old")
-    run = partial(site.to_consul, "run", consul.http_address, status=1)
-    with monkeypatch.context() as patch:
-        patch.setattr(beside, "unexplained", lambda *_: ["key a is missing"])
-        assert "take writes again" in run()
-    assert ours.client.kv_put("b", b"")
-    consul.client.kv_put("theirs", b"")
-    assert "would destroy the key theirs" in run()
-    consul.client.kv_delete("theirs")
-
-    def overtaken(*arguments: Any) -> beside.GuardedUpload:
-        monkeypatch.undo()
-        assert "stop command for ours failed" in run("-stop-command=false")
-        consul.client.kv_put("a", b"new")
-        return beside.GuardedUpload(*arguments)
-
-    monkeypatch.setattr(beside, "GuardedUpload", overtaken)
-    assert "has taken over" in run()
-    assert [consul.client.kv_get(key) for key in "ab"] == [b"new", b""]
-
-
-def test_our_servers_stay_if_no_client_reaches_consul(site: Site, tmp_path: Path) -> None:
-    """Consul's certificate is from another authority."""
-    no_acls = {"acl": {"enabled": False}}
-    consul = site.consul("fresh", FleetSecurity(tmp_path / "other").server() | no_acls)
-    consul.start(wait=False)
-    ours = site.start(site.security.server() | no_acls | BRIDGE | PATIENT)
-    client = site.consul("client", site.security.client() | no_acls | joining(ours), ()).start()
-    eventually(consul.is_ready, "Consul's leader")
-    words = "-wait=1ms", "-stop-command=false", "-accept=certificate-issuer,gossip-key"
-    assert "No client agent" in site.to_consul("run", consul.http_address, *words, status=1)
-
-    def is_listed() -> bool:
-        members = client.client.get("/v1/agent/members").json()
-        return any(each["Name"] == "ours" and each["Status"] in (1, 2) for each in members)
-
-    assert is_listed()
-    site.to_consul("run", consul.http_address, "-wait=0", *words[1:], status=1)
-    eventually(lambda: not is_listed(), "our server leaves before its stop")
-    consul.kill()
-    assert "add -force" in site.to_consul("abort", status=1)
-    site.to_consul("abort", "-force")
-    eventually(partial(client.client.kv_put, "a", b""), "a write of the client")
-    assert ours.client.kv_get(HANDOVER_KEY) is None
-
-
 def test_a_coordinate_counts_as_a_call_and_an_absent_client_fails(site: Site) -> None:
     consul = site.consul("fresh", {}, ("-dev", "-grpc-port=-1")).start().client
     clients = {name: f"{loopback_address()}:1" for name in ("calls", "dead")}
@@ -244,8 +153,12 @@ def test_a_coordinate_counts_as_a_call_and_an_absent_client_fails(site: Site) ->
     plan = Plan(datacenter="dc1", servers=(), version="", clients=clients)
     arrivals = Arrivals(consul, plan)
     consul.put("/v1/coordinate/update", json_body={"Node": "calls", "Coord": {"Vec": [0] * 8}})
-    arrivals.await_first(60)
-    assert arrivals.unseen == {"dead"}
+
+    def has_seen_the_call() -> bool:
+        arrivals.await_all(0)
+        return arrivals.unseen == {"dead"}
+
+    eventually(has_seen_the_call, "the new coordinate")
     assert not finish(consul, arrivals, wait_s=0.001)
     assert "dead" not in consul.get("/v1/health/state/passing").text
     assert "dead" in consul.get("/v1/health/state/critical").text

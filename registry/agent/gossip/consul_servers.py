@@ -18,16 +18,15 @@ CONSUL_SERVERS: Final = ForeignServers(
     has_service=lambda service: not service.meta or "version" in service.meta,
     refusal=(
         "Consul servers are alive in that pool ({names}), and its clients would use both clusters: "
-        "join the new servers only to each other, and switch with `registry from-consul run`; "
-        "after the switch, stop Consul's servers and disable them"
+        "to replace them, see `registry docs from-consul`"
     ),
     beside_ours=(
-        "a Consul server runs in this pool, and what Consul's agents write to it is lost "
-        "(to rescue that, see `registry docs from-consul`); stop it, disable its service, "
+        "a Consul server runs in this pool, and what Consul's agents write to it is lost; "
+        "stop it, disable its service, "
         "and run `registry force-leave {name}`: address={address}"
     ),
     instead_of_ours=(
-        "this agent cannot use a Consul server; move the servers first, in place or with "
-        "`registry from-consul run`: server={name} address={address}"
+        "this agent cannot use a Consul server; move the servers first "
+        "(see `registry docs from-consul`): server={name} address={address}"
     ),
 )

@@ -9,12 +9,10 @@ from typing import Any
 import msgspec
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
-from registry.cli.from_consul.clusters import facts_of, read, runs_consul
+from registry.cli.from_consul.clusters import STOP_TIMEOUT_S, facts_of, polls, read, runs_consul
 from registry.cli.from_consul.findings import Finding, bridge_finding, some
 from registry.cli.from_consul.report import ACCEPT, report_findings, validate_findings
-from registry.cli.from_consul.server_port import greet_our_servers
-from registry.cli.from_consul.steps import OldServer
-from registry.cli.from_consul.stopping import STOP_TIMEOUT_S, OldServers, polls
+from registry.cli.from_consul.server_port import is_open, servers_without_bridge
 from registry.cli.output import say_now, say_outline, warn
 from registry.cli.processes import exit_text, outliving_the_terminal
 from registry.client import Client
@@ -59,7 +57,7 @@ def client(call: Invocation) -> int:
         say_now("This node runs Consul.")
         return 1 if call["undo"] else 0
     if facts["Config"]["Server"]:
-        raise CommandError("This is a server. Use `registry to-consul run -in-place`.")
+        raise CommandError("This is a server. Use `registry to-consul run`.")
     with fails_as("Error preparing the data directory"), outliving_the_terminal():
         if call["undo"]:
             agent.delete(PATH)
@@ -75,7 +73,7 @@ def client(call: Invocation) -> int:
         with fails_as("Error writing the files (start our agent, not Consul, and run this again)"):
             agent.put(PATH, version | {"stop": True})
         member = facts["Member"]
-        _await_end(agent, OldServer(member["Name"], member["Addr"], member["Port"]))
+        _await_end(agent, member["Addr"], member["Port"])
         if not call["start-command"]:
             say_now("Now start Consul, with the same user and data directory.")
             return 0
@@ -87,14 +85,14 @@ def client(call: Invocation) -> int:
 def _bridge_findings(agent: Client) -> Iterator[Finding]:
     """It finds nothing at servers that the token cannot see, or this machine cannot reach."""
     members = msgspec.convert(agent.get("/v1/agent/members").json(), list[Member])
-    if off := [name for name, it in greet_our_servers(members).items() if it.is_served is False]:
+    if off := servers_without_bridge(members):
         yield bridge_finding(off)
 
 
-def _await_end(agent: Client, gossip: OldServer) -> None:
+def _await_end(agent: Client, host: str, gossip_port: int) -> None:
     """The gossip port closes last, but may be out of this machine's reach."""
     for _ in polls(STOP_TIMEOUT_S):
-        if not OldServers().running([gossip]) and _answers_as_consul(agent) is None:
+        if not is_open(host, gossip_port) and _answers_as_consul(agent) is None:
             return
     raise CommandError("The agent still runs. Stop it for good, and start Consul.")
 

@@ -31,7 +31,11 @@ _SECTIONS = {
 
 def report_findings(call: Invocation, findings: Sequence[Finding]) -> int:
     """Print the findings, and return the exit status of a check."""
-    findings = with_accepted(findings, call["accept"])
+    return print_findings(call, with_accepted(findings, call["accept"]))
+
+
+def print_findings(call: Invocation, findings: Sequence[Finding]) -> int:
+    """Like `report_findings`, for a command without -accept."""
     if call.wants_json:
         print_json({"Findings": msgspec.to_builtins(findings)})
     else:

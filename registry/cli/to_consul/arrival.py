@@ -13,11 +13,11 @@ from registry.cli.from_consul.clusters import (
     TIMEOUT_S,
     guesses,
     members_of,
+    polls,
     read,
+    sample,
 )
-from registry.cli.from_consul.comparison import sample
 from registry.cli.from_consul.findings import some
-from registry.cli.from_consul.stopping import polls
 from registry.cli.output import say_outline, warn
 from registry.cli.to_consul.handover import PLAN_PATH, Plan, program_at
 from registry.client import Client
@@ -44,18 +44,10 @@ class Arrivals:
         self._consul, self._plan = consul, plan
         self._first_coordinates = self._coordinates()
         self.unseen = set(plan.clients)
-        #: Those of them whose own API has answered with an error.
-        self.failing: set[str] = set()
 
     @property
     def has_none(self) -> bool:
         return bool(self.unseen) and len(self.unseen) == len(self._plan.clients)
-
-    def await_first(self, wait_s: float) -> None:
-        for _ in polls(wait_s, interval_s=0.2):
-            self._look()
-            if not self.has_none:
-                return
 
     def await_all(self, wait_s: float) -> None:
         for _ in polls(wait_s, interval_s=1):
@@ -86,11 +78,11 @@ class Arrivals:
     def _ask(self, name: str) -> None:
         plan = self._plan
         host, _ = parse_address(plan.clients[name])
-        if any(server.host == host for server in (*plan.servers, *plan.consuls)):
+        if any(server.host == host for server in plan.servers):
             return  # the server would answer
         for api in guesses(self._consul, host, f"client.{plan.datacenter}.consul"):
             if program_at(api, NO_CREDENTIALS) == "consul":
-                try:
+                with suppress(RegistryError):
                     api.get(
                         PLAN_PATH,
                         {"consistent": True, "keys": True},
@@ -99,8 +91,6 @@ class Arrivals:
                         timeout=PROBE_TIMEOUT_S,
                     )
                     self.unseen.discard(name)
-                except RegistryError:
-                    self.failing.add(name)
                 return
 
 

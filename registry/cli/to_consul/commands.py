@@ -14,14 +14,9 @@ from registry.cli.command import (
     duration_flag,
     fails_as,
 )
-from registry.cli.from_consul.clusters import Target
-from registry.cli.from_consul.commands import CLIENT, consul_flags, consul_settings
-from registry.cli.from_consul.findings import some
 from registry.cli.from_consul.report import ACCEPT, WIDTH, report_findings, validate_findings
-from registry.cli.from_consul.stopping import OldServers
 from registry.cli.output import print_json, say_now, say_outline
 from registry.cli.processes import ended_by_signals, outliving_the_terminal
-from registry.cli.to_consul.beside import Beside
 from registry.cli.to_consul.handover import THAWED, Handover, Overtaken, Plan, plan_in, program_at
 from registry.cli.to_consul.in_place import InPlace, settled_programs, undo
 from registry.cli.to_consul.survey import Survey
@@ -33,22 +28,15 @@ from registry.values.goflags import Flag, switch
 #: A client sends its coordinate at least every 30 s, and Consul's leader stores them every 5 s.
 WAIT_S = 70
 
-_DESTINATION = (
-    switch("in-place", "Run Consul on the same servers, with their addresses and directories."),
-    Flag(
-        "consul-version",
-        "Without URL: the version of Consul that will run, such as 1.8.4.",
-        default="",
-        metavar="version",
-    ),
-    ACCEPT,
-    CLIENT,
-    *consul_flags("consul"),
+_VERSION = Flag(
+    "consul-version",
+    "The version of Consul that will run, such as 1.8.4. Required.",
+    default="",
+    metavar="version",
 )
 
 _NO_LEADER = (
     "If the other servers run Consul, repeat `to-consul run` with the -http-addr of one of them.\n"
-    "If Consul has taken over on new servers, stop this one, and repeat `to-consul run`.\n"
     "Otherwise start the registry's other servers."
 )
 
@@ -67,79 +55,65 @@ _NEXT = {
 }
 
 
-@command(
-    "to-consul check [options] [URL]", FORMAT, *_DESTINATION, http="client", flags_anywhere=True
-)
+@command("to-consul check [options]", FORMAT, _VERSION, ACCEPT, http="client")
 def check(call: Invocation) -> int:
     """Reports what would not carry over from the servers at -http-addr to Consul, and what to do
-    about it. It changes nothing. With the URL of a fresh Consul server, it also checks all
-    servers there. With -in-place, it checks the files of each of our servers.
+    about it. It asks each of the servers, and changes nothing.
 
     The exit status is 0 if `to-consul run` can begin, 2 for warnings, 3 for blockers, and
     1 if the check itself failed.
 
-    $ registry to-consul check -http-addr=server1:8500 http://consul1:8500
+    $ registry to-consul check -consul-version=1.8.4 -http-addr=server1:8500
     """
-    consul = _consul(call)
+    _validate_usage(call)
     _handover(call)
-    return report_findings(call, _survey(call, consul, tries_copy=True).found)
+    return report_findings(call, _survey(call, tries_copy=True).found)
 
 
 @command(
-    "to-consul run [options] [URL]",
-    Flag(
-        "stop-command",
-        "With URL: shell command that stops one of our servers. {name} is its node name, {address} "
-        "its IP address. Default: ask you.",
-        default="",
-        metavar="command",
-    ),
+    "to-consul run [options]",
     Flag(
         "swap-command",
-        "With -in-place: likewise, one that kills our server and starts Consul in the background. "
-        "It has no terminal, and may run twice.",
+        "Shell command that kills one of our servers and starts Consul in the background. {name} "
+        "is its node name, {address} its IP address. It has no terminal, and may run twice. "
+        "Default: ask you.",
         default="",
         metavar="command",
     ),
     duration_flag("wait", "How long to wait for each client to call; 0 skips the wait.", WAIT_S),
-    switch("ignore-differences", "Switch even if Consul answers differently."),
-    *_DESTINATION,
+    _VERSION,
+    ACCEPT,
     http="client",
-    flags_anywhere=True,
 )
 def run(call: Invocation) -> int:
-    """Switches from the servers at -http-addr to the fresh Consul servers at URL, or to Consul
-    on the same servers (-in-place). Writes pause for a few seconds. Sessions, locks
-    and tokens carry over. Read `registry docs from-consul` first.
+    """Replaces the servers at -http-addr with Consul, on the same machines and data directories.
+    Writes pause for a few seconds. Sessions, locks and tokens carry over. Read `registry docs
+    from-consul` first.
 
     The exit status is 0 when all clients have called Consul, and 2 if only some have. After
     an error or an interruption, run the same command again.
 
-    $ registry to-consul run -http-addr=server1:8500 \\
-    $     -stop-command='ssh {address} sudo systemctl disable --now registry' \\
-    $     http://consul1:8500
+    $ registry to-consul run -consul-version=1.8.4 -http-addr=server1:8500 \\
+    $     -swap-command='ssh {address} sudo ./swap-to-consul.sh'
     """
-    consul = _consul(call)
-    if consul is None and not call["in-place"]:
-        raise UsageError("Give the URL of a fresh Consul server, or -in-place")
-    if call["swap-command" if consul else "stop-command"]:
-        raise UsageError("-stop-command goes with URL, and -swap-command with -in-place")
+    _validate_usage(call)
+    switching = InPlace(
+        entry=call.client,
+        check=partial(_checked_plan, call),
+        swap_command=call["swap-command"],
+        wait_s=call["wait"] / SECOND,
+    )
     with outliving_the_terminal(), ended_by_signals():
-        if consul:
-            is_replaced = not program_at(call.client)
-        else:
-            is_replaced = settled_programs({"": call.client})[""] == "consul"
+        is_replaced = settled_programs({"": call.client})[""] == "consul"
         handover = None if is_replaced else _handover(call)
         try:
-            is_complete = _switch(call, consul, handover)
+            is_complete = switching.run(handover)
         except (CommandError, RegistryError, OSError, KeyboardInterrupt) as error:
             if isinstance(error, Overtaken) or handover is None or handover.stage == "none":
                 raise
             advice = _advice(call.client, handover.stage)
             raise CommandError(f"{str(error) or 'Interrupted.'}\n{advice}") from error
         say_now("The switch is complete." if is_complete else "Consul has taken over.")
-        if consul:
-            say_now("Name Consul's servers in the clients' retry_join, and in load balancers.")
     return 0 if is_complete else 2
 
 
@@ -150,58 +124,21 @@ def _advice(server: Client, stage: str) -> str:
     return textwrap.fill(_NEXT[stage], WIDTH, break_on_hyphens=False)
 
 
-def _switch(call: Invocation, consul: Client | None, handover: Handover | None) -> bool:
-    checked, wait_s = partial(_checked_plan, call, consul), call["wait"] / SECOND
-    if consul is None:
-        swap = call["swap-command"]
-        return InPlace(entry=call.client, check=checked, swap_command=swap, wait_s=wait_s).run(
-            handover
-        )
-    with OldServers(call["stop-command"], program="`registry agent`") as old:
-        return Beside(
-            consul=consul,
-            ours=call.client.settings,
-            old=old,
-            check=checked,
-            ignores_differences=call["ignore-differences"],
-            wait_s=wait_s,
-        ).run(handover)
-
-
 @command(
     "to-consul abort [options]",
-    switch("force", "Accept the loss of all writes made to Consul. In place: skip dead servers."),
+    switch("force", "Accept the loss of all writes made to Consul, and skip dead servers."),
     http="client",
 )
 def abort(call: Invocation) -> None:
-    """Ends a switch that is not complete, so that the servers at -http-addr take writes again.
-    After the hand-over to other servers, stop those first.
-    """
+    """Ends a switch that is not complete, so that the servers at -http-addr take writes again."""
     call.validate_argument_count(0)
     handover = _handover(call)
     with fails_as("Error ending the freeze"):
-        stored = plan_in(call.client, stale=True)
-        if handover.stage == "handed-over" and stored and stored.plan.apis:
-            print(undo(handover, stored.plan, is_forced=call["force"]))
-        elif handover.stage == "handed-over":
-            _validate_return(stored.plan if stored else None, is_forced=call["force"])
-            handover.thaw()
-            print(
-                "The registry's servers take writes again. Never start those Consul servers again."
-            )
+        if handover.stage == "handed-over":
+            print(undo(handover, handover.plan(), is_forced=call["force"]))
         else:
             handover.thaw()
             print(THAWED)
-
-
-def _validate_return(plan: Plan | None, *, is_forced: bool) -> None:
-    running = OldServers().running(plan.consuls if plan else ())
-    if running or not is_forced:
-        stop = f"stop Consul on {some(running)}, and " if running else ""
-        raise CommandError(
-            "Consul may have taken writes and given out locks since the hand-over. To keep them, "
-            f"finish the switch. If no client has used Consul, {stop}add -force."
-        )
 
 
 @command("to-consul status [options]", FORMAT, http="client")
@@ -223,17 +160,10 @@ def status(call: Invocation) -> int:
     return 0 if stage in ("none", "consul") else 2
 
 
-def _consul(call: Invocation) -> Client | None:
-    call.validate_argument_count(0 if call["in-place"] else 1)
-    if bool(call.arguments) == bool(call["consul-version"]):
-        raise UsageError("Give either the URL of a fresh Consul server, or -consul-version")
-    if not call.arguments:
-        return None
-    ours, settings = call.client.settings, consul_settings(call, "consul")
-    if not (settings.token or settings.token_file):
-        settings = settings._replace(token=ours.token, token_file=ours.token_file)
-    with fails_as("Error connecting to Consul"):
-        return Target(settings, ours)
+def _validate_usage(call: Invocation) -> None:
+    call.validate_argument_count(0)
+    if not call["consul-version"]:
+        raise UsageError("Missing -consul-version: what `consul version` shows, such as 1.21")
 
 
 def _handover(call: Invocation) -> Handover:
@@ -248,23 +178,19 @@ def _handover(call: Invocation) -> Handover:
             raise CommandError(f"{call.client.url}: {error.text.strip()}\n{_NO_LEADER}") from error
 
 
-def _survey(call: Invocation, consul: Client | None, *, tries_copy: bool) -> Survey:
+def _survey(call: Invocation, *, tries_copy: bool) -> Survey:
     call.warns_of_filter = False  # some requests have no token on purpose
     with fails_as("Error reading the registry's servers"):
         survey = Survey(call.client, call["consul-version"])
-        if call["in-place"]:
-            survey.in_place()
-        elif consul is not None:
-            with fails_as("Error reading Consul"):
-                survey.beside(consul, call["client"])
+        survey.in_place()
         if tries_copy:
             survey.try_copy()
     return survey
 
 
-def _checked_plan(call: Invocation, consul: Client | None, handover: Handover) -> Plan:
+def _checked_plan(call: Invocation, handover: Handover) -> Plan:
     """The run that froze the servers has tried the copy. Another try would prolong the pause."""
     say_outline("Checking the servers")
-    survey = _survey(call, consul, tries_copy=handover.stage == "none")
+    survey = _survey(call, tries_copy=handover.stage == "none")
     validate_findings(call, survey.found)
     return survey.plan

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 from registry.cli.from_consul.findings import (
@@ -13,57 +13,31 @@ from registry.cli.from_consul.findings import (
     Finding,
     Level,
     Trial,
-    certificate_findings,
-    firewall_findings,
     is_management,
-    namesakes,
     pause_finding,
     some,
-    unequal_settings,
 )
-from registry.cli.from_consul.server_port import Greeting
-from registry.membership.agent_tags import is_client, is_consul, is_consul_server, is_server
+from registry.membership.agent_tags import is_client, is_consul, is_consul_server
 from registry.values.members import Member, MemberStatus
 
-#: From the end of the copy: the join and the clients' retries, or the start of Consul.
+#: From the end of the copy: the start of Consul.
 TAKE_OVER_S = 3.0
-
-START_EMPTY = "Start Consul's servers with empty data directories, joined only to each other."
 
 
 @dataclass(frozen=True, kw_only=True)
 class Cluster:
-    """What both programs tell about themselves."""
+    """What our servers tell about themselves."""
 
     #: Of the server that was named.
     settings: AgentSettings
     members: Sequence[Member]
     #: The answer of `/v1/acl/token/self`.
     token: Mapping[str, Any] | None = None
-    #: None if they cannot be listed.
-    gossip_keys: frozenset[str] | None = field(default=frozenset(), repr=False)
-    #: Server -> how its RPC port answers Consul's protocol.
-    greetings: Mapping[str, Greeting] = field(default_factory=dict)
     datacenters: Collection[str] = ()
 
     @property
     def alive(self) -> list[Member]:
         return [each for each in self.members if each.status is MemberStatus.ALIVE]
-
-
-@dataclass(frozen=True, kw_only=True)
-class FreshConsul:
-    cluster: Cluster
-    #: Each server's own settings, or None if it cannot be asked.
-    servers: Mapping[str, AgentSettings | None]
-    #: Something that the restore would destroy, or "".
-    content: str = ""
-    #: Whether `from-consul` has moved away from this cluster.
-    is_outdated: bool = False
-    #: The servers that lack the default token which ours have.
-    without_default_token: Collection[str] = ()
-    #: Each client that could be asked -> the servers that it cannot connect to.
-    blocked: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
 
 def of_our_side(ours: Cluster) -> Iterator[Finding]:
@@ -72,7 +46,7 @@ def of_our_side(ours: Cluster) -> Iterator[Finding]:
         yield Finding(Level.BLOCKER, "token", text, "Give -token another one.")
     if old := [each.name for each in ours.alive if is_consul_server(each.tags)]:
         text = f"Consul's servers are in the pool already: {some(old)}."
-        yield Finding(Level.BLOCKER, "pool", text, "See `registry from-consul status`.")
+        yield Finding(Level.BLOCKER, "pool", text, "Stop them first.")
     for status, level in (MemberStatus.ALIVE, Level.BLOCKER), (MemberStatus.FAILED, Level.WARNING):
         if clients := [
             each.name
@@ -97,7 +71,7 @@ def of_our_side(ours: Cluster) -> Iterator[Finding]:
         )
 
 
-def of_copy(trial: Trial, *, is_in_place: bool) -> Iterator[Finding]:
+def of_copy(trial: Trial) -> Iterator[Finding]:
     report = trial.report
     taken = ", ".join(f"{kind} {count:,}" for kind, count in report.taken.items())
     yield Finding(Level.NOTE, "snapshot", f"These come along: {taken}.")
@@ -108,73 +82,8 @@ def of_copy(trial: Trial, *, is_in_place: bool) -> Iterator[Finding]:
             topic = f"{word} {each.kind}".replace(" ", "-")
             yield Finding(Level.WARNING, topic, f"{word.capitalize()}: {each.count:,} {each}.")
     copy_s = sum(report.taken.values()) / RECORDS_PER_S + trial.size_bytes / BYTES_PER_S
-    more = ", and then for Consul's first election: 5 to 10 s by default" if is_in_place else ""
+    more = ", and then for Consul's first election: 5 to 10 s by default"
     yield pause_finding(copy_s + TAKE_OVER_S, more)
-
-
-def of_consul(ours: Cluster, fresh: FreshConsul) -> Iterator[Finding]:
-    consul = fresh.cluster
-    if fresh.is_outdated:
-        text = "This is the Consul from before the switch. Its locks and tokens are outdated."
-        yield Finding(Level.BLOCKER, "outdated", text, f"Stop it at once. {START_EMPTY}")
-    elif fresh.content:
-        text = f"This Consul is in use: the restore would destroy {fresh.content}."
-        yield Finding(Level.BLOCKER, "not-empty", text, START_EMPTY)
-    strangers = [each.name for each in consul.members if not is_consul_server(each.tags)]
-    if strangers := strangers + list(set(consul.datacenters) - {consul.settings.datacenter}):
-        text = f"Consul's servers are joined to others: {some(strangers)}."
-        yield Finding(Level.BLOCKER, "pool", text, START_EMPTY)
-        return
-    if not is_management(consul.token):
-        text = "The token for Consul does not have the policy global-management."
-        yield Finding(Level.BLOCKER, "token", text, "Give -consul-token one that has it.")
-    present = [each for each in ours.members if not each.status.is_gone]
-    if twins := namesakes(consul.members, present):
-        text = f"The pool already has the name or the node id of {some(twins)}."
-        yield Finding(Level.BLOCKER, "names", text, "Choose another node_name, or use -in-place.")
-    yield from _settings(ours, fresh)
-    yield from _ports(ours, fresh)
-
-
-def _settings(ours: Cluster, fresh: FreshConsul) -> Iterator[Finding]:
-    if unasked := [name for name, settings in fresh.servers.items() if settings is None]:
-        text = f"The settings of {some(unasked)} cannot be read, and any server may lead."
-        remedy = "Open its HTTP API at the port of the URL, or compare its files by hand."
-        yield Finding(Level.WARNING, "unchecked-servers", text, remedy)
-    for settings in filter(None, fresh.servers.values()):
-        for key, old, new in unequal_settings(ours.settings, settings):
-            text = f"{key} is {old} in the registry, but {new} at {settings.name}."
-            yield Finding(Level.BLOCKER, "settings", text, "Give all servers the same setting.")
-    if lacking := fresh.without_default_token:
-        text = f"Without acl.tokens.default, DNS at {some(lacking)} may find nothing."
-        yield Finding(Level.WARNING, "default-token", text, "Set the one that our servers have.")
-    keys = ours.gossip_keys, fresh.cluster.gossip_keys
-    remedy = "`consul keyring -list` must show the keys of `registry keyring -list`."
-    if None in keys:
-        yield Finding(Level.WARNING, "gossip-key", "The gossip keys cannot be listed.", remedy)
-    elif all(keys) and keys[0] != keys[1]:
-        yield Finding(Level.BLOCKER, "gossip-key", "The gossip keys differ.", remedy)
-
-
-def _ports(ours: Cluster, fresh: FreshConsul) -> Iterator[Finding]:
-    """A closed port counts as a stop, so an open one must be seen first."""
-    theirs = fresh.cluster.greetings
-    running = {it.name: ours.greetings[it.name] for it in ours.alive if it.name in ours.greetings}
-    if hidden := [name for name, it in {**running, **theirs}.items() if it.is_served is None]:
-        text = f"This machine cannot connect to the RPC port of {some(hidden)}."
-        remedy = "Start all of them, and run this on a machine that has an agent."
-        yield Finding(Level.BLOCKER, "reach", text, remedy)
-    if not all(is_server(each.tags) for each in ours.alive):
-        yield from firewall_findings(fresh.blocked)
-        old = running.get(ours.settings.name, Greeting(None))
-        yield from certificate_findings(old, theirs, ours.settings.datacenter)
-
-
-def of_residents(residents: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
-    for name, each in residents.items():
-        if each:
-            text = f"These end with the server {name}: {some(each)}."
-            yield Finding(Level.WARNING, "on-server", text, "To keep them, use -in-place.")
 
 
 def of_directories(found: Mapping[str, Sequence[Finding] | None]) -> Iterator[Finding]:

@@ -1,10 +1,10 @@
 """Our side of the switch: the plan, and the stages of the freeze (`registry.state.freeze`).
 
-**No write is lost.** The copy is made while our servers are frozen. Clients can reach Consul only
-after the hand-over, and from then on our servers answer at most stale reads.
+**No write is lost.** Each server writes its copy after the hand-over, and from then on our servers
+answer at most stale reads.
 
 **A run can be killed at any time.** It keeps nothing on its own machine. The plan is a key, which
-the copy carries to Consul. Before the hand-over a run makes a new copy, and afterwards never.
+the copy carries to Consul.
 
 **Two runs do not disturb each other.** Each sets the freeze anew, and that index is its claim. The
 hand-over and an abort are check-and-sets, so only the latest claim counts.
@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import base64
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import BinaryIO, NamedTuple
 
 import msgspec
@@ -27,11 +27,11 @@ from registry.cli.from_consul.clusters import (
     PROBE_TIMEOUT_S,
     SNAPSHOT_TIMEOUT_S,
     TIMEOUT_S,
+    OldServer,
     read,
 )
-from registry.cli.from_consul.signing import ForeignPlan, is_signed, signed
-from registry.cli.from_consul.steps import OldServer
 from registry.cli.output import say_now, say_outline
+from registry.cli.to_consul.signing import ForeignPlan, is_signed, signed
 from registry.client import AgentUnreachable, ApiError, Client, Response, Settings
 from registry.errors import RegistryError
 from registry.values.consul_report import HANDOVER_KEY, ConsulReport
@@ -55,11 +55,9 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     datacenter: str
     servers: tuple[OldServer, ...]
-    #: Consul's servers; none for a switch in place.
-    consuls: tuple[OldServer, ...] = ()
-    #: In place: the URL and the TLS name of each server's HTTP API.
+    #: The URL and the TLS name of each server's HTTP API.
     apis: dict[str, tuple[str, str]] = {}
-    #: The oldest version among Consul's servers.
+    #: The version of Consul that will run.
     version: str
     #: The gossip address of each client agent that is alive.
     clients: dict[str, str] = {}
@@ -67,9 +65,6 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 class StoredPlan(NamedTuple):
     plan: Plan
-    modify_index: int
-    #: Only in Consul: whether our servers have handed over to this copy.
-    is_final: bool
     value: bytes
 
     def verified(self, operator: Settings) -> Plan:
@@ -88,7 +83,7 @@ def plan_in(cluster: Client, *, stale: bool = False) -> StoredPlan | None:
         raise CommandError(
             f"The switch needs the key {HANDOVER_KEY}. Move its value away."
         ) from error
-    return StoredPlan(plan, entries[0]["ModifyIndex"], bool(entries[0]["Flags"]), value)
+    return StoredPlan(plan, value)
 
 
 def program_at(agent: Client, headers: Mapping[str, str] = NO_TOKEN) -> str:
@@ -151,31 +146,28 @@ class Handover:
         waiting = {"stale": True, "index": self.index - 1}
         server.get(FREEZE_PATH, waiting, timeout=TIMEOUT_S)
 
-    def plan(self, consuls: tuple[OldServer, ...]) -> Plan:
-        """Return the plan of the frozen servers, which must be one for these Consul servers."""
+    def plan(self) -> Plan:
+        """Return the plan of the frozen servers."""
         stored = plan_in(self.ours, stale=self.stage == "handed-over")
-        if stored is None or stored.plan.consuls != consuls:
+        if stored is None:
             raise CommandError(
                 "The servers are frozen, but not for this switch. See `registry to-consul status`."
             )
         # It was verified before the hand-over, and cannot have changed since.
         return stored.plan if self.stage == "handed-over" else stored.verified(self.ours.settings)
 
-    @contextmanager
-    def frozen(self, plan: Plan) -> Iterator[None]:
-        """Freeze, and hand over after the block. An error in the block ends the freeze."""
+    def hand_over(self, plan: Plan) -> None:
+        """Store the plan, freeze, and hand over. An error before the hand-over ends the freeze."""
         say_outline("Freezing writes")
         if self.stage == "none":
             self._put(PLAN_PATH, {}, signed(plan, self.ours.settings))
             self._paused_at = time.monotonic()
         else:
-            self.plan(plan.consuls)  # an error must not end the freeze of somebody else
+            self.plan()  # an error must not end the freeze of somebody else
         self.set_stage("frozen")
         try:
-            if msgspec.structs.replace(self.plan(plan.consuls), clients=plan.clients) != plan:
+            if msgspec.structs.replace(self.plan(), clients=plan.clients) != plan:
                 raise CommandError(f"The key {HANDOVER_KEY} had another plan. Run this again.")
-            self.await_stage_at(self.ours)  # the comparison makes stale reads
-            yield
         except (CommandError, RegistryError, OSError, KeyboardInterrupt) as error:
             with suppress(RegistryError):
                 self.thaw()

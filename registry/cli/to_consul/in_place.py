@@ -5,6 +5,7 @@ No server is swapped before all have written theirs, so Consul never starts blan
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 import tempfile
 from collections.abc import Callable, Mapping
@@ -16,16 +17,19 @@ from registry.cli.command import CommandError
 from registry.cli.from_consul.client_back import PATH
 from registry.cli.from_consul.clusters import (
     SNAPSHOT_TIMEOUT_S,
+    STOP_TIMEOUT_S,
     TIMEOUT_S,
+    OldServer,
     client_at,
     facts_of,
+    has_quorum,
+    join_error,
+    patiently,
+    polls,
     read,
+    sample,
 )
-from registry.cli.from_consul.comparison import sample
 from registry.cli.from_consul.findings import some
-from registry.cli.from_consul.steps import OldServer, has_quorum
-from registry.cli.from_consul.stopping import BY_HAND_TIMEOUT_S, STOP_TIMEOUT_S, command_line, polls
-from registry.cli.from_consul.switch import SEEDS_MAX, join_error, patiently
 from registry.cli.output import say_now, say_outline
 from registry.cli.processes import exit_text
 from registry.cli.to_consul.arrival import Arrivals, finish
@@ -35,6 +39,12 @@ from registry.errors import RegistryError
 
 #: How long a server may be silent while the swap command of an earlier run is at work.
 SWAP_S = 10.0
+
+#: For a swap by hand. A run that has lost its terminal must not wait for ever.
+BY_HAND_TIMEOUT_S = 900.0
+
+#: Consul is joined to so many client agents.
+SEEDS_MAX = 8
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,8 +60,7 @@ class InPlace:
         """`handover` is None if Consul runs there. Returns whether all clients have called."""
         if handover is not None:
             if handover.stage != "handed-over":
-                with handover.frozen(self.check(handover)):
-                    pass  # a server writes the copy only when it has handed over
+                handover.hand_over(self.check(handover))
             plan = self._write_and_swap(handover)
         say_outline("Waiting for Consul's leader")
         try:
@@ -78,7 +87,7 @@ class InPlace:
         return finish(self.entry, Arrivals(self.entry, plan), self.wait_s)
 
     def _write_and_swap(self, handover: Handover) -> Plan:
-        plan = handover.plan(consuls=())
+        plan = handover.plan()
         apis = _apis(self.entry, plan)
         programs = settled_programs(apis)
         if swapped := [name for name in apis if programs[name] == "consul"]:
@@ -211,3 +220,13 @@ def _apis(entry: Client, plan: Plan) -> dict[str, Client]:
         if len(plan.apis) == 1 and facts_of(entry)["Config"]["Server"]:
             return dict.fromkeys(plan.apis, entry)  # in a new container, it has another address
     return {name: client_at(entry, url, tls_name) for name, (url, tls_name) in plan.apis.items()}
+
+
+def command_line(template: str, server: OldServer) -> str:
+    """Fill in `{name}` and `{address}`. A member chooses its own name, so both are quoted."""
+    for field, word in ("{name}", server.name), ("{address}", server.host):
+        if field in template and word.startswith("-"):
+            raise CommandError(f"The command would mistake the server {word!r} for an option.")
+    host = shlex.quote(server.host)
+    parts = [part.replace("{address}", host) for part in template.split("{name}")]
+    return shlex.quote(server.name).join(parts)

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import shlex
 import socket
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -14,13 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from registry.client import Client, Settings
-from registry.testing.agent_cluster import AgentCluster, Host
+from registry.testing.agent_cluster import Host
 from registry.testing.process import AgentProcess
 from support.from_consul.consul import (
     MASTER_TOKEN,
     ConsulCluster,
     FleetSecurity,
-    joining,
     the_consul,
     use_token,
 )
@@ -40,6 +36,8 @@ agent_prefix "" { policy = "read" }
 _DNS_RULES = 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }'
 
 BRIDGE = {"plugins": {"settings": {"consul-bridge": {"enabled": True}}}}
+#: For a server whose files Consul reads too.
+BRIDGE_FLAG = "-hcl=plugins { settings { consul-bridge { enabled = true } } }"
 
 NODE_META = {"rack": "r1"}
 
@@ -54,9 +52,9 @@ if not IS_CAMPAIGN:
 
 
 class Fleet:
-    """Entering starts Consul's agents with their services, and our servers beside them."""
+    """Entering starts Consul's agents with their services."""
 
-    def __init__(self, root: Path, *, servers: int = 3, clients: int = 3, new: int = 3) -> None:
+    def __init__(self, root: Path, *, servers: int = 3, clients: int = 3) -> None:
         self._root = root
         security = FleetSecurity(root / "tls")
         self.old = ConsulCluster(
@@ -68,13 +66,13 @@ class Fleet:
             client_config=security.client()
             | {"node_meta": NODE_META, "disable_remote_exec": False},
         )
-        self.new = AgentCluster(root, servers=new, config=security.server() | _TIMING | BRIDGE)
-        # As on real machines, all have the same ports. `from-consul` finds other servers by that.
+        # As on real machines, all have the same ports. `to-consul` finds other servers by that.
         ports = self.old.agents[0].ports
-        for cluster in self.old, self.new:
-            cluster.move([Host(agent.address, ports) for agent in cluster.agents])
-            for agent in cluster.agents:
-                use_token(agent, MASTER_TOKEN)
+        self.old.move([Host(agent.address, ports) for agent in self.old.agents])
+        for agent in self.old.agents:
+            use_token(agent, MASTER_TOKEN)
+        #: Our servers, with the names, addresses, flags and files of Consul's.
+        self.ours = [_successor(each, servers, has_bridge=clients > 0) for each in self.old.servers]
         #: The agent that runs on each client node now.
         self.clients = list(self.old.clients)
         #: The nodes with applications: the clients, or else the servers.
@@ -92,13 +90,12 @@ class Fleet:
         self._stack.close()
 
     def kill(self) -> None:
-        for agent in (*self.clients, *self.old.agents, *self.new.agents):
+        for agent in (*self.clients, *self.old.agents, *self.ours):
             agent.kill()
 
     def _start(self, target: str) -> None:
         for server in self.old.servers:
             server.start(wait=False)
-        self.new.start(wait=False)
         self._create_tokens()
         check = {"tcp": target, "interval": "1s", "timeout": "60s"}
         for client in self.hosts:
@@ -111,8 +108,6 @@ class Fleet:
             _register(client, "api", {"TCP": target, "Interval": "1s", "Timeout": "60s"})
             _register(client, "jobs", {"TTL": "1h"})
             client.client.put("/v1/agent/check/pass/service:jobs")
-        if self.new.servers:
-            self.new.start()
         self.wait_until_resolved()
 
     def wait_until_resolved(self) -> None:
@@ -139,52 +134,18 @@ class Fleet:
         return all(resolve(client, service) == self.addresses for service in SERVICES)
 
     @contextmanager
-    def under_load(
-        self, *, is_patient: bool = not IS_CAMPAIGN
-    ) -> Iterator[tuple[FleetLoad, HeldLock]]:
+    def under_load(self) -> Iterator[tuple[FleetLoad, HeldLock]]:
         """Run the applications through all hosts, with the lock on the last one.
 
-        A patient holder of the lock outlasts any pause, so only the servers can take it away.
+        The holder of the lock outlasts any pause, so only the servers can take the lock away.
         """
-        options = ["-monitor-retry=120"] if is_patient else []
         load = FleetLoad(self.hosts, APP_TOKEN, dict.fromkeys(SERVICES, self.addresses))
-        lock = HeldLock(self.hosts[-1], APP_TOKEN, self._root / "lock.log", *options)
+        lock = HeldLock(self.hosts[-1], APP_TOKEN, self._root / "lock.log", "-monitor-retry=120")
         # `consul lock` stops renewing its session after a pause of 7.5 s.
-        renewals = [partial(lock.renew, each) for each in self.hosts if is_patient]
+        renewals = [partial(lock.renew, each) for each in self.hosts]
         with lock, load.running(self.kill, *renewals):
             load.wait_until_served()
             yield load, lock
-
-    @contextmanager
-    def switching(self, *flags: str) -> Iterator[subprocess.Popen[str]]:
-        """Start `registry from-consul run`. Both of its outputs are in `stdout`."""
-        pids = self._root / "pids"
-        pids.mkdir(exist_ok=True)
-        for server in self.old.servers:
-            assert server.process is not None
-            (pids / server.name).write_text(str(server.process.pid))
-        stop = f"cd {shlex.quote(str(pids))} && kill -KILL $(cat {{name}})"
-        if not IS_CAMPAIGN:
-            # The run waits until gossip has dropped the first server, which would take minutes.
-            leave = shlex.join([*the_consul().command, "force-leave", f"-token={MASTER_TOKEN}"])
-            tries = (
-                f"{leave} -http-addr={each.http_address} {{name}}" for each in self.old.servers
-            )
-            stop += f" && if mkdir first 2>/dev/null; then {' || '.join(tries)}; fi"
-        command = [sys.executable, "-m", "registry", "from-consul", "run"]
-        command += [f"-http-addr={self.new.servers[0].http_address}", f"-token={MASTER_TOKEN}"]
-        command += [f"-source-token={MASTER_TOKEN}", f"-stop-command={stop}"]
-        with subprocess.Popen(
-            [*command, *flags, f"http://{self.old.clients[0].http_address}"],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-        ) as process:
-            try:
-                yield process
-            finally:
-                process.kill()
 
     def replace_client(self, number: int) -> None:
         """Start our agent on the files and ports of a Consul client, which must not leave."""
@@ -194,9 +155,21 @@ class Fleet:
         )
         use_token(new, MASTER_TOKEN)
         old.kill()
-        new.write_config("10-cluster.json", joining(*self.new.servers) | _TIMING)
         self.clients[number] = new
         new.start()
+
+
+def _successor(consul: AgentProcess, servers: int, *, has_bridge: bool) -> AgentProcess:
+    server = AgentProcess(
+        consul.root,
+        arguments=("-server", f"-bootstrap-expect={servers}", *[BRIDGE_FLAG] * has_bridge),
+        name=consul.name,
+        address=consul.address,
+        ports=consul.ports,
+        prefix=("env", f"REGISTRY_CONSUL_PROGRAM={the_consul().command[0]}"),
+    )
+    use_token(server, MASTER_TOKEN)
+    return server
 
 
 def _register(client: AgentProcess, name: str, check: dict[str, str]) -> None:

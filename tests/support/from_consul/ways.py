@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shlex
 import subprocess
 import sys
@@ -12,41 +11,15 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
-from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from registry.testing.agent_cluster import AgentCluster, loopback_address
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
-from support.from_consul.consul import MASTER_TOKEN, consul_version, joining, the_consul, use_token
+from support.from_consul.consul import MASTER_TOKEN, consul_version
 from support.from_consul.consul_fleet import Fleet
 from support.loads.fleet_load import eventually
 
 #: The beginning of the line that a run prints before each step.
-OVER_STEPS = (
-    "Checking both clusters",
-    "Beginning the switch",
-    "Stopping the servers that Consul's quorum does not need",
-    "Pausing writes",
-    "Restoring the snapshot",
-    "Comparing the answers",
-    "Stopping the last Consul server",
-    "Joining the pool",
-    "Removing the old servers",
-    "Waiting for calls of the clients",
-)
-BACK_STEPS = (
-    "Checking",
-    "Freezing writes",
-    "Restoring",
-    "Comparing",
-    "Handing over",
-    "Joining",
-    "Waiting for the first call",
-    "Taking",
-    "Stopping",
-    "Waiting for the client agents",
-)
 BACK_IN_PLACE_STEPS = (
     "Checking",
     "Freezing writes",
@@ -63,78 +36,12 @@ IN_PLACE_STEPS = ("read Consul's log", "Consul can no longer start", "moved from
 _ACCEPT = "-accept=check-states"
 
 
-class Beside:
-    """New servers take over each time. With `kills`, a run is killed at each of its steps."""
-
-    def __init__(self, fleet: Fleet, *, kills: bool = False) -> None:
-        self._fleet, self._kills = fleet, kills
-        self._generations = count(2)
-
-    def over(self) -> None:
-        fleet = self._fleet
-        if not fleet.new.running:
-            self.start_fresh(fleet.new)
-        words = ["from-consul", "run", f"-source-token={MASTER_TOKEN}"]
-        self._switch(words, OVER_STEPS, fleet.old, fleet.new)
-
-    def back(self) -> None:
-        fleet = self._fleet
-        self.start_fresh(fleet.old)
-        words = ["to-consul", "run", f"-consul-token={MASTER_TOKEN}"]
-        self._switch(words, BACK_STEPS, fleet.new, fleet.old)
-
-    def client_back(self, number: int) -> None:
-        ours, consul = self._fleet.clients[number], self._fleet.old.clients[number]
-        with shell_command(lambda _: swap(ours, consul), consul.name) as start:
-            run_with_kills(
-                ours, ["to-consul", "client", version_flag(), _ACCEPT, f"-start-command={start}"]
-            )
-        self._fleet.clients[number] = consul
-
-    def _switch(
-        self, words: list[str], steps: Sequence[str], source: AgentCluster, target: AgentCluster
-    ) -> None:
-        fleet, servers = self._fleet, {each.name: each for each in source.servers}
-        with shell_command(lambda name: servers[name].kill()) as stop:
-            words = [*words, f"-stop-command={stop}", f"http://{fleet.old.servers[0].http_address}"]
-            run_with_kills(fleet.new.servers[0], words, steps if self._kills else ())
-        assert not any(each.is_running for each in source.servers)
-        for client in fleet.clients:
-            _point_at(client, target)
-
-    def start_fresh(self, cluster: AgentCluster) -> None:
-        """Start the servers with new names, addresses and data directories."""
-        generation = next(self._generations)
-        for server in cluster.servers:
-            server.name = f"{server.root.name}-{generation}"
-            server.data_dir = server.root / f"data-{generation}"
-            server.move(loopback_address(), server.ports)
-            use_token(server, MASTER_TOKEN)
-        for server in cluster.servers:
-            _point_at(server, cluster)
-            server.start(wait=False)
-        for server in cluster.servers:
-            wait_until(server.is_ready, server.log_tail, seconds=START_LIMIT_S)
-            eventually(partial(server.client.get, "/v1/acl/token/self"), "the first token")
-
-
 class InPlace:
     """The servers of a running fleet keep their names, addresses, flags and files."""
 
     def __init__(self, fleet: Fleet, *, kills: bool = False) -> None:
-        self._consuls, self._kills = fleet.old.servers, kills
-        self._ours = [
-            AgentProcess(
-                each.root,
-                arguments=("-server", f"-bootstrap-expect={len(self._consuls)}"),
-                name=each.name,
-                address=each.address,
-                ports=each.ports,
-                prefix=("env", f"REGISTRY_CONSUL_PROGRAM={the_consul().command[0]}"),
-            )
-            for each in self._consuls
-        ]
-        fleet.new.agents += self._ours  # so that the fleet ends them
+        self._fleet, self._kills = fleet, kills
+        self._consuls, self._ours = fleet.old.servers, fleet.ours
 
     def over(self) -> None:
         for consul in self._consuls:
@@ -160,7 +67,6 @@ class InPlace:
             words = [
                 "to-consul",
                 "run",
-                "-in-place",
                 version_flag(),
                 _ACCEPT,
                 f"-swap-command={line}",
@@ -168,10 +74,13 @@ class InPlace:
             run_with_kills(self._ours[0], words, BACK_IN_PLACE_STEPS if self._kills else ())
         assert all(each.is_running for each in self._consuls)
 
-
-def _point_at(agent: AgentProcess, cluster: AgentCluster) -> None:
-    path = agent.config_dir / "10-cluster.json"
-    agent.write_config(path.name, json.loads(path.read_text()) | joining(*cluster.servers))
+    def client_back(self, number: int) -> None:
+        ours, consul = self._fleet.clients[number], self._fleet.old.clients[number]
+        with shell_command(lambda _: swap(ours, consul), consul.name) as start:
+            run_with_kills(
+                ours, ["to-consul", "client", version_flag(), _ACCEPT, f"-start-command={start}"]
+            )
+        self._fleet.clients[number] = consul
 
 
 def swap(ours: AgentProcess, consul: AgentProcess) -> None:

@@ -45,13 +45,6 @@ HEAVY_MODULES = (
     "uvloop",
 )
 
-SOURCE_FLAGS = (
-    "source-ca-file source-ca-path source-client-cert source-client-key source-tls-server-name "
-    "source-token source-token-file"
-)
-TO_CONSUL_FLAGS = "accept client consul-version in-place " + SOURCE_FLAGS.replace(
-    "source", "consul"
-)
 CLIENT_FLAGS = {
     "http-addr", "token", "token-file", "ca-file", "ca-path", "client-cert", "client-key",
     "tls-server-name",
@@ -165,12 +158,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "event": ("name node service tag", CLIENT_FLAGS),
     "exec": ("node prefix service shell tag verbose wait wait-repl", SERVER_FLAGS),
     "force-leave": ("partition prune wan", CLIENT_FLAGS),
-    "from-consul check": (f"accept client format {SOURCE_FLAGS}", CLIENT_FLAGS),
-    "from-consul run": (
-        f"accept client wait ignore-differences trust-copy stop-command {SOURCE_FLAGS}",
-        CLIENT_FLAGS,
-    ),
-    "from-consul status": ("format", CLIENT_FLAGS),
+    "from-consul check": ("format", CLIENT_FLAGS),
     "health": ("format", SERVER_FLAGS),
     "info": ("format", CLIENT_FLAGS),
     "init": ("add client create-tokens datacenter dir revive server wait", set()),
@@ -258,11 +246,8 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "drain": ("id node zone reason ttl force format", SERVER_FLAGS),
     "to-consul client": ("accept check consul-version format start-command undo", CLIENT_FLAGS),
     "to-consul abort": ("force", CLIENT_FLAGS),
-    "to-consul check": (f"format {TO_CONSUL_FLAGS}", CLIENT_FLAGS),
-    "to-consul run": (
-        f"ignore-differences stop-command swap-command wait {TO_CONSUL_FLAGS}",
-        CLIENT_FLAGS,
-    ),
+    "to-consul check": ("accept consul-version format", CLIENT_FLAGS),
+    "to-consul run": ("accept consul-version swap-command wait", CLIENT_FLAGS),
     "to-consul status": ("format", CLIENT_FLAGS),
     "undrain": ("id node zone reason", SERVER_FLAGS),
     "weight": ("id node zone reason set reset format", SERVER_FLAGS),

@@ -78,7 +78,7 @@ class HandBack:
                 return
             servers = (await agent.backend.ask(FactsCall())).configuration
             if (freeze := freeze_of(machine.reader)).stage != "handed-over":
-                text = "this server has not handed over; use `registry to-consul run -in-place`"
+                text = "this server has not handed over; use `registry to-consul run`"
                 raise CommandRefused(text, "conflict")
             handover = Handover(version, freeze.modify_index)
             snapshot = machine.snapshot()

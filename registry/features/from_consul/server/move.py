@@ -42,14 +42,13 @@ from registry.runtime.private_files import remove_tree
 from registry.server.cluster.bootstrap import Wait
 from registry.server.cluster.reconcile import SERVER_SERVICE
 from registry.server.cluster.seeding import seed_follower, seed_founder
-from registry.state import kv
 from registry.state.backup.consul.importer import Destination
 from registry.state.backup.dump import read_dump
 from registry.state.catalog.records import CHECKS, SERVICES
 from registry.state.freeze import freeze_of
 from registry.state.indexes import state_index
 from registry.values.catalog import PASSING, SERF_CHECK_ID
-from registry.values.consul_report import PLAN_KEY, ConsulReport
+from registry.values.consul_report import ConsulReport
 
 logger = logging.getLogger("registry.agent")
 
@@ -59,8 +58,6 @@ _WITHOUT = "move-without-"
 _ACCEPT = "move-despite-losses"
 #: Likewise: move although Consul's clients would not be served.
 _NO_BRIDGE = "move-without-bridge"
-#: Skipped records that Consul writes by itself, also if nobody uses its mesh.
-_NO_LOSS = {"records of the mesh's CA", "federation states", "virtual IPs", "coordinates"}
 _SCRATCH = "consul-copy-"
 
 #: No event tells that another server has opened its port, or that an operator has created a file.
@@ -158,7 +155,7 @@ def _is_secondary(config: AgentConfig) -> bool:
 
 
 def _losses(config: AgentConfig, report: ConsulReport) -> list[str]:
-    losses = [f"{each.count} {each}" for each in report.skipped if each.kind not in _NO_LOSS]
+    losses = [f"{each.count} {each}" for each in report.skipped if each.is_loss]
     if config.acl.enabled and _is_secondary(config) and not config.acl.enable_token_replication:
         losses.append("all global tokens, for as long as the primary datacenter runs Consul")
     return losses
@@ -185,14 +182,6 @@ def _former_cluster(config: AgentConfig, plugins: Plugins, own: Path, log: Consu
 
 def _set_store_aside(own: Path) -> None:
     set_aside(own, [own / "store", own / "raft"])
-
-
-def _has_plan(dump: IO[bytes]) -> bool:
-    """Rewinds the dump."""
-    rows = read_dump(pieces(dump))
-    is_found = kv.ENTRIES + PLAN_KEY.encode() in (key for key, _ in rows)
-    dump.seek(0)
-    return is_found
 
 
 def _live_clients(dump: IO[bytes]) -> set[str]:
@@ -246,7 +235,7 @@ class _Move:
         if any(each.id == each.address for each in own.servers):
             raise StorageError(
                 "Consul's log has servers without ids: first run Consul with raft_protocol = 3 on "
-                "all servers, or move to new servers with `registry from-consul run`"
+                "all servers"
             )
         listed = [each.id for each in own.servers if each.address == own.address]
         if listed and all(each.id != own.server_id for each in own.servers):
@@ -323,12 +312,6 @@ class _Move:
                 f"Consul's state cannot be moved: {report.refused[0]}. Its data is unchanged: "
                 "start Consul again on all servers, and change or delete the records that "
                 "`registry from-consul check` lists"
-            )
-        if _has_plan(dump):
-            raise StorageError(
-                "`registry from-consul run` has begun a switch from this Consul, so its state "
-                "may be outdated: choose an empty data_dir. If you gave up that switch, start "
-                f"Consul, and delete the key {PLAN_KEY}"
             )
         if (losses := _losses(self._config, report)) and not (self._source / _ACCEPT).exists():
             raise StorageError(

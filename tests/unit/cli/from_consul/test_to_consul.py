@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import base64
+import shlex
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
 from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from registry.cli.command import CommandError
+from registry.cli.from_consul.clusters import OldServer
 from registry.cli.from_consul.findings import AgentSettings, Level
-from registry.cli.from_consul.server_port import Greeting
-from registry.cli.from_consul.steps import OldServer
-from registry.cli.from_consul.stopping import command_line
-from registry.cli.to_consul import arrival, beside, handover, in_place
-from registry.cli.to_consul.expectations import unexplained
-from registry.cli.to_consul.findings import Cluster, FreshConsul, of_consul, of_our_side
+from registry.cli.to_consul import arrival, handover, in_place
+from registry.cli.to_consul.findings import Cluster, of_our_side
+from registry.cli.to_consul.in_place import command_line
 from registry.client import Client, Settings
-from registry.values.consul_report import ConsulReport, Finding
 from registry.values.members import Member, MemberStatus
 
 
@@ -32,58 +29,14 @@ CONSUL_SERVER, CONSUL_CLIENT = member("a", role="consul"), member("web", role="n
 OUR_SERVER = member("new", role="consul", ft_level="4")
 OUR_CLIENT = member("db", role="node", ft_level="4")
 
-DENY = AgentSettings(name="any", has_acls=True, default_policy="deny")
-OURS = Cluster(settings=DENY, members=[OUR_SERVER, CONSUL_CLIENT], gossip_keys=frozenset("k"))
-CONSUL = replace(OURS, members=[CONSUL_SERVER])
-FRESH = FreshConsul(cluster=CONSUL, servers={"a": DENY, "b": DENY})
-
-
-@pytest.mark.parametrize(
-    ("change", "expected"),
-    [
-        ({}, ""),
-        ({"servers": {"a": DENY, "b": replace(DENY, default_policy="allow")}}, "blocker settings"),
-        ({"servers": {"a": DENY, "b": replace(DENY, datacenter="dc2")}}, "blocker settings"),
-        ({"servers": {"a": DENY, "b": None}}, "warning unchecked-servers"),
-        ({"is_outdated": True, "content": "the key a"}, "blocker outdated"),
-        ({"content": "the key a"}, "blocker not-empty"),
-        ({"blocked": {"web": ["a"]}}, "blocker firewall"),
-        ({"without_default_token": ["b"]}, "warning default-token"),
-        ({"cluster": replace(CONSUL, members=[CONSUL_SERVER, CONSUL_CLIENT])}, "blocker pool"),
-        ({"cluster": replace(CONSUL, datacenters=["dc1", "dc2"])}, "blocker pool"),
-        ({"cluster": replace(CONSUL, gossip_keys=frozenset("x"))}, "blocker gossip-key"),
-        ({"cluster": replace(CONSUL, greetings={"b": Greeting(None)})}, "blocker reach"),
-        ({"cluster": replace(CONSUL, token={"Policies": []})}, "blocker token"),
-    ],
-)
-def test_what_is_found_about_consul(change: dict[str, Any], expected: str) -> None:
-    found = [it for it in of_consul(OURS, replace(FRESH, **change)) if it.level is not Level.NOTE]
-    assert ", ".join(f"{each.level.value} {each.topic}" for each in found) == expected
+SETTINGS = AgentSettings(name="any", has_acls=True)
+OURS = Cluster(settings=SETTINGS, members=[OUR_SERVER, CONSUL_CLIENT])
 
 
 def test_our_clients_must_go_back_first() -> None:
     assert not list(of_our_side(OURS))
     (found,) = of_our_side(replace(OURS, members=[OUR_SERVER, OUR_CLIENT]))
     assert (found.level, found.topic) == (Level.BLOCKER, "clients")
-
-
-@pytest.mark.parametrize(
-    ("lines", "is_explained"),
-    [
-        (
-            ["query a is missing", "token t differs in Policies", "check n/serfHealth is missing"],
-            True,
-        ),
-        (["query a is missing", "query b is missing"], False),
-        (["query a differs in Name"], False),
-        (["token t is missing"], False),
-    ],
-)
-def test_only_announced_differences_pass(lines: list[str], is_explained: bool) -> None:
-    report = ConsulReport(
-        skipped=[Finding("prepared queries", "", 1)], warnings=[Finding("tokens", "", 1)]
-    )
-    assert unexplained(lines, lambda: report) == ([] if is_explained else lines)
 
 
 PLAN = handover.Plan(
@@ -110,14 +63,18 @@ def test_only_a_forced_abort_gives_up_consuls_writes(monkeypatch: pytest.MonkeyP
 
 def test_a_plan_that_was_replaced_before_the_freeze_thaws(monkeypatch: pytest.MonkeyPatch) -> None:
     forged = msgspec.structs.replace(PLAN, apis={"a": ("http://thief", "")})
-    monkeypatch.setattr(
-        handover, "plan_in", Mock(return_value=handover.StoredPlan(forged, 1, False, b""))
-    )
+    monkeypatch.setattr(handover, "plan_in", Mock(return_value=handover.StoredPlan(forged, b"")))
     request = Mock(return_value=Mock(json=lambda: {"Stage": "none", "ModifyIndex": 1}))
     freeze = handover.Handover(Mock(get=request, put=request, settings=Settings()))
-    with pytest.raises(CommandError, match="another plan"), freeze.frozen(PLAN):
-        pass
+    with pytest.raises(CommandError, match="another plan"):
+        freeze.hand_over(PLAN)
     assert freeze.stage == "none"
+
+
+def test_a_node_name_cannot_inject_a_command() -> None:
+    server = OldServer("a; reboot {address}", "10.0.0.1", 8300)
+    line = command_line("stop {name} {address} '{print}'", server)
+    assert shlex.split(line) == ["stop", server.name, "10.0.0.1", "{print}"]
 
 
 @pytest.mark.parametrize(("name", "host"), [("-oProxyCommand=x", "a"), ("a", "-oProxyCommand=x")])
@@ -175,7 +132,7 @@ def test_the_others_write_their_files_although_consul_was_started_early(
     monkeypatch.setattr(in_place, "_apis", lambda *_: apis)
     monkeypatch.setattr(in_place, "program_at", lambda it: "consul" if it is early else "registry")
     with suppress(CommandError):
-        in_place.InPlace._write_and_swap(run := Mock(), Mock(plan=lambda consuls: PLAN))
+        in_place.InPlace._write_and_swap(run := Mock(), Mock(plan=lambda: PLAN))
     assert (request.call_count, run._swap.called) == (2 * swaps, swaps)
 
 
@@ -183,19 +140,9 @@ def test_a_later_run_refuses_a_plan_that_another_token_wrote_into_consul() -> No
     entry = {"Value": base64.b64encode(msgspec.json.encode(PLAN)), "ModifyIndex": 1, "Flags": 1}
     request = Mock(return_value=Mock(status=200, json=lambda: [entry]))
     consul = Mock(get=request, settings=Settings(token="management"))
-    for run in (
-        beside.Beside(
-            consul=consul,
-            ours=consul.settings,
-            old=Mock(),
-            check=Mock(),
-            ignores_differences=False,
-            wait_s=0,
-        ),
-        in_place.InPlace(entry=consul, check=Mock(), swap_command="false", wait_s=0),
-    ):
-        with pytest.raises(CommandError, match="another token"):
-            run.run(None)
+    run = in_place.InPlace(entry=consul, check=Mock(), swap_command="false", wait_s=0)
+    with pytest.raises(CommandError, match="another token"):
+        run.run(None)
 
 
 def test_clients_get_no_credentials(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -203,7 +150,7 @@ def test_clients_get_no_credentials(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("http.client.HTTPConnection.connect", Mock())
     monkeypatch.setattr("http.client.HTTPConnection.request", sent := Mock(side_effect=OSError))
     monkeypatch.setattr(arrival.Arrivals, "_coordinates", lambda _: {})
-    arrival.Arrivals(Client(Settings("127.0.0.1:1", token="management")), PLAN).await_first(0)
+    arrival.Arrivals(Client(Settings("127.0.0.1:1", token="management")), PLAN).await_all(0)
     assert {it for each in sent.call_args_list for it in each.args[3].values()} == {""}
 
 
@@ -219,6 +166,6 @@ def test_a_freeze_of_somebody_else_stays(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(handover, "plan_in", Mock(return_value=None))
     request = Mock(return_value=Mock(json=lambda: {"Stage": "frozen", "ModifyIndex": 1}))
     freeze = handover.Handover(Mock(get=request, put=request))
-    with pytest.raises(CommandError, match="not for this switch"), freeze.frozen(PLAN):
-        pass
+    with pytest.raises(CommandError, match="not for this switch"):
+        freeze.hand_over(PLAN)
     assert freeze.stage == "frozen"

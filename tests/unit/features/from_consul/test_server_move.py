@@ -20,7 +20,6 @@ from registry.features.from_consul.server.fence import is_fenced, locked_log
 from registry.raft.messages import LogPosition, Peer, VotingRole
 from registry.state.kv import get_entry
 from registry.testing.ports import free_ports
-from registry.values.consul_report import PLAN_KEY
 from support.from_consul.consul_archives import LAST_INDEX, Record, key, node, state_parts
 
 ID = "11111111-2222-3333-4444-555555555555"
@@ -71,7 +70,7 @@ def test_a_move_that_ends_after_any_step_is_repeated(directory: Directory, step:
 
 @pytest.mark.parametrize(
     ("records", "reason"),
-    [([node("n"), node("N")], "start Consul again"), ([key(PLAN_KEY)], "may be outdated")],
+    [([node("n"), node("N")], "start Consul again")],
 )
 def test_consul_can_start_after_a_refusal(
     directory: Directory, records: list[Record], reason: str
