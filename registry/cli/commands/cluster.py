@@ -37,7 +37,11 @@ ALL_SEGMENTS = "_all"
     http="client",
 )
 def members(call: Invocation) -> int:
-    """Lists the members of the cluster that an agent knows."""
+    """Lists the members of the cluster that an agent knows.
+
+    Build is the version of Consul's API. While the members run different versions of the registry,
+    as during an upgrade, a last column Version shows them.
+    """
     validate_pattern(call["status"], "status")
     segment = call["segment"]
     parameters = {
@@ -58,8 +62,19 @@ def members(call: Invocation) -> int:
     # With all segments, this puts the servers first ("<all>").
     matching.sort(key=lambda member: (member["Tags"]["segment"], member["Name"]))
     rows = [_columns(member, detailed=call["detailed"]) for member in matching]
+    versions = {_version(each) for each in found if STATUS_NAMES[each["Status"]] != "left"}
+    # Otherwise the table is exactly Consul's, which scripts read.
+    if len(versions) > 1 and not call["detailed"]:
+        for row, member in zip(rows, matching, strict=True):
+            row["Version"] = _version(member)
     print(table([list(rows[0]), *(list(row.values()) for row in rows)]))
     return 0
+
+
+def _version(member: dict[str, Any]) -> str:
+    """Our version in a tag such as `1.8.4:registry-0.9.0`, or "consul" for any other tag."""
+    build: str = member["Tags"].get("build", "")
+    return build.partition(":registry-")[2] or "consul"
 
 
 def _segment_label(tags: dict[str, str], asked: str) -> str:

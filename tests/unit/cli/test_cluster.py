@@ -72,6 +72,26 @@ def test_members(cli: RunCommand, stub: Stub, words: list[str], rows: list[str])
     assert [line.split()[0] for line in shown[1:]] == [row.split()[0] for row in rows]
 
 
+@pytest.mark.parametrize(
+    ("build", "status", "words", "last_cells"),
+    [
+        pytest.param("1.8.4:registry-0.9.0", 1, [], "Segment <all> <all>", id="one-version"),
+        pytest.param("1.8.4:registry-1.0.0", 1, [], "Version 0.9.0 1.0.0", id="upgrade"),
+        pytest.param("1.8.4:registry-0.8.0", 3, [], "Segment <all> <all>", id="the-old-one-left"),
+        pytest.param("1.8.4:registry-0.8.0", 4, ["-status=alive"], "Version 0.9.0", id="filtered"),
+        pytest.param("1.8.4:12b16df3", 1, [], "Version 0.9.0 consul", id="move-from-consul"),
+    ],
+)
+def test_members_adds_our_version_while_it_differs(
+    cli: RunCommand, stub: Stub, build: str, status: int, words: list[str], last_cells: str
+) -> None:
+    first = member("a", 1, **SERVER | {"build": "1.8.4:registry-0.9.0"})
+    stub.answer("GET /v1/agent/members", [first, member("b", status, **SERVER | {"build": build})])
+    rows = [line.split() for line in cli("members", *words).out.splitlines()]
+    assert [row[-1] for row in rows] == last_cells.split()
+    assert {" ".join(row[3:8]) for row in rows[1:]} == {"server 1.8.4 2 dc1 <all>"}
+
+
 def test_no_matching_member(registry: RunCommand) -> None:
     assert registry("members", "-status=left") == (2, "", "")
     assert "Failed to compile status regexp" in registry("members", "-status=(").err
