@@ -53,7 +53,7 @@ class Release:
         command = [kube_program("helm"), verb, "registry", f"--namespace={self.namespace}", *words]
         if verb in ("install", "upgrade"):
             command.append("--disable-openapi-validation")  # slow, and the API server is stricter
-        if verb != "uninstall":
+        if verb not in ("uninstall", "rollback"):
             command += [str(CHART), "--set=image.repository=example.com/registry"]
         for number, each in enumerate(values):
             (file := self.directory / f"values-{number}.json").write_text(json.dumps(each))
@@ -256,6 +256,15 @@ def test_secrets_survive_upgrades_and_a_new_installation(release: Release) -> No
     release.kube.call("DELETE", path_of("v1", release.namespace, "secrets/registry-secrets"))
     with pytest.raises(HelmFailed, match="registry-secrets is missing"):
         release.helm("upgrade")
+
+
+def test_a_rollback_does_not_bring_a_replaced_token_back(release: Release) -> None:
+    release.helm("install")
+    path = path_of("v1", release.namespace, "secrets/registry-secrets")
+    release.kube.call("PATCH", path, {"stringData": {"dns-token": "replaced"}})
+    for verb in ("upgrade", "rollback"):
+        release.helm(verb)
+        assert release.secrets()["registry-secrets"]["dns-token"] == "replaced"
 
 
 def test_only_the_number_of_servers_reaches_a_running_pod(release: Release) -> None:

@@ -1,23 +1,23 @@
 {{- /*
-Each value is generated once, and read back from the cluster at each upgrade. The Secrets outlive
-`helm uninstall`, as the volumes and the database do: the data is of no use without them.
+Each value is generated once. The keys, the tokens and the authority outlive `helm uninstall`, as the
+volumes and the database do: the data is of no use without them.
 */}}
 {{- $name := include "registry.name" . }}
 {{- $namespace := .Release.Namespace }}
 {{- $tls := .Values.tls }}
-{{- if not .Values.secrets.existingSecret }}
-{{- $stored := (lookup "v1" "Secret" $namespace (printf "%s-secrets" $name)).data | default dict }}
+{{- if not (or .Values.secrets.existingSecret (lookup "v1" "Secret" $namespace (printf "%s-secrets" $name))) }}
 apiVersion: v1
 kind: Secret
 metadata:
   {{- include "registry.metadata" (list $ "secrets" "-secrets") | nindent 2 }}
-  annotations: {helm.sh/resource-policy: keep}
+  # Helm creates a hook, and then leaves it alone. So a rollback brings no replaced token or key back.
+  annotations: {helm.sh/hook: "pre-install,pre-upgrade"}
 data:
   {{- range list "gossip-key" "secrets-key" }}
-  {{ . }}: {{ get $stored . | default (randBytes 32 | b64enc) | quote }}
+  {{ . }}: {{ randBytes 32 | b64enc | quote }}
   {{- end }}
   {{- range list "management-token" "recovery-token" "server-token" "client-token" "dns-token" "metrics-token" }}
-  {{ . }}: {{ get $stored . | default (uuidv4 | b64enc) | quote }}
+  {{ . }}: {{ uuidv4 | b64enc | quote }}
   {{- end }}
 {{- end }}
 
