@@ -45,7 +45,7 @@ COMMANDS = {
     "acl token clone": ("acl.tokens", "Copy a token"),
     "acl token create": ("acl.tokens", "Create a token"),
     "acl token delete": ("acl.tokens", "Delete a token"),
-    "acl token ensure": ("acl.ensure", "Create any missing tokens listed in a file"),
+    "acl token ensure": ("acl.ensure", "Create or replace the tokens listed in a file"),
     "acl token list": ("acl.tokens", "List tokens"),
     "acl token read": ("acl.tokens", "Show a token"),
     "acl token update": ("acl.tokens", "Change a token"),

@@ -221,6 +221,13 @@ def replace_clients(operator: Operator) -> None:
     assert operator.check() == before
 
 
+def replace_a_token(operator: Operator) -> None:
+    leaked = operator.run("k get secret $secret -o jsonpath='{.data.dns-token}' | base64 -d")
+    assert leaked in operator.run("admin acl token list -format=json")
+    operator.run(*steps("Replace a token"))
+    assert leaked not in operator.run("admin acl token list -format=json")
+
+
 def restore(operator: Operator) -> None:
     operator.run(*steps("Back up"), "admin release set web -secret password=0", *steps("Restore"))
 
@@ -249,6 +256,7 @@ PROCEDURES = {
         grow_and_roll_back,
         restore_into_a_new_release,
         replace_clients,
+        replace_a_token,
         shrink_and_grow,
         lose_the_quorum,
         shrink_without_hooks,

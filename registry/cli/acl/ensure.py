@@ -2,12 +2,16 @@
 
 A restore replaces all tokens, so creating them once is not enough. The Helm chart runs this
 command, and `registry init -create-tokens` uses its functions.
+
+The accessor of a token is derived from its name. So the cluster itself allows only one token for
+each name, however many commands run at once, and the command knows its tokens without a record.
 """
 
 from __future__ import annotations
 
 import itertools
 import time
+import uuid
 from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, NoReturn, TypeVar
 
@@ -20,13 +24,18 @@ from registry.client import AgentUnreachable, ApiError, Client
 from registry.errors import RegistryError
 from registry.values.durations import SECOND
 from registry.values.goflags import switch
+from registry.values.uuids import strict_uuid_error
 
 T = TypeVar("T")
 
 #: Servers that are starting have no port to wait on, so the command asks again after this pause.
 _PAUSE_S = 0.25
 _WATCH_PAUSE_S = 2.0
+#: How long a watch waits for a change of the tokens before it reads its files again.
+_REREAD_S = 10
 _ANSWER_S = 30.0
+#: With another value, the command would no longer recognize the tokens that it has created.
+_ACCESSOR_NAMESPACE = uuid.UUID("6d1c0b0e-52f4-4c7b-9a35-e8b7f3a94d21")
 
 
 class _Declared(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_fields=True):
@@ -38,13 +47,16 @@ class _Declared(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_fie
 @command(
     "acl token ensure [options] FILE",
     duration_flag("wait", "How long to wait for a leader; default 1m.", 60),
-    switch("watch", "Keep running, and repeat whenever tokens change, such as after a restore."),
+    switch("watch", "Keep running, and repeat when tokens or secrets change, as after a restore."),
 )
 def ensure(call: Invocation) -> None:
-    """Creates the tokens of FILE that the cluster lacks. It can run any number of times.
+    """Keeps one token for each name in FILE. It can run any number of times.
 
     FILE is a JSON list of objects with Name, Rules and SecretFile. Each is a policy with this name
     and these rules, and a token of that policy whose secret, a UUID, is in SecretFile.
+
+    To replace a token, write a new UUID to its SecretFile: the command then deletes the token with
+    the former secret. A token that you only delete is created again, with the same secret.
     """
     path = call.only_argument("FILE")
     try:
@@ -56,47 +68,93 @@ def ensure(call: Invocation) -> None:
         raise CommandError(f"{path}: two tokens have the same Name")
     if call["watch"]:
         _watch(call.client, declared)
-    with_leader([call.client], call["wait"] / SECOND, lambda each: _ensure_all(each, declared))
+    with_leader(
+        [call.client],
+        call["wait"] / SECOND,
+        lambda client: _ensure_all(client, declared, tokens_by_secret(client)),
+    )
     print(f"The tokens exist: {', '.join(each.name for each in declared)}")
 
 
 def _watch(client: Client, declared: Sequence[_Declared]) -> NoReturn:
-    """Also retries a refusal: right after a restore, the management token may be missing."""
-    reported = ""
-
-    def report(text: str) -> None:
-        nonlocal reported
-        if text != reported:
-            say_now(reported := text)
-
-    def report_failure(error: RegistryError, pause_s: float = 0) -> None:
-        report(f"Trying again: {error}")
-
+    """Retries each failure: after a restore, the management token may be missing for a moment."""
+    index, reported = 0, ""
     while True:
         try:
-            for _ in client.follow("/v1/acl/tokens", on_failure=report_failure):
-                _ensure_all(client, declared)
-                report("The tokens exist.")
-                time.sleep(_WATCH_PAUSE_S)  # each login changes the list
-        except RegistryError as error:
-            report_failure(error)
-            time.sleep(_WATCH_PAUSE_S)
+            client = Client(client.settings)  # reads the file of its own token again
+            waiting = {"index": index, "wait": f"{_REREAD_S}s"}
+            answer = client.get("/v1/acl/tokens", waiting, timeout=_REREAD_S + _ANSWER_S)
+            _ensure_all(client, declared, _by_secret(answer.json()))
+            index, outcome = answer.index, "The tokens exist."
+        except (RegistryError, CommandError) as error:
+            index, outcome = 0, f"Trying again: {error}"
+        if outcome != reported:
+            say_now(reported := outcome)
+        time.sleep(_WATCH_PAUSE_S)  # each login changes the list
 
 
-def _ensure_all(client: Client, declared: Sequence[_Declared]) -> None:
-    secrets = [_secret_of(each) for each in declared]
-    existing = tokens_by_secret(client)
-    for each, secret in zip(declared, secrets, strict=True):
+def _ensure_all(
+    client: Client, declared: Sequence[_Declared], existing: Mapping[str, Fields]
+) -> None:
+    """Raises `CommandError` before any change if a secret cannot be used."""
+    wanted = _read_secrets(declared)
+    outdated = _outdated_tokens(wanted, existing)
+    for each in declared:
         ensure_policy(client, each.name, each.rules, "Written by `acl token ensure`")
-        token = {"Description": each.name, "SecretID": secret, "Policies": [{"Name": each.name}]}
-        ensure_token(client, token, existing)
+    for token in outdated.values():
+        client.delete(f"/v1/acl/token/{token['AccessorID']}", timeout=_ANSWER_S)
+        say_now(f'Deleted the former token "{token["Description"]}".')
+    kept = {secret: token for secret, token in existing.items() if secret not in outdated}
+    for secret, each in wanted.items():
+        token = {
+            "AccessorID": _accessor_of(each.name),
+            "SecretID": secret,
+            "Description": each.name,
+            "Policies": [{"Name": each.name}],
+        }
+        ensure_token(client, token, kept)
 
 
-def _secret_of(declared: _Declared) -> str:
-    # Without a secret, each run would create another token.
-    if not (secret := read_text(f"@{declared.secret_file}", "Error!").strip()):
-        raise CommandError(f"{declared.secret_file} is empty")
-    return secret
+def _accessor_of(name: str) -> str:
+    return str(uuid.uuid5(_ACCESSOR_NAMESPACE, name))
+
+
+def _read_secrets(declared: Sequence[_Declared]) -> dict[str, _Declared]:
+    """Return the tokens by secret. Raises `CommandError` unless each has a UUID of its own."""
+    wanted: dict[str, _Declared] = {}
+    for each in declared:
+        secret = read_text(f"@{each.secret_file}", "Error!").strip()
+        if strict_uuid_error(secret):
+            raise CommandError(f"{each.secret_file} must hold a UUID, such as `uuidgen` prints")
+        if secret in wanted:
+            files = f"{wanted[secret].secret_file} and {each.secret_file}"
+            raise CommandError(f"{files} hold the same secret. Give each token its own")
+        wanted[secret] = each
+    return wanted
+
+
+def _outdated_tokens(
+    wanted: Mapping[str, _Declared], existing: Mapping[str, Fields]
+) -> dict[str, Fields]:
+    """Return the tokens of this command that have a wanted name or secret, but not both.
+
+    Raises `CommandError` if a wanted secret belongs to another token.
+    """
+    wanted_secrets = {_accessor_of(each.name): secret for secret, each in wanted.items()}
+    outdated = {}
+    for secret, token in existing.items():
+        accessor = token["AccessorID"]
+        if wanted_secrets.get(accessor) == secret:
+            continue
+        is_ours = accessor in wanted_secrets or accessor == _accessor_of(token["Description"])
+        if taken := wanted.get(accessor) or (None if is_ours else wanted.get(secret)):
+            raise CommandError(
+                f"The token {accessor} already uses the UUID in {taken.secret_file}. "
+                "Write a new UUID to that file, or delete that token"
+            )
+        if accessor in wanted_secrets or secret in wanted:
+            outdated[secret] = token
+    return outdated
 
 
 def with_leader(servers: Sequence[Client], wait_s: float, work: Callable[[Client], T]) -> T:
@@ -123,7 +181,10 @@ def with_leader(servers: Sequence[Client], wait_s: float, work: Callable[[Client
 
 
 def tokens_by_secret(client: Client) -> dict[str, Fields]:
-    tokens = client.get("/v1/acl/tokens", timeout=_ANSWER_S).json()
+    return _by_secret(client.get("/v1/acl/tokens", timeout=_ANSWER_S).json())
+
+
+def _by_secret(tokens: Sequence[Fields]) -> dict[str, Fields]:
     return {token.get("SecretID", ""): token for token in tokens}
 
 

@@ -113,28 +113,112 @@ def declare(name: str, key: str, secret: str) -> None:
     Path("tokens.json").write_text(json.dumps([token]))
 
 
+def new_secret() -> str:
+    return str(uuid.uuid4())
+
+
 def may_read(admin: Client, secret: str, key: str) -> bool:
     client = Client(Settings(admin.url, token=secret))
     return client.get(f"/v1/kv/{key}", accept=(403, 404)).status == 404
 
 
 def test_a_declared_token_gets_its_rules(cli: RunCommand, admin: Client) -> None:
-    secret = str(uuid.uuid4())
+    secret = new_secret()
     for name, key in (("first", "a"), ("first", "b"), ("renamed", "c")):
         declare(name, key, secret)
         assert cli(*ENSURE, "tokens.json").status == 0
-        assert may_read(admin, secret, key)
-    assert not may_read(admin, secret, "a")
+        assert [each for each in "abc" if may_read(admin, secret, each)] == [key]
     assert cli(*ENSURE, "tokens.json").out == "The tokens exist: renamed\n"
-    declare("first", "a", "")
-    assert cli(*ENSURE, "tokens.json").err == "secret is empty\n"
+
+
+def test_a_new_secret_ends_the_former_one(cli: RunCommand, admin: Client) -> None:
+    leaked, fresh = new_secret(), new_secret().upper()
+    declare("leaky", "a", leaked)
+    cli(*ENSURE, "tokens.json")
+    snapshot = admin.get("/v1/snapshot").body
+    declare("leaky", "a", fresh)
+    for _ in range(2):
+        assert 'Deleted the former token "leaky"' in cli(*ENSURE, "tokens.json").out
+        assert (may_read(admin, leaked, "a"), may_read(admin, fresh, "a")) == (False, True)
+        assert cli(*ENSURE, "tokens.json").out == "The tokens exist: leaky\n"
+        admin.put("/v1/snapshot", body=snapshot)
+
+
+def test_other_tokens_stay_however_alike_they_are(cli: RunCommand, admin: Client) -> None:
+    declare("unlisted", "a", unlisted := new_secret())
+    cli(*ENSURE, "tokens.json")
+    declare("cloned", "a", secret := new_secret())
+    cli(*ENSURE, "tokens.json")
+    accessor = tokens_by_secret(admin)[secret]["AccessorID"]
+    clone = admin.put(f"/v1/acl/token/{accessor}/clone", json_body={}).json()["SecretID"]
+    declare("cloned", "a", new_secret())
+    assert cli(*ENSURE, "tokens.json").status == 0
+    assert not may_read(admin, secret, "a")
+    assert may_read(admin, clone, "a")
+    assert may_read(admin, unlisted, "a")
+
+
+@pytest.mark.parametrize("mistake", ["empty", "no UUID", "SecretID", "AccessorID"])
+def test_a_wrong_secret_changes_nothing(cli: RunCommand, admin: Client, mistake: str) -> None:
+    declare("kept", "a", new_secret())
+    cli(*ENSURE, "tokens.json")
+    other = admin.put("/v1/acl/token", json_body={"Description": "kept"}).json()
+    before = tokens_by_secret(admin)
+    declare("kept", "a", (other | {"empty": "", "no UUID": "hunter2"})[mistake])
+    done = cli(*ENSURE, "tokens.json")
+    assert (done.status, done.out, done.err.count("\n")) == (1, "", 1)
+    assert (other["AccessorID"] if mistake in other else "must hold a UUID") in done.err
+    assert tokens_by_secret(admin) == before
+
+
+def test_each_name_needs_its_own_secret(cli: RunCommand, admin: Client) -> None:
+    def ensure_pair(*secrets: str) -> str:
+        for name, secret in zip("xy", secrets, strict=True):
+            Path(name).write_text(secret)
+        pair = [{"Name": name, "SecretFile": name, "Rules": "# none"} for name in "xy"]
+        Path("tokens.json").write_text(json.dumps(pair))
+        return cli(*ENSURE, "tokens.json").err
+
+    one, two = new_secret(), new_secret()
+    assert ensure_pair(one, one) == "x and y hold the same secret. Give each token its own\n"
+    for secrets in ((one, two), (two, one)):
+        assert ensure_pair(*secrets) == ""
+        assert [tokens_by_secret(admin)[each]["Description"] for each in secrets] == ["x", "y"]
+
+
+@pytest.mark.slow
+def test_a_watch_follows_its_files(admin: Client) -> None:
+    def new_management_token() -> str:
+        token = {"Policies": [{"Name": "global-management"}]}
+        secret = str(admin.put("/v1/acl/token", json_body=token).json()["SecretID"])
+        Path("management").write_text(secret)
+        return secret
+
+    management = new_management_token()
+    declare("followed", "a", leaked := new_secret())
+    flags = ["-watch", "-token-file=management"]
+    words = [sys.executable, "-m", "registry", *ENSURE, *flags, "tokens.json"]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout
+        try:
+            wait_until(lambda: may_read(admin, leaked, "a"), "the token", seconds=60)
+            new_management_token()
+            revoke(admin, management)
+            Path("secret").write_text("half a sec")
+            assert any("must hold a UUID" in line for line in process.stdout)
+            assert may_read(admin, leaked, "a")
+            Path("secret").write_text(fresh := new_secret())
+            wait_until(lambda: may_read(admin, fresh, "a"), "the new token", seconds=60)
+            assert not may_read(admin, leaked, "a")
+        finally:
+            process.kill()
 
 
 @pytest.mark.slow
 def test_a_watch_repairs_the_restore_of_another_installation(admin: Client) -> None:
     with agent_thread(config=closed("other")) as other:
         snapshot = Client(Settings(other.client.url, token="other")).get("/v1/snapshot").body
-    declare("watched", "a", secret := str(uuid.uuid4()))
+    declare("watched", "a", secret := new_secret())
     words = [sys.executable, "-m", "registry", *ENSURE, "-watch", "tokens.json"]
     with subprocess.Popen(words) as process:
         try:

@@ -71,7 +71,7 @@ metadata:
   {{- include "registry.metadata" (list $ "tokens" "-tokens") | nindent 2 }}
 spec:
   replicas: 1
-  # Two pods with different rules would undo each other's writes.
+  # Two pods with different rules or secrets would undo each other's writes.
   strategy: {type: Recreate}
   selector:
     matchLabels:
