@@ -10,7 +10,6 @@ from registry.errors import PermissionDenied
 from registry.state.acl.declarations import needs
 from registry.storage.store import Reader
 from registry.values.findings import Finding
-from registry.values.server_profile import ServerProfile
 
 #: Stands for all hidden problems of the cluster, so that no token takes it for healthy.
 HIDDEN = Finding(
@@ -71,19 +70,3 @@ class AllFindingsCall(Call[Findings], frozen=True, array_like=True):
 
     def visible(self, permissions: Permissions, value: Findings) -> Findings:
         return Findings(value.visible_to(permissions))
-
-
-class OwnProfileCall(Call[ServerProfile], frozen=True, array_like=True):
-    """Like `OwnFindingsCall`, but it runs no check."""
-
-    method = "own-profile"
-    authorize = needs("operator", "read")
-    ignores_token = True  # it must work without a leader
-
-
-class AllProfilesCall(Call[list[ServerProfile]], frozen=True, array_like=True):
-    """Asks any server for the profiles of all."""
-
-    method = "profiles"
-    authorize = needs("operator", "read")
-    ignores_token = True  # it must work without a leader

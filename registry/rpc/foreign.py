@@ -33,7 +33,6 @@ from registry.runtime.shares import (
     expire,
 )
 from registry.runtime.tasks import run_on, task_group
-from registry.values.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from registry.rpc.encryption.tls_layer import TlsLayer
@@ -44,9 +43,6 @@ T = TypeVar("T")
 
 #: The most that one step reads or writes.
 _CHUNK_BYTES = 64 << 10
-
-#: The addresses whose last call is remembered after their connection has ended.
-PAST_CALLERS_MAX = 8192
 
 
 class ForeignProtocol(Protocol):
@@ -91,21 +87,6 @@ class ForeignCallers:
         #: The established connections of each address. They do not count against the agents' own.
         self.established = Counter[str]()
         self._budgets: dict[str, _Budgets] = {}
-        self._past_calls = BoundedDict[str, float](PAST_CALLERS_MAX)
-
-    def last_calls(self) -> dict[str, float]:
-        """Return the seconds since the last call of each address."""
-        times = dict(self._past_calls)
-        for session in self.sessions:
-            if (at := session.called_at) is not None:
-                times[session.host] = max(at, times.get(session.host, at))
-        now = time.monotonic()
-        return {host: round(now - at, 1) for host, at in times.items()}
-
-    def remove(self, session: ForeignSession) -> None:
-        del self.sessions[session]
-        if (at := session.called_at) is not None:
-            self._past_calls[session.host] = max(at, self._past_calls.get(session.host, at))
 
     def budgets_of(self, owner: str) -> _Budgets:
         if owner not in self._budgets:
@@ -146,17 +127,11 @@ class ForeignSession:
             if refusal := await self._protocol.serve(self._connection):
                 self.warn(f"caller refused: {refusal}")
 
-    @property
-    def called_at(self) -> float | None:
-        """None for an applicant, which has not shown that it can make any other call."""
-        is_applicant, _ = self._tls_choice
-        return None if is_applicant else self._connection.called_at
-
     def warn(self, text: str) -> None:
         self._callers.log_refusal(self.host, text)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        self._callers.remove(self)
+        del self._callers.sessions[self]
         self._connection.close_unless_running()
         self._accepted.release()
         if self._is_established:
@@ -229,7 +204,6 @@ class ForeignConnection:
         self._plain = b""
         self._is_established = False
         self._calls_open = 0
-        self.called_at: float | None = None
         self._active_at = time.monotonic()
         self._writing = asyncio.Lock()
         self._ending = asyncio.Event()
@@ -355,7 +329,6 @@ class ForeignConnection:
         before = current_caller.set(self._session.path)
         urgency = Urgency.BLOCKING if blocks else Urgency.USUAL
         self._calls_open += 1
-        self.called_at = time.monotonic()
         try:
             return await self._session.budgets.calls.run(size, work, urgency)
         finally:

@@ -19,13 +19,12 @@ from registry.testing.agent_cluster import loopback_address
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
 from support.access.authorities import ENCRYPT, VERIFY, FileAuthority
-from support.from_consul.consul import ConsulAgent, consul_version, joining
+from support.from_consul.consul import ConsulAgent, consul_version, joining, the_consul
 from support.timing.waiting import until
 
 pytestmark = pytest.mark.slow
 
 WATCHERS = 2000
-FAILED = 4  # a member's status
 
 
 @dataclass
@@ -93,22 +92,20 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
         roots = old.client.get("/v1/connect/ca/roots").json()["Roots"]
         old_roots.write_text("".join(each["RootCert"] for each in roots))
 
-        bridge = {"enabled": True, "client_ca_file": str(old_roots)}
-        config = of_servers | {"plugins": {"settings": {"consul-bridge": bridge}}}
-        config["telemetry"] = {"prometheus_retention_time": "1h"}
-        server = AgentProcess(root / "new", name="new", address=loopback_address(), config=config)
-        stack.enter_context(server)
         old.kill()
-        wait_until(lambda: status_of(client, "old") == FAILED, "the old server fails", seconds=120)
-        client.client.put("/v1/agent/force-leave/old")
-        server.client.put(f"/v1/agent/join/{client.address}:{client.ports['serf_lan']}")
+        server = AgentProcess(
+            old.root,
+            name=old.name,
+            address=old.address,
+            ports=old.ports,
+            prefix=("env", f"REGISTRY_CONSUL_PROGRAM={the_consul().command[0]}"),
+        )
+        bridge = {"enabled": True, "client_ca_file": str(old_roots)}
+        ours: dict[str, Any] = {"plugins": {"settings": {"consul-bridge": bridge}}}
+        server.write_config("ours.json", ours | {"telemetry": {"prometheus_retention_time": "1h"}})
+        stack.enter_context(server)
         wait_until(writes(client), lambda: server.log_tail(), seconds=60)
         yield Fleet(server, client, of_clients)
-
-
-def status_of(agent: AgentProcess, name: str) -> int:
-    members = agent.client.get("/v1/agent/members").json()
-    return next((each["Status"] for each in members if each["Name"] == name), 0)
 
 
 def test_values_beyond_the_window_pass_in_both_directions(fleet: Fleet) -> None:

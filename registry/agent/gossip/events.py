@@ -33,7 +33,7 @@ PREFIX = "consul:event:"
 #: Sent by each new leader, with the name of its node: agents then compare with the catalog.
 NEW_LEADER = "consul:new-leader"
 
-#: Sent at a `force-leave`, with the name of a server, or of a node that has announced a restart.
+#: Sent at a `force-leave`, with the name of a node that has announced a restart.
 FORCED_LEAVE = "registry:forced-leave"
 
 #: Longest wait for an agent's own event. It arrives in the next iterations of the loop, unless the

@@ -70,7 +70,7 @@ class Pools:
         self.member_changes = Publisher[Member]()
         self.user_events = Publisher[UserEvent]()
         self.fingerprint_queries = Publisher[QueryEvent]()
-        #: The name of each server or restarting member that an operator has forced to leave.
+        #: The name of each restarting member that an operator has forced to leave.
         self.forced_leaves = Publisher[str]()
         self.has_started = self._is_leaving = self.was_federated = False
         self.lan = lan
@@ -273,9 +273,8 @@ class Pools:
         return await pool.join([address], default_port=pool.settings.bind[1])
 
     async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
-        """Like `mark_left`, and tell the subscribers of `forced_leaves` on all agents."""
-        named = (each.tags for each in self.members() if each.name == node)
-        if not wan and any(RESTART_TAG in tags or read_server(tags) for tags in named):
+        """Like `mark_left`, and end the grace of a member that has announced a restart."""
+        if not wan and any(m.name == node and RESTART_TAG in m.tags for m in self.members()):
             self.lan.user_event(FORCED_LEAVE, node.encode())
         await self.mark_left(node, prune=prune, wan=wan)
 

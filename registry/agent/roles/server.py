@@ -33,9 +33,7 @@ from registry.agent.views.local import LocalViews
 from registry.agent.views.restart_age import RestartAge
 from registry.calls.findings import (
     AllFindingsCall,
-    AllProfilesCall,
     OwnFindingsCall,
-    OwnProfileCall,
 )
 from registry.config.data_dir import BARRIER, awaits_consul, has_consul_log
 from registry.config.values import AgentConfig
@@ -63,7 +61,6 @@ from registry.server.extensions import server_hook
 from registry.server.host import CallTable, Host, ServerPlugins
 from registry.server.skipping import log_failure, read_skipped
 from registry.state import cluster
-from registry.state.freeze import freeze_of
 from registry.state.level import validate_state_level
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
@@ -107,7 +104,6 @@ class ServerRole(AgentRole):
         self._config = config
         self._store = store
         self._metrics = metrics
-        self._has_withdrawn = False
         self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
         try:
             machine, is_recovered = _open_state(config, node_id, data_dir, store)
@@ -148,8 +144,6 @@ class ServerRole(AgentRole):
                 **plugin_call_table(plugins),
                 AllFindingsCall: lambda _, call: self._self_checks.of_all(call),
                 OwnFindingsCall: lambda _, call: self._self_checks.own(call),
-                AllProfilesCall: lambda _, call: self._self_checks.profiles(),
-                OwnProfileCall: lambda _, call: self._self_checks.own_profile(call),
             }
             extensions = plugins.from_features(agent_hook, config)
             caches = [create(machine) for each in extensions for create in each.query_caches]
@@ -207,19 +201,6 @@ class ServerRole(AgentRole):
         self.server.machine.topics.listen(enter_cluster)
         for member in self.pools.members():
             self.server.member_changed(member)
-        self.pools.forced_leaves.subscribe(self._withdraw)
-        self.server.machine.topics.listen(self._come_back)
-
-    def _withdraw(self, name: str) -> None:
-        """After a hand-over, obey `force-leave`. Raft goes on, so the freeze can still be ended."""
-        if name == self._config.node_name and self.server.machine.freeze.stage == "handed-over":
-            self._has_withdrawn = True
-            self.pools.lan.withdraw()
-
-    def _come_back(self, topics: frozenset[Topic]) -> None:
-        if self._has_withdrawn and freeze_of(self.server.machine.reader).stage != "handed-over":
-            self._has_withdrawn = False
-            self.pools.lan.come_back()
 
     def use_plugins(self, plugins: Plugins) -> None:
         self.server.use_plugins(_server_plugins(self._config, plugins))

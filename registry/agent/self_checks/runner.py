@@ -16,7 +16,6 @@ from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.core import core_checks
 from registry.agent.self_checks.settings import (
     differences,
-    secret_settings,
     shared_settings,
     validator_settings,
 )
@@ -26,7 +25,6 @@ from registry.calls.findings import (
     Findings,
     OwnFindings,
     OwnFindingsCall,
-    OwnProfileCall,
 )
 from registry.errors import RegistryError
 from registry.hooks import SelfCheck
@@ -34,7 +32,6 @@ from registry.runtime.single_flight import SingleFlight
 from registry.server.server import Server
 from registry.values.certificate_expiry import expiry_findings
 from registry.values.findings import SERVERS, SEVERITIES, Finding
-from registry.values.server_profile import ServerProfile
 
 logger = logging.getLogger("registry.agent")
 
@@ -75,20 +72,6 @@ class SelfChecks:
 
     async def own(self, call: OwnFindingsCall) -> OwnFindings:
         return await self._flights.join("own", self._run_checks)
-
-    async def profiles(self) -> list[ServerProfile]:
-        return [
-            ServerProfile(name=name, error=_reason(it)) if isinstance(it, RegistryError) else it
-            for name, it in await self._ask_all(OwnProfileCall(), self.own_profile)
-        ]
-
-    async def own_profile(self, call: OwnProfileCall) -> ServerProfile:
-        agent, rpc = self._agent(), self._server.network.rpc
-        return ServerProfile(
-            name=agent.node_name,
-            settings=shared_settings(agent.config, rpc.security) | secret_settings(agent.config),
-            callers=rpc.foreign.last_calls(),
-        )
 
     async def set_gauges(self) -> None:
         found = (await self.of_all(AllFindingsCall())).found

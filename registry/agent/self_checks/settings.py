@@ -7,8 +7,6 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from operator import attrgetter
 
-from msgspec.structs import asdict
-
 from registry.config.values import AgentConfig
 from registry.hooks import KvValidator
 from registry.rpc.security import RpcSecurity
@@ -66,19 +64,6 @@ def validator_settings(validators: Iterable[KvValidator]) -> dict[str, str]:
     """Return the validators of a server in the form of `shared_settings`."""
     described = sorted(f"{each.name} (prefix {quote(each.prefix)})" for each in validators)
     return {_VALIDATORS: ", ".join(described) or "none"}
-
-
-def secret_settings(config: AgentConfig) -> dict[str, str]:
-    """Return which tokens and settings of plugins are set. Servers may differ in them."""
-    sections = {f"plugins.settings.{name}": it for name, it in config.plugins.settings.items()}
-    sections["acl.tokens"] = asdict(config.acl.tokens)
-    return {
-        f"{section}.{key}": "set"
-        for section, values in sections.items()
-        if isinstance(values, Mapping)
-        for key, value in values.items()
-        if value
-    }
 
 
 def _versions_text(given: KvVersions) -> str:

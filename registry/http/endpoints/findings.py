@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from registry.agent.self_checks.asking import read_findings
-from registry.calls.findings import AllProfilesCall
 from registry.http.api import ApiRequest, Routes
 from registry.http.params import DATACENTER
 from registry.http.schemas.objects import ApiObject
@@ -31,21 +30,3 @@ async def findings(request: ApiRequest) -> list[FindingObject]:
     """
     validate_datacenter(request)
     return list(map(FindingObject.of, await read_findings(request.agent)))
-
-
-class ServerProfileObject(ApiObject, frozen=True):
-    name: str
-    error: str
-    settings: dict[str, str]
-    callers: dict[str, float]
-
-
-@routes.get("/v1/internal/servers", DATACENTER)
-async def server_profiles(request: ApiRequest) -> list[ServerProfileObject]:
-    """Ask each server for its security settings, and for the callers of its plugins' protocols.
-
-    `Callers` has the seconds since the last call of each IP address. It needs `operator:read`,
-    and no leader.
-    """
-    validate_datacenter(request)
-    return list(map(ServerProfileObject.of, await request.agent.backend.ask(AllProfilesCall())))

@@ -27,20 +27,16 @@ from registry.http.operations import (
     NOTHING,
     Body,
     ErrorResponse,
-    Parameter,
     QueryFlag,
     SuccessResponse,
     indexed,
 )
-from registry.http.params import DATACENTER, STALE, uint_parameter
-from registry.http.reads import ask
+from registry.http.params import DATACENTER, STALE
 from registry.http.targets import origin_of, validate_datacenter
 from registry.runtime.background import close_in_thread, file_in_background
 from registry.server.restores import replace_state
-from registry.state.backup.restore import SwitchState
 from registry.state.backup.rows import BadRow
-from registry.state.base import Command, ReadOptions, ReadResult
-from registry.state.kv import KvGet
+from registry.state.base import Command, ReadResult
 
 routes = Routes()
 
@@ -52,10 +48,6 @@ _BAD_ROW = ErrorResponse(400, "the snapshot cannot be restored: …")
 _CORRUPT = ErrorResponse(500, "failed to restore snapshot: …")
 _OVERTAKEN = ErrorResponse(409, "another restore came in between; nothing was restored")
 _STALE = QueryFlag("stale", "Not allowed: only the leader can restore.", errors=(_STALE_RESTORE,))
-_CHANGED = ErrorResponse(409, "the key has changed; nothing was restored")
-_NO_PAIR = ErrorResponse(400, "Bad request: give both key and cas, or neither")
-_KEY = Parameter("key", "The key whose modify index `cas` names.", errors=(_NO_PAIR,))
-_CAS = uint_parameter("cas", "Restore only if `key` has this modify index; 0: if it is missing.")
 _NO_KEY = ErrorResponse(409, "nothing was restored, because secrets would be unreadable: …")
 _KEY_REMEDY = (
     "After a rotation, `registry rotate secrets -restore-key=FINGERPRINT` brings a key back. "
@@ -88,16 +80,14 @@ def file_response(parts: AsyncIterator[bytes], index: int) -> ApiResponse:
 
 @routes.put(
     "/v1/snapshot",
-    *(DATACENTER, _STALE, _KEY, _CAS, _WITHOUT_KEYS, _FILE),
-    *(_RESTORED, _BAD_ROW, _CORRUPT, _OVERTAKEN, _CHANGED),
+    *(DATACENTER, _STALE, _WITHOUT_KEYS, _FILE),
+    *(_RESTORED, _BAD_ROW, _CORRUPT, _OVERTAKEN),
 )
 async def restore(request: ApiRequest) -> ApiResponse:
     """Replace the replicated state by a snapshot, which may be one of Consul."""
     validate_datacenter(request)
     if _STALE.of(request):
         raise _STALE_RESTORE.error()
-    if bool(_KEY.of(request)) != (_CAS.of(request) is not None):
-        raise _NO_PAIR.error()
     # The leader checks each piece. This only keeps strangers from filling the agent's disk.
     (await request.agent.permissions()).validate("acl", "", "write")
     # Verify the whole file, then replace the state by commands (`registry.state.backup.restore`).
@@ -126,15 +116,6 @@ async def restore(request: ApiRequest) -> ApiResponse:
 
 
 async def _write_step(request: ApiRequest, command: Command) -> Any:
-    """Write one command of a restore, and check `cas` before the last.
-
-    The pieces are staged by then, so another restore that ends after the check overtakes this one.
-    """
-    if isinstance(command, SwitchState) and (key := _KEY.of(request)):
-        query = KvGet(key=key.encode("utf-8", "surrogateescape"))
-        entry = (await ask(request, query, ReadOptions(mode="consistent"))).value
-        if (entry.modify_index if entry else 0) != _CAS.of(request):
-            raise _CHANGED.error()
     return await request.agent.write(replace(command, origin=origin_of(request, "")))
 
 

@@ -177,8 +177,7 @@ class SerfCore:
         self._context.publish(self._context.members.joined(member_of(node)))
 
     def node_left(self, node: SwimNode) -> None:
-        if not self.intents.is_about_us(node.name):  # one that has withdrawn still lists itself
-            self._context.publish(self._context.members.gone(node.name, self._context.now_ms))
+        self._context.publish(self._context.members.gone(node.name, self._context.now_ms))
 
     def node_updated(self, node: SwimNode) -> None:
         self._context.publish(self._context.members.updated(member_of(node)))

@@ -23,7 +23,6 @@ from registry.membership.interfaces import (
 )
 from registry.membership.pool_core import PoolOutput
 from registry.membership.serf import key_queries
-from registry.membership.serf.context import MemberPhase
 from registry.membership.serf.queries import NewQuery
 from registry.membership.serf.snapshot import SnapshotWrite
 from registry.membership.serf.values import (
@@ -235,15 +234,6 @@ class GossipPool:
         if not self._live.left.is_set():
             self._live.now().serf.leaving.begin()
             await self._live.left.wait()
-
-    def withdraw(self) -> None:
-        """Make the others drop this member at once, until `come_back` or a restart."""
-        if self._live.now().serf.phase is MemberPhase.ALIVE:
-            self._live.now().swim.leave()
-
-    def come_back(self) -> None:
-        if self._live.now().serf.phase is MemberPhase.ALIVE:
-            self._live.now().swim.come_back()
 
     async def force_leave(self, name: str, *, prune: bool = False) -> None:
         """Declare that another member has left. Raises `NotFound`."""

@@ -254,10 +254,6 @@ class SwimCore:
         """
         self._precedence.leave()
 
-    def come_back(self) -> None:
-        """Revoke `leave`."""
-        self._precedence.come_back()
-
     def update_meta(self, meta: bytes) -> None:
         """Change this node's meta. Raises `TooLarge` beyond `META_BYTES_MAX`."""
         self._precedence.change_meta(_validate_meta(meta))

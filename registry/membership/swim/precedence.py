@@ -73,8 +73,6 @@ class Precedence:
     def change_meta(self, meta: bytes) -> None:
         entry = self._context.myself
         entry.meta = meta
-        if self._context.is_leaving:
-            return  # an alive message would revoke the leave
         entry.incarnation = _next_incarnation(entry.incarnation)
         self._broadcast(entry, self.own_alive_message())
         self._context.delegate.node_updated(entry.view())
@@ -91,15 +89,6 @@ class Precedence:
             # No node would receive the announcement.
             context.leave_broadcast = None
             context.outputs.append(LeaveSent())
-
-    def come_back(self) -> None:
-        context, entry = self._context, self._context.myself
-        if context.is_leaving:
-            context.is_leaving, context.leave_broadcast = False, None
-            entry.incarnation = _next_incarnation(entry.incarnation)
-            entry.change(NodeState.ALIVE, context.now_ms)
-            self._broadcast(entry, self.own_alive_message())
-            context.delegate.node_updated(entry.view())
 
     def own_alive_message(self) -> Alive:
         entry = self._context.myself

@@ -8,7 +8,7 @@ from registry.calls.base import WITH_TOKEN, Call, LeaderCall, TokenEnvelope, dec
 from registry.calls.cluster import HealthCall, LeavingCall, PeersCall, RemoveCall
 from registry.calls.credentials import CertificateCall, KeysCall, ServerTokenCall
 from registry.calls.datacenters import RelayCall
-from registry.calls.findings import OwnFindingsCall, OwnProfileCall
+from registry.calls.findings import OwnFindingsCall
 from registry.calls.log_engines import MovedCall, SealCall
 from registry.errors import Rejected
 from registry.rpc.caller import Caller
@@ -26,7 +26,7 @@ def validate_caller(caller: Caller, call: Call[Any], rules: SecurityRules) -> No
             caller.validate_server()
         case SealCall() | MovedCall() | HealthCall() | ServerTokenCall():
             caller.validate_server()
-        case OwnFindingsCall() | OwnProfileCall():
+        case OwnFindingsCall():
             caller.validate_server()
         case LeaderCall(hop=hop) if hop:
             caller.validate_server()

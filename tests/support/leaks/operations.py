@@ -340,7 +340,6 @@ _OPERATOR = [
     *_gets("operator::read", "operator/autopilot/state operator/usage internal/ui/cluster"),
     *_gets("agent:<agent>:read operator::read", "internal/ui/cluster-history"),
     AccessRow("GET /v1/operator/compare", "operator::read"),
-    AccessRow("GET /v1/internal/servers", "operator::read"),
     AccessRow("PUT /v1/operator/compare", OPERATOR_W),
     AccessRow("GET /v1/operator/secrets-keys", "operator::read"),
     AccessRow("GET /v1/operator/ok-to-stop?node=<node>", "operator::read", allowed=404),

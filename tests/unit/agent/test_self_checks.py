@@ -21,9 +21,7 @@ from registry.agent.self_checks.settings import differences, shared_settings
 from registry.agent.telemetry import server_gauges
 from registry.calls.findings import (
     AllFindingsCall,
-    AllProfilesCall,
     OwnFindingsCall,
-    OwnProfileCall,
 )
 from registry.config.values import AgentConfig
 from registry.errors import PermissionDenied, Unavailable
@@ -147,8 +145,6 @@ async def test_weak_tokens_see_no_details_and_cause_no_run(
         assert not (await AllFindingsCall().send(stranger)).servers
         for call in (
             AllFindingsCall(is_fresh=True),
-            AllProfilesCall(),
-            OwnProfileCall(),
             OwnFindingsCall(),
         ):
             with pytest.raises(PermissionDenied):

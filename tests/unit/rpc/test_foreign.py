@@ -99,25 +99,6 @@ async def rest(reader: asyncio.StreamReader) -> bytes:
     return b""
 
 
-async def test_the_latest_callers_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def serve(connection: ForeignConnection) -> None:
-        await connection.establish()
-        if await connection.read() == b"call":
-            await connection.call(1, partial(connection.write, b"done"))
-
-    monkeypatch.setattr("registry.rpc.foreign.PAST_CALLERS_MAX", 2)
-    async with port_with(serve) as port:
-        for last, data in (2, b"call"), (3, b"call"), (2, b"call"), (4, b"call"), (5, b"ping"):
-            own = (f"127.0.0.{last}", 0)
-            reader, writer = await asyncio.open_connection("127.0.0.1", port.number, local_addr=own)
-            writer.write(b"e" + data)
-            await rest(reader)
-            assert (own[0] in port.server.foreign.last_calls()) == (data == b"call")
-            writer.close()
-            await until(lambda: not port.server.foreign.sessions)
-        assert port.server.foreign.last_calls().keys() == {"127.0.0.2", "127.0.0.4"}
-
-
 async def test_registry_server_protocols() -> None:
     (code,) = re.findall(
         r"```python\n(# echo\.py\n.*?)```", (DOCS / "plugin-recipes.md").read_text(), re.S

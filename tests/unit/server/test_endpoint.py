@@ -17,9 +17,7 @@ from registry.calls.datacenters import FireCall, RelayCall
 from registry.calls.dumps import DumpCall
 from registry.calls.findings import (
     AllFindingsCall,
-    AllProfilesCall,
     OwnFindingsCall,
-    OwnProfileCall,
 )
 from registry.errors import RegistryError
 from registry.rpc.connection import Connection, dial
@@ -106,7 +104,6 @@ async def test_garbage_from_an_unknown_caller_does_not_harm_the_cluster(
     leader = await cluster.leader()
     with_acl_only = {ServerTokenCall.method}
     of_agents_only = {AllFindingsCall.method, OwnFindingsCall.method}
-    of_agents_only |= {AllProfilesCall.method, OwnProfileCall.method}
     expected = {*methods, peer_authenticator.METHOD} - with_acl_only - of_agents_only
     assert set(leader.network.rpc.handlers) == expected
     term, servers = leader.driver.term, leader.driver.configuration.servers

@@ -11,7 +11,7 @@ The node under test is `me`; the other nodes exist only in the messages about th
     reply NAME:STATE:I … | none  the answer to the stream opened last
     stream-ack SEQ               the answer to a ping by stream
     run MS                       let time pass
-    join ADDRESS | rejoin ADDRESS | leave | come-back | update-meta TEXT | forget NAME
+    join ADDRESS | rejoin ADDRESS | leave | update-meta TEXT | forget NAME
     nodes                        what the core believes
 
 Names get addresses by their first letter: `bob` is at 10.0.0.98.
@@ -163,9 +163,6 @@ class SwimTranscript:
 
     def _leave(self) -> None:
         self._core.leave()
-
-    def _come_back(self) -> None:
-        self._core.come_back()
 
     def _update_meta(self, text: str) -> None:
         self._core.update_meta(text.encode())
