@@ -57,12 +57,13 @@ class RowReader:
             if read is None:
                 raise _bad_row(key, end, "this version has no such table")
             try:
-                index = max(read(key[end:], value), self._state_index(key, value))
+                indexes = read(key[end:], value), self._state_index(key, value)
             except (ValueError, msgspec.MsgspecError) as error:
                 raise _bad_row(key, end, str(error)) from error
-            if not 0 <= index <= INDEX_MAX:
-                raise _bad_row(key, end, f"{index} is not a valid index")
-            self.highest_index = max(self.highest_index, index)
+            for index in indexes:
+                if not 0 <= index <= INDEX_MAX:
+                    raise _bad_row(key, end, f"{index} is not a valid index")
+                self.highest_index = max(self.highest_index, index)
             if key == LEVEL_KEY:
                 self.need = max(self.need, Need(decode_u64(value), "this snapshot"))
             yield key, value

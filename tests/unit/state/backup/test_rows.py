@@ -45,7 +45,16 @@ from registry.state.changes import Cursor
 from registry.state.cluster import CreateIdentity
 from registry.state.freeze import SetFreeze
 from registry.state.key_listings import KvKeys, KvList
-from registry.state.kv import RELEASED_MAX, KvDelete, KvDeleteTree, KvReap, KvRelease, KvSet
+from registry.state.kv import (
+    ENTRIES,
+    RELEASED_MAX,
+    KvDelete,
+    KvDeleteTree,
+    KvEntry,
+    KvReap,
+    KvRelease,
+    KvSet,
+)
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.machine import SCHEMA, encode_command
@@ -213,6 +222,11 @@ def test_a_damaged_row_is_rejected_with_its_name() -> None:
             (STATE + encode_parts("index") + b"kvs", encode_u64(INDEX_MAX + 1)),
             f'table "index", row "kvs": {INDEX_MAX + 1} is not a valid index',
             id="index-too-high",
+        ),
+        pytest.param(
+            (ENTRIES + b"a", msgspec.msgpack.encode(KvEntry(-1, 1, 0, 0, "", b""))),
+            'table "kv", row "a": -1 is not a valid index',
+            id="negative-index",
         ),
         pytest.param(
             (STATE + encode_parts("kv-expiry") + b"short", b""), "neither a tombstone", id="expiry"
