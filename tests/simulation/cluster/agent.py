@@ -120,6 +120,11 @@ class Agent(Host):
         is_founding = self.cluster.has_lost_all_servers and not self.driver._log.segment.number
         return () if is_founding else self.checks
 
+    def keys_for_another_host(self) -> dict[str, Any]:
+        """The configuration without the agent's name, and without the programs of its host."""
+        own = "node_name", "services"
+        return {key: value for key, value in self.keys.items() if key not in own}
+
     def sees_alive(self, server_id: str) -> bool:
         """Whether this server's gossip lists the other one as alive."""
         members = self.server.members.servers()

@@ -22,9 +22,10 @@ class _ForeignServer(Agent):
 async def foreign_cluster(cluster: Cluster) -> None:
     """Joins fail in both directions, and a new client that is told of both enters only one."""
     rng, own = cluster.rng, cluster.any_agent()
-    server = _ForeignServer(cluster, "f1", "10.0.8.1", {**cluster.clients[0].keys, **_SERVER})
-    joining = {"node_name": "f2", "retry_join": rng.sample([server.ip, own.ip], 2)}
-    client = Agent(cluster, "f2", "10.0.8.2", cluster.clients[0].keys | joining)
+    keys = cluster.clients[0].keys_for_another_host()
+    server = _ForeignServer(cluster, "f1", "10.0.8.1", keys | _SERVER)
+    joining = {"retry_join": rng.sample([server.ip, own.ip], 2)}
+    client = Agent(cluster, "f2", "10.0.8.2", keys | joining)
 
     async def names(agent: Agent, path: str, field: str) -> set[str]:
         reply = await cluster.http(agent, "GET", path)
@@ -58,7 +59,6 @@ async def foreign_cluster(cluster: Cluster) -> None:
 
 
 _SERVER = {
-    "node_name": "f1",
     "retry_join": [],
     "server": True,
     "bootstrap": True,

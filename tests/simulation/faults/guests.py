@@ -21,8 +21,9 @@ async def further_server(cluster: Cluster) -> None:
     if cluster.lacks_disk or cluster.removals or len(cluster.guests) == _GUESTS_MAX:
         return
     cluster.removals += 1
-    number, own = len(cluster.guests) + 1, ("node_name", "bootstrap_expect", "feature_level_max")
-    keys = {key: value for key, value in cluster.servers[0].keys.items() if key not in own}
+    number, keys = len(cluster.guests) + 1, cluster.servers[0].keys_for_another_host()
+    for key in ("bootstrap_expect", "feature_level_max"):
+        keys.pop(key, None)
     cluster.guests.append(guest := Agent(cluster, f"g{number}", f"10.0.7.{number}", keys))
     await _visit(cluster, guest, cluster.rng.choice((1, 20, 20)))
     # If the leave has failed, the others may need the guest's vote to remove it.

@@ -131,7 +131,7 @@ async def early_replacements(cluster: Cluster) -> None:
 def _replacements(cluster: Cluster) -> list[Agent]:
     """A blank server for each present one. They find each other and the present agents."""
     model, names = cluster.servers[0], [f"new-{each.name}" for each in cluster.servers]
-    keys = {key: value for key, value in model.keys.items() if key != "node_name"}
+    keys = model.keys_for_another_host()
     keys["log_engine"] = model.driver.configuration.segment.engine
     keys["retry_join"] = [*(each.name for each in cluster.agents), *names]
     return [Agent(cluster, name, f"10.0.8.{at}", keys) for at, name in enumerate(names, 1)]
