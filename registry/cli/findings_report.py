@@ -25,7 +25,6 @@ class _Section(NamedTuple):
 #: In the order of the report: the most urgent is last, where a terminal leaves it in view.
 _SECTIONS = {
     Verdict.WORKS: _Section("Works", "working", "1;32"),
-    Verdict.TRANSLATED: _Section("Translated", "translated", "1;36"),
     Verdict.NO_EFFECT: _Section("No effect", "without effect", "1;33"),
     Verdict.WARNING: _Section("Warnings", "with a warning", "1;33"),
     Verdict.FAILS_HERE: _Section("Will fail on this host", "failing on this host", "1;35"),
@@ -86,8 +85,6 @@ def _by_line(findings: Sequence[Finding]) -> list[str]:
 
 
 def _text(finding: Finding) -> str:
-    if finding.verdict is Verdict.TRANSLATED:
-        return f"{finding.subject} -> {finding.reason}"
     if finding.verdict is Verdict.NO_EFFECT:
         return f"{finding.subject}: {finding.reason}"
     return finding.reason  # it names its subject

@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 class Verdict(enum.Enum):
     WORKS = "works"
-    TRANSLATED = "translated"
     NO_EFFECT = "no effect"
     WARNING = "warning"  # it works, but may be unwise
     FAILS_HERE = "fails here"  # because of this host; it may work on another
@@ -21,7 +20,7 @@ class Verdict(enum.Enum):
 
 
 class Finding(NamedTuple):
-    """The verdict on a key or definition. For a translated key, `reason` is the key it sets."""
+    """The verdict on a key or definition."""
 
     verdict: Verdict
     subject: str
@@ -55,9 +54,7 @@ def warning_lines(findings: Iterable[Finding]) -> list[str]:
 
 
 def _line(group: list[Finding]) -> str:
-    verdict, subject, text, place = group[0]
+    verdict, _, text, place = group[0]
     if verdict is Verdict.NO_EFFECT:
         text = f"without effect: {', '.join(each.subject for each in group)}: {text}"
-    elif verdict is Verdict.TRANSLATED:
-        return f"the key {subject} has been renamed: write {text} instead"
     return f"{place}: {text}" if place else text

@@ -41,7 +41,6 @@ from registry.config.findings import Finding, Verdict, of_warning, warning_lines
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
 from registry.config.former_names import spellings, with_new_names
-from registry.config.key_table import OLD_NAMES
 from registry.config.merging import flattened, merged, overlaid
 from registry.config.rules import validate_host
 from registry.config.tls import certificate_paths
@@ -299,8 +298,6 @@ def _key_findings(
         for path, value in source.written().items():
             if reason := no_effect_reason(path, value, config):
                 yield Finding(Verdict.NO_EFFECT, path, reason, source.locate(path))
-            elif path in OLD_NAMES:
-                yield Finding(Verdict.TRANSLATED, path, OLD_NAMES[path], source.locate(path))
             if warning := override_warning(path, value, config):
                 yield of_warning(warning, path, source.locate(path))
     for finding in map(of_warning, warnings):

@@ -23,7 +23,7 @@ from registry.values.goflags import Flag, switch
 def validate(call: Invocation) -> int:
     """Reports what an agent would do with configuration files and directories.
 
-    It lists what works, what is translated, what has no effect and what will fail. In a pipe, a
+    It lists what works, what has no effect and what will fail. In a pipe, a
     configuration in which everything works gives only the last line. Files, addresses and users
     that this host lacks are named, but do not make the configuration invalid. Files that only add
     definitions or some keys to an agent need no data_dir. If data_dir is that of a Consul client,

@@ -95,7 +95,7 @@ def _token(exporter: Exporter, holders: _Holders, stored: Token) -> None:
         token = holders.token(stored)
         exporter.write(_TOKEN, _token_fields(exporter, token))
         if loses_added_policies and token.policies != stored.policies:
-            exporter.warn("replication deletes their added policies: link policies of the primary")
+            exporter.lose("replication deletes their added policies: link policies of the primary")
 
 
 def _token_fields(exporter: Exporter, token: Token) -> dict[str, Any]:
@@ -207,11 +207,11 @@ def _method(exporter: Exporter, method: AclAuthMethod) -> None:
     with exporter.record("auth methods", method.name):
         exporter.write(_METHOD, exporter.fields(method) | {"Config": config})
         if method.type not in _METHOD_TYPES or exporter.is_before(*_METHOD_TYPES[method.type]):
-            exporter.warn(f"logins will fail: this Consul lacks the type {quote(method.type)}")
+            exporter.lose(f"logins will fail: this Consul lacks the type {quote(method.type)}")
         elif "audiences" in map(str.lower, config):
-            exporter.warn("logins will fail: Consul lacks the setting Audiences")
+            exporter.lose("logins will fail: Consul lacks the setting Audiences")
     for rule in exporter.throttle.through(login.rules_of(exporter.reader, method.name)):
         with exporter.record("binding rules", rule.id):
             exporter.write(_RULE, exporter.fields(rule))
             if exporter.is_before(*_BIND_TYPES.get(rule.bind_type, ())):
-                exporter.warn(f"logins will fail: this Consul cannot bind a {rule.bind_type}")
+                exporter.lose(f"logins will fail: this Consul cannot bind a {rule.bind_type}")

@@ -39,12 +39,9 @@ def test_each_key_and_definition_has_a_verdict_and_a_place(cli: RunCommand) -> N
     assert cli("validate", "d").out.splitlines() == [
         "Works:",
         "  d/a.hcl",
-        "    data_dir (line 1), bind_addr (line 2), peering.enabled (line 5)",
+        "    data_dir (line 1), bind_addr (line 2), ui (line 3), peering.enabled (line 5)",
         "  d/b.json",
         "    service a_b (line 1), watch nodes (line 2)",
-        "",
-        "Translated:",
-        "  d/a.hcl:3  ui -> ui_config.enabled",
         "",
         "No effect:",
         "  d/a.hcl:4  connect.enabled: there is no service mesh",
@@ -53,7 +50,7 @@ def test_each_key_and_definition_has_a_verdict_and_a_place(cli: RunCommand) -> N
         "  d/b.json:1  service name 'a_b' may not be found in DNS: some resolvers refuse characters"
         " other than letters, digits and dashes",
         "",
-        "Summary: 5 working, 1 translated, 1 without effect, 1 with a warning",
+        "Summary: 6 working, 1 without effect, 1 with a warning",
         "Configuration is valid!",
     ]
     assert cli("validate", "-quiet", "d") == (0, "", "")
@@ -84,7 +81,7 @@ def test_a_broken_rule_does_not_hide_the_other_findings(cli: RunCommand, directo
         'protocol = 9\ncheck { id = "c" args = ["x"] interval = "1s" }'
     )
     out = cli("validate", "d").out
-    assert out.endswith("1 translated, 1 without effect, 1 with a warning, 2 failing\n")
+    assert out.endswith("1 without effect, 1 with a warning, 2 failing\n")
 
 
 @pytest.mark.parametrize(
@@ -136,11 +133,11 @@ def test_json_has_the_findings_and_the_warnings_of_the_agent(
 ) -> None:
     facts = json.loads(cli("validate", "-format=json", str(directory)).out)
     assert {
-        "Verdict": "translated",
+        "Verdict": "works",
         "File": str(directory / "a.hcl"),
         "Line": 3,
         "Key": "ui",
-        "Reason": "ui_config.enabled",
+        "Reason": "",
     } in facts["Findings"]
     assert len(facts["Findings"]) == 8
     assert facts["Warnings"] == list(load_config([f"-config-dir={directory}"]).warnings)

@@ -65,8 +65,7 @@ def test_the_start_names_each_gap(
     keys: dict[str, Any], gaps: list[str], banner: str, tmp_path: Path
 ) -> None:
     loaded = load(keys, tmp_path)
-    warnings = [line for line in loaded.warnings if "has been renamed" not in line]
-    for gap, warning in zip(gaps, warnings, strict=True):
+    for gap, warning in zip(gaps, loaded.warnings, strict=True):
         assert gap in warning
     line = "Gossip: {}, TLS-Outgoing: {}, TLS-Incoming: {}".format(*banner.split())
     assert line in start_banner(loaded.config, "id")

@@ -671,11 +671,6 @@ def test_expecting_one_server_means_bootstrap() -> None:
             id="commercial",
         ),
         pytest.param(
-            ["-dev", "-hcl", 'acl_token = "x" acl { enabled = true }'],
-            "the key acl_token has been renamed",
-            id="former name",
-        ),
-        pytest.param(
             ["-dev", "-hcl", 'telemetry { prefix_filter = ["x"] }'],
             "telemetry.prefix_filter: 'x' is ignored",
             id="filter",

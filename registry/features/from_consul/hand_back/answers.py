@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
 
-class Loss(msgspec.Struct, frozen=True, rename="pascal"):
+class Finding(msgspec.Struct, frozen=True, rename="pascal"):
     """A finding, as the commands print it."""
 
-    level: str
+    level: Literal["note", "warning", "blocker"]
     topic: str
     text: str
     remedy: str
@@ -27,4 +27,6 @@ class ConsulFilesObject(msgspec.Struct, frozen=True, rename="pascal"):
 class ConsulFilesReport(ConsulFilesObject, frozen=True):
     #: Whether Consul may have taken writes since this server wrote the files.
     outdated: bool
-    findings: list[Loss]
+    #: Only with `?check`: the version of the installed Consul, and what it would lose or refuse.
+    version: str = ""
+    findings: list[Finding] = []

@@ -5,8 +5,6 @@ Most agents never get such a request, so the handlers import what they need.
 
 from __future__ import annotations
 
-import asyncio
-
 from registry.agent.facade import AgentFacade
 from registry.features.from_consul.hand_back.answers import ConsulFilesObject, ConsulFilesReport
 from registry.http.api import ApiRequest, Routes
@@ -23,25 +21,30 @@ _VERSION = Parsed(
     parse=parse_version,
     invalid=ErrorResponse(400, "Invalid version: …"),
 )
+_CHECK = QueryFlag(
+    "check", "Also run the installed Consul to validate the configuration.", is_strict=True
+)
 _STOP = QueryFlag("stop", "Then stop the agent, without leaving.", is_strict=True)
 _NO_VERSION = ErrorResponse(400, "Missing version")
 _NO_DIRECTORY = ErrorResponse(400, "This agent has no data directory")
 
 
-@routes.get(_PATH, _VERSION, _NO_DIRECTORY, AGENT_WRITE)
+@routes.get(_PATH, _CHECK, _NO_DIRECTORY, AGENT_WRITE)
 async def consul_files(request: ApiRequest) -> ConsulFilesReport:
-    """Tell whether Consul's files are written, and what Consul could not run in this agent's place.
+    """Tell whether Consul's files are written, and what Consul would lose in this agent's place.
 
     All three methods also need `operator:write`.
     """
-    from registry.features.from_consul.hand_back.keeper import HandBack, Records, is_outdated
-    from registry.features.from_consul.hand_back.losses import losses_of
+    from registry.features.from_consul.hand_back.keeper import HandBack, is_outdated
+    from registry.features.from_consul.hand_back.losses import Examiner
 
-    agent, version = await _agent_of(request), _VERSION.of(request) or OLDEST
-    losses = await asyncio.to_thread(losses_of, agent, Records.of(agent), version)
+    agent = await _agent_of(request)
+    version, findings = (
+        await agent.part(Examiner).examine(agent) if _CHECK.of(request) else ("", [])
+    )
     files = await agent.part(HandBack).files(agent)
     return ConsulFilesReport(
-        files.written, files.index, files.servers, await is_outdated(agent), losses
+        files.written, files.index, files.servers, await is_outdated(agent), version, findings
     )
 
 

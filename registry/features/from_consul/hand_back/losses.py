@@ -1,74 +1,70 @@
-"""Finds what a Consul in this agent's place could not run, or would lose."""
+"""Finds what a Consul in this agent's place would refuse or lose."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Literal
 
 from registry.agent.facade import AgentFacade
 from registry.agent.local.preparing import service_checks
 from registry.agent.records import FROM_FILE
 from registry.config.files import ConfigSource
 from registry.config.loading import LoadedConfig, examine_flags
-from registry.features.from_consul.hand_back.answers import Loss
+from registry.errors import StorageError
+from registry.features.from_consul.hand_back.answers import Finding
 from registry.features.from_consul.hand_back.formats import can_run, lost_members
 from registry.features.from_consul.hand_back.keeper import Records
+from registry.features.from_consul.hand_back.validation import InstalledConsul, is_for_plugins
+from registry.runtime.tasks import wait_despite_cancellation
 from registry.state.backup.consul.versions import Version
 from registry.values.catalog import CRITICAL, PASSING
 from registry.values.quote import first_few
 
-#: The configuration keys and sections that no version of Consul has.
-OWN_KEYS = (
-    "acl.mode",
-    "acl.record_usage",
-    "acl.tokens.plugins",
-    "audit.filter",
-    "auto_reload_config_coalesce_interval",
-    "external_check_cidrs",
-    "feature_level_max",
-    "http_config.allowed_hosts",
-    "http_config.protocol",
-    "log_engine",
-    "log_engine_name",
-    "performance.response_cache_mb",
-    "performance.view_cache_mb",
-    "plugins",
-    "reported_version",
-    "restart_grace",
-    "secrets",
-    "storage_cache_mb",
-    "storage_engine",
-)
-
-#: The text and the remedy, by topic.
-_WARNINGS = {
-    "config-keys": (
-        "Consul does not start with these settings",
-        "Give it a configuration without them, and try that with `consul validate`.",
+#: The level, the text and the remedy, by topic. A warning is for data that Consul will not have.
+_TOPICS: dict[str, tuple[Literal["note", "warning", "blocker"], str, str]] = {
+    "watch-handlers": (
+        "blocker",
+        "Consul does not start with these handlers of watches",
+        "Remove the watches, or give them a script or an HTTP handler.",
     ),
-    "config-files": ("Consul does not read these files", "Give it their content as HCL or JSON."),
+    "config-files": (
+        "warning",
+        "Consul does not read these files",
+        "Convert them to HCL or JSON.",
+    ),
     "check-types": (
+        "warning",
         "Consul cannot run these checks, so they stay critical",
         "Replace or deregister them.",
     ),
     "definition-fields": (
+        "warning",
         "Consul does not have these fields",
-        "Make sure that nothing depends on them.",
+        "Register the services and checks again without them.",
     ),
-    "plugin-services": ("these services of plugins end", "Register them over HTTP or in a file."),
+    "plugin-services": (
+        "warning",
+        "these services of plugins end",
+        "Register them over HTTP or in a file.",
+    ),
+    "agent-tokens": (
+        "warning",
+        "Consul will lack these tokens, which were set over HTTP",
+        "Put them into acl.tokens.",
+    ),
     "check-states": (
+        "note",
         "as at each of its starts, Consul makes these checks critical until their next result",
         "Their services leave discovery for up to an interval, and sessions that depend on them "
         "end.",
     ),
     "streaming": (
+        "note",
         "until Consul's first election, a blocking health query that times out gets an empty "
         "list, unless this is false",
         "Set it in the files that both programs read, and on clients where new watchers may begin.",
-    ),
-    "agent-tokens": (
-        "Consul will lack these tokens, which were set over HTTP",
-        "Put them into acl.tokens.",
     ),
 }
 
@@ -77,11 +73,41 @@ _NAMES_SHOWN = 20
 _STREAMING = "use_streaming_backend"
 
 
-def losses_of(agent: AgentFacade, records: Records, version: Version) -> list[Loss]:
-    """Blocks: it reads the configuration files."""
+class Examiner:
+    """One of `AgentFacade.parts`. It runs at most one Consul at a time."""
+
+    def __init__(self) -> None:
+        self._lock = asyncio.Lock()
+
+    async def examine(self, agent: AgentFacade) -> tuple[str, list[Finding]]:
+        """Return the version of the installed Consul, or "" and a blocker, and the findings."""
+        async with self._lock:
+            loop = asyncio.get_running_loop()
+            running = loop.run_in_executor(None, _examine, agent, Records.of(agent))
+            return await wait_despite_cancellation(running)
+
+
+def _examine(agent: AgentFacade, records: Records) -> tuple[str, list[Finding]]:
+    loaded, sources, _, _ = examine_flags(agent.flags, agent.plugins)
+    try:
+        consul = InstalledConsul(Path(agent.config.data_dir))
+        findings = list(consul.findings(agent.node_name, agent.flags, sources))
+    except (StorageError, OSError) as error:
+        text = f"On {agent.node_name}, the configuration cannot be validated: {error}."
+        return "", [Finding("blocker", "program", text, "")]
+    findings += _losses(agent, records, loaded, sources, consul.version)
+    return ".".join(map(str, consul.version)), findings
+
+
+def _losses(
+    agent: AgentFacade,
+    records: Records,
+    loaded: LoadedConfig,
+    sources: Sequence[ConfigSource],
+    version: Version,
+) -> Iterator[Finding]:
     kept = records.kept(agent.config.data_dir)
     kept_ids = {each.definition.id for each in kept.services}
-    loaded, sources, _, _ = examine_flags(agent.flags, agent.plugins)
     found = [
         *_of_configuration(agent, loaded, sources),
         *_of_checks(kept, loaded, version),
@@ -95,38 +121,24 @@ def losses_of(agent: AgentFacade, records: Records, version: Version) -> list[Lo
     ]
     if agent.config.server and _streams(sources, version):
         found.append(("streaming", _STREAMING))
-    return [
-        Loss(
-            "warning",
-            topic,
-            f"On {agent.node_name}, {text}: {first_few(names, _NAMES_SHOWN)}.",
-            remedy,
-        )
-        for topic, (text, remedy) in _WARNINGS.items()
-        if (names := sorted(name for of, name in found if of == topic))
-    ]
+    for topic, (level, text, remedy) in _TOPICS.items():
+        if names := sorted(name for of, name in found if of == topic):
+            listed = first_few(names, _NAMES_SHOWN)
+            yield Finding(level, topic, f"On {agent.node_name}, {text}: {listed}.", remedy)
 
 
 def _of_configuration(
     agent: AgentFacade, loaded: LoadedConfig, sources: Sequence[ConfigSource]
 ) -> Iterator[tuple[str, str]]:
-    if agent.flags.plugin_dirs:
-        yield "config-keys", "-plugin-dir"
+    """What `consul validate` does not notice."""
     for watch in loaded.watches:
         if watch.plugin_handler:
-            yield "config-keys", f"the watch handler {watch.plugin_handler}"
+            yield "watch-handlers", watch.plugin_handler
     for source in sources:
         path = Path(source.name)
-        if (
-            path.is_file()
-            and path.suffix not in (".json", ".hcl")
-            and not agent.flags.config_format
-        ):
+        is_read = path.suffix in (".json", ".hcl") or agent.flags.config_format
+        if path.is_file() and not is_read and not is_for_plugins(source):
             yield "config-files", source.name
-            continue
-        for key in source.written():
-            if any(f"{key}.".startswith(f"{own}.") for own in OWN_KEYS):
-                yield "config-keys", f"{key} ({source.locate(key)})"
 
 
 def _streams(sources: Sequence[ConfigSource], version: Version) -> bool:
@@ -146,8 +158,8 @@ def _of_checks(
         is_restored = definition.ttl_ns and definition.id not in embedded
         keeps_state = is_restored or (is_filed and definition.status == PASSING)
         if not can_run(check, version):
-            name = f"check {definition.id} ({check.type_name})"
-            yield "config-keys" if is_filed else "check-types", name
+            if not is_filed:  # `consul validate` judges the files
+                yield "check-types", f"check {definition.id} ({check.type_name})"
         elif (check.status != CRITICAL or check.awaits_state) and not keeps_state:
             yield "check-states", definition.id
 
@@ -155,9 +167,8 @@ def _of_checks(
 def _of_fields(records: Records, version: Version) -> Iterator[tuple[str, str]]:
     for group in records.services, records.checks:
         for each in group:
-            topic = "config-keys" if each.source == FROM_FILE else "definition-fields"
-            for name in lost_members(each, version):
-                yield topic, f"{name} of {each.definition.id}"
+            for name in lost_members(each, version) if each.source != FROM_FILE else ():
+                yield "definition-fields", f"{name} of {each.definition.id}"
 
 
 def _lost_tokens(agent: AgentFacade, version: Version) -> Iterator[str]:

@@ -50,8 +50,8 @@ class ConsulLog(NamedTuple):
     state: Path
 
 
-def find_program(data_dir: Path) -> str:
-    """Return the path of Consul. Raises `StorageError` with the commands that provide it."""
+def installed_program(data_dir: Path) -> str | None:
+    """Return the path of Consul, or None. Raises `StorageError` if a named one cannot be run."""
     kept = data_dir.absolute() / PROGRAM_FILE
     if named := os.environ.get(PROGRAM_VARIABLE) or (str(kept) if kept.exists() else ""):
         if found := shutil.which(named):
@@ -60,7 +60,14 @@ def find_program(data_dir: Path) -> str:
     for folder in os.get_exec_path():
         if (found := shutil.which("consul", path=folder)) and not _is_script(found):
             return os.path.abspath(found)
-    container = _container_id() or "CONTAINER"
+    return None
+
+
+def find_program(data_dir: Path) -> str:
+    """Return the path of Consul. Raises `StorageError` with the commands that provide it."""
+    if found := installed_program(data_dir):
+        return found
+    kept, container = data_dir.absolute() / PROGRAM_FILE, _container_id() or "CONTAINER"
     raise StorageError(
         f"{data_dir} belongs to a Consul server, and moving it needs the program that ran there. "
         f"Nothing was changed. Name it in {PROGRAM_VARIABLE}, or copy it to {kept}, and start "

@@ -135,7 +135,7 @@ def _meta(exporter: Exporter, service: Service) -> dict[str, str]:
         is_allowed = is_federation and not exporter.is_before(1, 8)
         error = metadata_error({key: value}, allow_reserved=is_allowed, allow_dots=False)
         if error or len(kept) == META_PAIRS_MAX:
-            exporter.warn(f"written without the metadata {quote(key)}, which Consul rejects")
+            exporter.lose(f"written without the metadata {quote(key)}, which Consul rejects")
         else:
             kept[key] = value
     return kept

@@ -32,6 +32,9 @@ _INDEX_RECORD: Final = 16
 #: The fields whose names in Go do not follow from ours.
 _GO_NAMES: Final = {"h2ping": "H2PING"}
 
+#: Fields without which a record works as before.
+_LABELS: Final = ("Token.Name", "AclAuthMethod.DisplayName")
+
 
 class Target(NamedTuple):
     """The Consul for which a snapshot is written."""
@@ -93,11 +96,15 @@ class Exporter:
         kind, name = self._subject
         add_finding(self.report.warnings, kind, reason, name)
 
+    def lose(self, reason: str) -> None:
+        """Report that a part of the current `record` is missing, or will not work."""
+        self.skip(*self._subject, reason)
+
     def skip(self, kind: str, name: str, reason: str) -> None:
         add_finding(self.report.skipped, kind, reason, name)
 
     def fields(self, record: msgspec.Struct, *without: str) -> dict[str, Any]:
-        """The fields of a record under Go's names. Warns of those that the version lacks."""
+        """The fields of a record under Go's names. Reports those that the version lacks."""
         owner, found = type(record).__name__, {}
         for name in record.__struct_fields__:
             value = getattr(record, name)
@@ -139,7 +146,8 @@ class Exporter:
     def _has_field(self, owner: str, name: str, value: Any) -> bool:
         is_lacking = f"{owner}.{name}" in self._lacking
         if is_lacking and value:
-            self.warn(f"written without the field {name}, which this Consul lacks")
+            report = self.warn if f"{owner}.{name}" in _LABELS else self.lose
+            report(f"written without the field {name}, which this Consul lacks")
         return not is_lacking
 
 

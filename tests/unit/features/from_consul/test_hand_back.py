@@ -6,6 +6,8 @@ import asyncio
 import io
 import json
 import os
+import sys
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from itertools import count
 from pathlib import Path
@@ -18,9 +20,9 @@ from registry.agent.records import FROM_API, LocalService
 from registry.cli.from_consul.client_back import PATH
 from registry.config.data_dir import CANARY_FILE, MOVED, has_consul_run, own_directory
 from registry.config.definitions import CheckDefinition, ServiceDefinition
-from registry.config.key_table import KEYS
+from registry.config.flags import AGENT_FLAGS
 from registry.features.from_consul.client.formats import read_service_file
-from registry.features.from_consul.hand_back import directory, formats, keeper, losses, raft
+from registry.features.from_consul.hand_back import directory, formats, keeper, raft
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values.catalog import Locality, ServicePort, Weights
 from support.timing.waiting import until
@@ -38,6 +40,29 @@ def data_dir(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
     if request.param == "taken over":
         (tmp_path / "services").mkdir()
     return tmp_path
+
+
+@pytest.fixture
+def install(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> Callable[[str], None]:
+    """Installs a Consul of some version that has all flags, and finds each configuration valid."""
+    program = tmp_path_factory.mktemp("bin") / "consul"
+    monkeypatch.setenv("REGISTRY_CONSUL_PROGRAM", str(program))
+
+    def write(version: str) -> None:
+        flags = "".join(f"  -{each.flag.name}\n" for each in AGENT_FLAGS)
+        program.write_text(f"#!/bin/sh\necho 'Consul v{version}\n{flags}'")
+        program.chmod(0o700)
+
+    write("1.8.4")
+    return write
+
+
+async def findings_of(agent: InProcessAgent) -> dict[str, str]:
+    """Return the names in each finding, by its level and topic."""
+    found = (await agent.http.get(PATH + "?check")).json()["Findings"]
+    return {f"{it['Level']} {it['Topic']}": it["Text"].partition(": ")[2] for it in found}
 
 
 def client(data_dir: Path, **keys: Any) -> AbstractAsyncContextManager[InProcessAgent]:
@@ -131,56 +156,69 @@ async def test_a_restart_an_undo_and_a_run_of_consul(data_dir: Path) -> None:
     assert left == {"registry", "node-id", "serf", "services", "checks"}
 
 
-async def test_losses_are_named_and_leave_no_service_unchecked(tmp_path: Path) -> None:
-    async def named(version: str) -> dict[str, str]:
-        found = (await agent.http.get(PATH, params={"version": version})).json()["Findings"]
-        return {each["Topic"]: each["Text"].split(": ")[1] for each in found}
-
-    async with client(tmp_path, restart_grace="5s") as agent:
+async def test_losses_are_named_and_leave_no_service_unchecked(
+    tmp_path: Path, install: Callable[[str], None]
+) -> None:
+    async with client(tmp_path) as agent:
         await register(agent, "udp", UDP="127.0.0.1:1", Interval="1h", SuccessBeforePassing=9)
         lasting = {"Interval": "1h", "Status": "passing", "FailuresBeforeCritical": 9}
         await register(agent, "web", HTTP="http://127.0.0.1:1", ExpectText="ok", **lasting)
-        found = await named("1.8.4")
-        assert found.pop("config-keys").startswith("restart_grace (")
-        assert found == {
-            "check-types": "check service:udp (udp).",
-            "check-states": "service:web.",
-            "definition-fields": "ExpectText of service:web.",
+        assert await findings_of(agent) == {
+            "warning check-types": "check service:udp (udp).",
+            "warning definition-fields": "ExpectText of service:web.",
+            "note check-states": "service:web.",
         }
-        assert "check-types" not in await named("1.21")
+        install("1.21.0")
+        assert "warning check-types" not in await findings_of(agent)
         assert not (tmp_path / "checks").exists()
         await agent.http.put(PATH)
     checks = {each["Check"]["CheckID"]: each for each in contents(tmp_path / "checks")}
     assert checks["service:udp"]["ChkType"] is None
 
 
+@pytest.mark.usefixtures("install")
 async def test_a_ttl_check_within_the_service_of_a_file_loses_its_state(tmp_path: Path) -> None:
     within, beside = ({"id": name, "name": name, "ttl": "1h"} for name in ("within", "beside"))
     async with client(tmp_path, service={"name": "db", "check": within}, check=beside) as agent:
         for name in ("within", "beside"):
             await agent.http.put(f"/v1/agent/check/pass/{name}")
-        (found,) = (await agent.http.get(PATH)).json()["Findings"]
-    assert (found["Topic"], found["Text"].split(": ")[1]) == ("check-states", "within.")
+        assert await findings_of(agent) == {"note check-states": "within."}
 
 
+@pytest.mark.usefixtures("install")
 async def test_a_check_whose_state_only_the_catalog_knows_loses_it(tmp_path: Path) -> None:
     async with client(tmp_path) as agent:
         await register(agent, "web", TCP="127.0.0.1:1", Interval="1h", FailuresBeforeCritical=9)
         await agent.http.put(PATH)
     (tmp_path / CANARY_FILE).unlink()  # as Consul does
     async with client(tmp_path) as agent:
-        (found,) = (await agent.http.get(PATH)).json()["Findings"]
-    assert (found["Topic"], found["Text"].split(": ")[1]) == ("check-states", "service:web.")
+        assert await findings_of(agent) == {"note check-states": "service:web."}
 
 
 @pytest.mark.parametrize("config", [{}, {"use_streaming_backend": False}])
-async def test_a_server_warns_of_a_consul_that_streams(tmp_path: Path, config: Any) -> None:
+async def test_a_server_notes_a_consul_that_streams(
+    tmp_path: Path, config: Any, install: Callable[[str], None]
+) -> None:
     async with agent_in_process(
         arguments=("-server", "-bootstrap"), data_dir=tmp_path, config=config
     ) as agent:
         for version, streams in ("1.9", False), ("1.10", not config):
-            found = (await agent.http.get(PATH, params={"version": version})).json()["Findings"]
-            assert ("streaming" in [each["Topic"] for each in found]) == streams
+            install(version)
+            assert ("note streaming" in await findings_of(agent)) == streams
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+async def test_our_own_program_does_not_pass_for_consul(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_named: bool
+) -> None:
+    """In our image, `consul` on the path is a link to it."""
+    (link := tmp_path / "consul").symlink_to(Path(sys.executable).with_name("registry"))
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("REGISTRY_CONSUL_PROGRAM", str(link) if is_named else "")
+    async with client(tmp_path / "data") as agent:
+        ((topic, text),) = (await findings_of(agent)).items()
+    assert topic == "blocker program"
+    assert ("is not Consul" if is_named else "data/consul-program") in text
 
 
 async def test_a_server_withdraws_its_snapshot_before_it_takes_writes_again(tmp_path: Path) -> None:
@@ -305,7 +343,6 @@ def test_each_field_of_a_check_is_written_or_named() -> None:
     }
     known = {*formats.CHECK_MEMBERS, *elsewhere}
     assert set(CheckDefinition.__struct_fields__) <= known
-    assert set(losses.OWN_KEYS) <= set(KEYS)
 
 
 def test_the_checksum_has_the_published_check_value() -> None:

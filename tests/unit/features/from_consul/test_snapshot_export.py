@@ -102,15 +102,16 @@ async def test_the_report_depends_on_the_version() -> None:
         _, new = await saved_for(agent, "version=v1.23.0-dev&omit-serf-health")
         passing = (await agent.http.get("/v1/health/state/passing")).text.count('"serfHealth"')
     assert old.taken["checks"] - new.taken["checks"] == passing > 0
-    assert [each.kind for each in old.skipped] == ["weights", "auth methods"]
-    assert [each.kind for each in new.skipped] == ["weights"]
-    dotted = 'written without the metadata "a.b", which Consul rejects'
-    assert {each.reason for each in new.warnings} == {dotted, "their legacy rules become a policy"}
-    assert {each.reason for each in old.warnings} == {
-        dotted,
-        "their node identities become ordinary policies",
+    assert {each.kind for each in old.skipped} == {"weights", "services", "auth methods"}
+    assert [each.kind for each in new.skipped] == ["weights", "services"]
+    assert {each.reason for each in old.skipped if each.kind == "services"} == {
+        'written without the metadata "a.b", which Consul rejects',
         "written without the field SocketPath, which this Consul lacks",
     }
+    assert [each.reason for each in new.warnings] == ["their legacy rules become a policy"]
+    assert [each.reason for each in old.warnings] == [
+        "their node identities become ordinary policies"
+    ]
 
 
 def test_what_is_left_out_is_named(tx: Transaction) -> None:
@@ -174,9 +175,9 @@ def test_what_replication_would_delete_in_a_secondary_is_named(tx: Transaction) 
     TrustPrimary(primary_origin="other").apply(tx)
     tokens, report = written(tx, 17)
     assert [each[b"AccessorID"] for each in tokens] == [b"dns", b"global"]
-    assert [each.names for each in report.skipped] == [["local"]]
+    assert [each.names for each in report.skipped] == [["dns"], ["local"]]
     named = [each.names for each in report.warnings if "replication" in each.reason]
-    assert sorted(named) == [["dns"], ["service-defaults/web"]]
+    assert named == [["service-defaults/web"]]
 
 
 @pytest.mark.parametrize(
