@@ -19,8 +19,15 @@ _NAME_LENGTH_MAX: Final = 128
 #: Different findings in one list. Further ones are counted together.
 FINDINGS_MAX: Final = 100
 
-#: Records that Consul writes by itself, also if nobody uses its mesh.
-_NO_LOSS: Final = {"records of the mesh's CA", "federation states", "virtual IPs", "coordinates"}
+#: Records that a program writes by itself, or that end within a minute anyway.
+_NO_LOSS: Final = {
+    "records of the mesh's CA",
+    "federation states",
+    "virtual IPs",
+    "coordinates",
+    "authorities of auto_encrypt",
+    "lock delays",
+}
 
 
 class Finding(msgspec.Struct, rename="pascal"):
@@ -33,7 +40,7 @@ class Finding(msgspec.Struct, rename="pascal"):
 
     @property
     def is_loss(self) -> bool:
-        """Whether a user would miss these records of Consul, if they are skipped."""
+        """Whether a user would miss these records, if they are skipped."""
         return self.kind not in _NO_LOSS
 
     def __str__(self) -> str:

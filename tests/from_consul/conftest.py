@@ -6,7 +6,13 @@ from collections.abc import Generator
 
 import pytest
 
-from support.from_consul.consul import ConsulAgent
+from support.from_consul.consul import ConsulAgent, the_consul
+
+
+@pytest.fixture
+def consul_installed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets the agents of a test find Consul's program."""
+    monkeypatch.setenv("REGISTRY_CONSUL_PROGRAM", the_consul().command[0])
 
 
 @pytest.hookimpl(wrapper=True)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from registry.cli.from_consul.client_back import PATH
+from registry.cli.to_consul.client_back import PATH
 from registry.testing.agent_cluster import AgentCluster, alive_seen_by
 from registry.testing.process import AgentProcess, wait_until
 from support.from_consul.consul import ConsulAgent, consul_version, the_consul
@@ -137,9 +137,14 @@ def test_a_single_server_goes_back_twice_with_each_kind_of_registration(
         assert consul.client.get("/v1/kv/", {"keys": True}).json() == ["of-consul", "of-ours"]
 
 
+@pytest.mark.usefixtures("consul_installed")
 def test_a_client_stays_while_the_bridge_is_off(tmp_path: Path) -> None:
     with AgentCluster(tmp_path, servers=1, clients=1) as cluster:
         (client,) = cluster.clients
-        printed = client.run("to-consul", "client", "-consul-version=1.8", status=1)
+        printed = client.run("to-consul", "client", status=1)
         assert "The bridge is off at server1" in printed
         assert not client.client.get(PATH).json()["Written"]
+        assert "The bridge is off" in client.run("to-consul", "check", status=3)
+        assert client.client.put(PATH).json()["Written"]
+        assert "accepts registrations" in client.run("to-consul", "abort")
+        client.client.put("/v1/agent/service/register", json_body={"Name": "web"})

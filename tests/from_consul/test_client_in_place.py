@@ -15,7 +15,6 @@ from support.from_consul.consul import (
     MASTER_TOKEN,
     ConsulAgent,
     FleetSecurity,
-    consul_version,
     joining,
     use_token,
 )
@@ -98,6 +97,7 @@ def files_of(consul: ConsulAgent) -> dict[Path, tuple[int, bytes]]:
     }
 
 
+@pytest.mark.usefixtures("consul_installed")
 def test_forward_back_and_forward_again(
     server: AgentProcess, consul: ConsulAgent, security: FleetSecurity
 ) -> None:
@@ -131,13 +131,10 @@ def test_forward_back_and_forward_again(
         ours.client.put("/v1/agent/service/maintenance/new", {"enable": "true", "reason": "why"})
         lasting = {"Node": "client", "Checks": ["serfHealth", "ttl"]}
         session = server.client.put("/v1/session/create", json_body=lasting).json()["ID"]
-        version = ".".join(map(str, consul_version()))
-        back = ("to-consul", "client", f"-consul-version={version}", f"-token={MASTER_TOKEN}")
-        assert "[check-states]" in ours.run(*back, status=1)
+        back = ("to-consul", "client", f"-token={MASTER_TOKEN}")
         started = consul.root / "started"
         with ThreadPoolExecutor() as pool:
-            flags = ("-accept=check-states", f"-start-command=touch {started}")
-            command = pool.submit(ours.run, *back, *flags)
+            command = pool.submit(ours.run, *back, f"-start-command=touch {started}")
             wait_until(lambda: started.exists() or command.done(), "the start command")
             consul.start()
             assert "This node runs Consul" in command.result()

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from registry.cli.from_consul.client_back import PATH
+from registry.cli.to_consul.client_back import PATH
 from registry.testing.in_process import agent_in_process
-from support.from_consul.consul import consul_version, the_consul
+from support.from_consul.consul import consul_version
 
 BRIDGE = "plugins { settings { consul-bridge { enabled = false } } }"
 NEW_UI = "ui_config { enabled = true }"
@@ -16,8 +16,7 @@ SECRET = "not-for-callers"
 
 
 @pytest.fixture(autouse=True)
-def _installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("REGISTRY_CONSUL_PROGRAM", the_consul().command[0])
+def _installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, consul_installed: None) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "shared").mkdir()
 

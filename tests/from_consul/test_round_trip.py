@@ -25,7 +25,12 @@ from support.from_consul.ways import InPlace
 from support.loads.fleet_load import FleetLoad, HeldLock, eventually
 from support.loads.fleet_readers import SERVICE, FleetReaders
 
-pytestmark = [pytest.mark.campaign, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [
+    pytest.mark.campaign,
+    pytest.mark.usefixtures("consul_installed"),
+    pytest.mark.slow,
+    pytest.mark.timeout(900),
+]
 
 
 with_and_without_kills = pytest.mark.parametrize("kills", [False, True], ids=["plain", "killed"])

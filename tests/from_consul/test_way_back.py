@@ -20,7 +20,7 @@ from support.from_consul.consul import (
     MASTER_TOKEN,
     ConsulAgent,
     FleetSecurity,
-    the_consul,
+    consul_version,
     use_token,
 )
 from support.from_consul.ways import (
@@ -28,13 +28,16 @@ from support.from_consul.ways import (
     run_with_kills,
     shell_command,
     swap,
-    version_flag,
 )
 from support.loads.fleet_load import eventually
 from support.log_engines.chosen_engine import name_argument, shared_engine
 from support.log_engines.engines import engine_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.usefixtures("consul_installed"),
+    pytest.mark.timeout(300),
+]
 
 PATIENT = {"gossip_lan": {"suspicion_mult": 200}}
 
@@ -107,10 +110,10 @@ def make_history(agent: AgentProcess) -> Callable[[], None]:
 def test_a_server_goes_back_in_place_although_each_step_is_killed(site: Site) -> None:
     consul = site.consul("ours", {})
     ours = site.start(site.security.server())
-    check, words = make_history(ours), [version_flag(), "-accept=streaming"]
-    printed = site.to_consul("run", *words, "-swap-command=echo oops; false", status=1)
+    check = make_history(ours)
+    printed = site.to_consul("run", "-swap-command=echo oops; false", status=1)
     assert "failed: exit status 1. oops" in printed
-    assert "handed over" in site.to_consul("status", status=2)
+    assert "ours: the registry answers" in printed
     ours.kill()
     (ours.data_dir / "raft/snapshots/from-registry/state.bin").write_text("of a later version")
     consul.start(wait=False)
@@ -119,20 +122,42 @@ def test_a_server_goes_back_in_place_although_each_step_is_killed(site: Site) ->
     site.to_consul("abort")
     check()
     with shell_command(lambda _: swap(ours, consul)) as line:
-        run_with_kills(
-            ours, ["to-consul", "run", *words, f"-swap-command={line}"], BACK_IN_PLACE_STEPS
-        )
+        run_with_kills(ours, ["to-consul", "run", f"-swap-command={line}"], BACK_IN_PLACE_STEPS)
     assert consul.is_running
     check()
 
 
+def test_a_refused_configuration_stops_nothing_and_a_failed_swap_can_be_finished(
+    site: Site,
+) -> None:
+    consul = site.consul("ours", {"ui": True}).start()
+    consul.client.kv_put("of-consul", b"")
+    consul.kill()
+    ours = site.start({})
+    assert "ui_config" not in ours.log_tail()
+    assert "warnings 0, blockers 0" in site.to_consul("check")
+
+    key = {"ui_config": {"enabled": True}} if consul_version() < (1, 9) else {"restart_grace": "1s"}
+    refused = ours.write_config("later.json", key)
+    assert f"not know {min(key)}" in site.to_consul("run", "-swap-command=false", status=1)
+    assert ours.client.kv_put("of-ours", b"")
+    refused.unlink()
+
+    with shell_command(lambda _: ours.kill()) as kill:
+        printed = site.to_consul("run", f"-swap-command={kill}; false", status=1)
+    assert "ours: nothing answers Start Consul on ours." in printed
+    assert "Nothing answers at" in site.to_consul("abort", status=1)
+    consul.start()
+    assert "is complete" in site.to_consul("run", "-swap-command=false")
+    assert consul.client.get("/v1/kv/", {"keys": True}).json() == ["of-consul", "of-ours"]
+
+
 def test_a_server_on_an_engine_goes_back_and_over_with_a_new_address_at_each_start(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path,
 ) -> None:
     """As in a container, where the swap also ends the command."""
-    monkeypatch.setenv("REGISTRY_CONSUL_PROGRAM", the_consul().command[0])
     flags = "-server", "-bootstrap", *shared_engine("postgres").founding_arguments, name_argument()
-    run = "to-consul", "run", version_flag(), "-accept=config-keys"
+    run = "to-consul", "run"
     with AgentProcess(tmp_path, arguments=flags, address=loopback_address()) as ours:
         assert engine_of(ours.client) == "postgres"
         ours.client.kv_put("of-ours", b"")

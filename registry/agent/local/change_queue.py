@@ -26,7 +26,7 @@ from registry.values.catalog import fold
 #: Changes in one group. They are planned in one iteration of the loop, and installed in another.
 GROUP_MAX = 32
 
-_HELD = "this agent is being replaced; retry later, or see `registry to-consul -help` to undo that"
+_HELD = "this agent is being replaced; retry later, or undo that with `registry to-consul abort`"
 
 
 @dataclass(slots=True, kw_only=True)

@@ -98,7 +98,7 @@ async def frozen(server: Server, agent: AgentFacade) -> list[Finding]:
     finding = Finding(
         severity="critical",
         text=f"The server {agent.node_name} {state}, and is not accepting writes.",
-        remedy="`registry to-consul status` says how to finish or abort the switch.",
+        remedy="Repeat `registry to-consul run` to finish the switch, or see `to-consul abort`.",
         is_public=True,
     )
     return [finding] if freeze.is_on else []

@@ -5,7 +5,6 @@
     report       prints and accepts findings
     clusters     requests to the agents of both programs
     server_port  tries a server's port as Consul's clients do
-    client_back  `to-consul client`
 
 The agent moves a server itself (`registry.features.from_consul`). The manual is
 `registry/docs/from-consul.md`.

@@ -28,9 +28,6 @@ RECORDS_PER_S, BYTES_PER_S = 12_000, 5_000_000
 #: From the stop of Consul to the first write, for a small state.
 START_S = 5.0
 
-#: `consul lock` renews a session of 15 s after half of that time.
-LOCK_SAFE_S = 7.5
-
 NAMES_SHOWN = 5
 
 _TURN_ON_BRIDGE = "Start the servers with plugins.settings.consul-bridge.enabled = true."
@@ -227,14 +224,6 @@ def _snapshot(trial: Trial) -> Iterator[Finding]:
     copy_s = sum(report.taken.values()) / RECORDS_PER_S + trial.size_bytes / BYTES_PER_S
     text = f"No server will answer for about {START_S + copy_s:.0f} s, not even DNS queries."
     yield Finding(Level.NOTE, "pause", text)
-
-
-def pause_finding(pause_s: float, more: str = "") -> Finding:
-    text = f"Writes will pause for about {pause_s:.0f} s{more}."
-    if pause_s < LOCK_SAFE_S:
-        return Finding(Level.NOTE, "pause", text)
-    remedy = "Lock holders might give up. Delete unused keys, or choose a quiet hour."
-    return Finding(Level.WARNING, "pause", text, remedy)
 
 
 def bridge_finding(off: Collection[str]) -> Finding:

@@ -1,11 +1,13 @@
 """`registry to-consul`: moves a running datacenter from the servers of this program to Consul's.
 
-    commands   the commands and their flags
-    handover   the plan and the freeze; start here: it says why no write is lost
-    survey     reads what `check` needs      findings   what it means
-    signing    keeps weaker tokens from changing the plan
-    in_place   swaps the program on the same servers
-    arrival    the end: the clients' calls, and cleaning up in Consul
+    commands     the commands and their flags
+    handover     the plan and the freeze; start here: it says why no write is lost
+    survey       reads what `check` needs      findings   what it means
+    signing      keeps weaker tokens from changing the plan
+    in_place     swaps the program on the same servers
+    observation  what `run` says after a failure
+    arrival      the end: the clients' calls, and cleaning up in Consul
+    client_back  `to-consul client`
 
 What both directions need is in `registry.cli.from_consul`. The manual is
 `registry/docs/from-consul.md`.

@@ -6,7 +6,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
-from registry.cli.command import CommandError
 from registry.cli.from_consul.clusters import (
     NO_CREDENTIALS,
     PROBE_TIMEOUT_S,
@@ -19,7 +18,7 @@ from registry.cli.from_consul.clusters import (
 )
 from registry.cli.from_consul.findings import some
 from registry.cli.output import say_outline, warn
-from registry.cli.to_consul.handover import PLAN_PATH, Plan, program_at
+from registry.cli.to_consul.handover import PLAN_PATH, Advised, Plan, program_at
 from registry.client import Client
 from registry.errors import RegistryError
 from registry.membership.addresses import parse_address
@@ -55,8 +54,8 @@ class Arrivals:
             if not self.unseen:
                 return
 
-    def error(self) -> CommandError:
-        return CommandError(
+    def error(self) -> Advised:
+        return Advised(
             f"No client agent was seen to reach Consul's servers: {some(self.unseen)}. {_REMEDY} "
             "Then run this again; with -wait=0 if you know that they do, or are down."
         )

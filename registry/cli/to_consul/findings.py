@@ -1,4 +1,7 @@
-"""The rules of `to-consul check`: what would not come along, and what to do about it."""
+"""The rules of `to-consul check`: what would not come along, and what to do about it.
+
+A warning stops `run` until -accept names it, so it is only for data that Consul will not have.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,6 @@ from registry.cli.from_consul.findings import (
     Level,
     Trial,
     is_management,
-    pause_finding,
     some,
 )
 from registry.membership.agent_tags import is_client, is_consul, is_consul_server
@@ -47,7 +49,7 @@ def of_our_side(ours: Cluster) -> Iterator[Finding]:
     if old := [each.name for each in ours.alive if is_consul_server(each.tags)]:
         text = f"Consul's servers are in the pool already: {some(old)}."
         yield Finding(Level.BLOCKER, "pool", text, "Stop them first.")
-    for status, level in (MemberStatus.ALIVE, Level.BLOCKER), (MemberStatus.FAILED, Level.WARNING):
+    for status, level in (MemberStatus.ALIVE, Level.BLOCKER), (MemberStatus.FAILED, Level.NOTE):
         if clients := [
             each.name
             for each in ours.members
@@ -59,11 +61,11 @@ def of_our_side(ours: Cluster) -> Iterator[Finding]:
     if others := set(ours.datacenters) - {ours.settings.datacenter}:
         text = f"Requests to {some(others)}, and ACL replication, fail until they have moved too."
         remedy = "Move the datacenters in close succession, the primary first."
-        yield Finding(Level.WARNING, "federation", text, remedy)
+        yield Finding(Level.NOTE, "federation", text, remedy)
     has_clients = any(is_client(each.tags) for each in ours.alive)
     if has_clients and ours.settings.signs_certificates and ours.settings.verifies_incoming:
         yield Finding(
-            Level.WARNING,
+            Level.NOTE,
             "auto-encrypt",
             "Clients with auto_encrypt have certificates that Consul does not trust by itself.",
             "Before Consul's servers start, append each RootCert of our /v1/connect/ca/roots to "
@@ -75,27 +77,23 @@ def of_copy(trial: Trial) -> Iterator[Finding]:
     report = trial.report
     taken = ", ".join(f"{kind} {count:,}" for kind, count in report.taken.items())
     yield Finding(Level.NOTE, "snapshot", f"These come along: {taken}.")
-    for word, records in ("lost", report.skipped), ("changed", report.warnings):
-        for each in records:
-            if each.kind == "authorities of auto_encrypt":
-                continue  # the warning auto-encrypt says when that matters
-            topic = f"{word} {each.kind}".replace(" ", "-")
-            yield Finding(Level.WARNING, topic, f"{word.capitalize()}: {each.count:,} {each}.")
+    for each in report.warnings:
+        yield Finding(Level.NOTE, "changed", f"Changed: {each.count:,} {each}.")
+    for each in report.skipped:
+        level = Level.WARNING if each.is_loss else Level.NOTE
+        yield Finding(level, f"lost {each.kind}".replace(" ", "-"), f"Lost: {each.count:,} {each}.")
     copy_s = sum(report.taken.values()) / RECORDS_PER_S + trial.size_bytes / BYTES_PER_S
-    more = ", and then for Consul's first election: 5 to 10 s by default"
-    yield pause_finding(copy_s + TAKE_OVER_S, more)
+    yield Finding(
+        Level.NOTE,
+        "pause",
+        f"Writes will pause for about {copy_s + TAKE_OVER_S:.0f} s, and then for Consul's first "
+        "election, during which it answers no DNS queries. Lock holders might give up.",
+        "The election takes 5 to 10 s, or 1 to 2 s with performance.raft_multiplier = 1.",
+    )
 
 
-def of_directories(found: Mapping[str, Sequence[Finding] | None]) -> Iterator[Finding]:
-    """`found` has what each server says about its own files, or None if it cannot be asked."""
-    if unasked := [name for name, each in found.items() if each is None]:
-        text = f"The HTTP API of {some(unasked)} does not answer at the port of -http-addr."
+def of_unasked(servers: Sequence[str]) -> Iterator[Finding]:
+    if servers:
+        text = f"The HTTP API of {some(servers)} does not answer at the port of -http-addr."
         remedy = "All servers must be running, with their own address in client_addr."
         yield Finding(Level.BLOCKER, "reach", text, remedy)
-    for findings in found.values():
-        yield from findings or ()
-    text = (
-        "Until its first election, Consul does not answer DNS queries. Lock holders might give up."
-    )
-    remedy = "With performance.raft_multiplier = 1 in its files, the election takes 1 to 2 s."
-    yield Finding(Level.NOTE, "election", text, remedy)

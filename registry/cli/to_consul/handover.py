@@ -42,7 +42,11 @@ FREEZE_PATH = "/v1/operator/freeze"
 THAWED = "The registry's servers take writes again, and nothing is lost."
 
 
-class Overtaken(CommandError):
+class Advised(CommandError):
+    """An error that names its own next step, so `run` adds none."""
+
+
+class Overtaken(Advised):
     def __init__(self) -> None:
         super().__init__(
             "Another `to-consul` command has taken over, or an answer was lost. If no other one "
@@ -57,7 +61,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     servers: tuple[OldServer, ...]
     #: The URL and the TLS name of each server's HTTP API.
     apis: dict[str, tuple[str, str]] = {}
-    #: The version of Consul that will run.
+    #: The oldest version among the servers' programs of Consul.
     version: str
     #: The gossip address of each client agent that is alive.
     clients: dict[str, str] = {}
@@ -150,8 +154,9 @@ class Handover:
         """Return the plan of the frozen servers."""
         stored = plan_in(self.ours, stale=self.stage == "handed-over")
         if stored is None:
-            raise CommandError(
-                "The servers are frozen, but not for this switch. See `registry to-consul status`."
+            raise Advised(
+                "The servers are frozen, but not by `to-consul run`. "
+                f"To end that freeze, send PUT {FREEZE_PATH}?stage=none."
             )
         # It was verified before the hand-over, and cannot have changed since.
         return stored.plan if self.stage == "handed-over" else stored.verified(self.ours.settings)

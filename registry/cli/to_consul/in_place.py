@@ -14,7 +14,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from registry.cli.command import CommandError
-from registry.cli.from_consul.client_back import PATH
 from registry.cli.from_consul.clusters import (
     SNAPSHOT_TIMEOUT_S,
     STOP_TIMEOUT_S,
@@ -33,7 +32,18 @@ from registry.cli.from_consul.findings import some
 from registry.cli.output import say_now, say_outline
 from registry.cli.processes import exit_text
 from registry.cli.to_consul.arrival import Arrivals, finish
-from registry.cli.to_consul.handover import PLAN_PATH, THAWED, Handover, Plan, plan_in, program_at
+from registry.cli.to_consul.client_back import PATH
+from registry.cli.to_consul.handover import (
+    PLAN_PATH,
+    THAWED,
+    Advised,
+    Handover,
+    Plan,
+    plan_in,
+    program_at,
+)
+from registry.cli.to_consul.observation import ANSWERS, next_step, observed, running
+from registry.cli.to_consul.signing import ForeignPlan
 from registry.client import Client
 from registry.errors import RegistryError
 
@@ -47,7 +57,7 @@ BY_HAND_TIMEOUT_S = 900.0
 SEEDS_MAX = 8
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(kw_only=True)
 class InPlace:
     #: The server at -http-addr, whichever program it runs.
     entry: Client
@@ -55,9 +65,26 @@ class InPlace:
     check: Callable[[Handover], Plan]
     swap_command: str
     wait_s: float
+    #: The plan, once Consul can start on each of its servers.
+    _written: Plan | None = None
 
     def run(self, handover: Handover | None) -> bool:
         """`handover` is None if Consul runs there. Returns whether all clients have called."""
+        try:
+            return self._switch(handover)
+        except (Advised, ForeignPlan):
+            raise
+        except (CommandError, RegistryError, OSError, KeyboardInterrupt) as error:
+            if handover is not None and handover.stage == "none":
+                raise
+            plan = self._written
+            apis = _apis(self.entry, plan) if plan else {self.entry.url: self.entry}
+            programs = settled_programs(apis)
+            step = next_step(programs, are_files_written=plan is not None)
+            reason = str(error) or "Interrupted."
+            raise CommandError(f"{reason}\n{observed(programs)}\n{step}") from error
+
+    def _switch(self, handover: Handover | None) -> bool:
         if handover is not None:
             if handover.stage != "handed-over":
                 handover.hand_over(self.check(handover))
@@ -66,15 +93,19 @@ class InPlace:
         try:
             stored = patiently(lambda: plan_in(self.entry))
         except RegistryError as error:
-            raise CommandError(
-                f"{error}\nIf a server still runs the registry, repeat this with its -http-addr. "
-                "Otherwise make sure that Consul runs on all servers."
+            if self._written:
+                raise
+            raise Advised(
+                f"{error}\nAt {self.entry.url}, {ANSWERS[program_at(self.entry)]}. If another "
+                "server still runs the registry, repeat this command with its -http-addr. "
+                "Otherwise start Consul on all servers, and repeat this command."
             ) from error
         if stored is None:
             deleted_at = self.entry.get(PLAN_PATH, accept=(404,), timeout=TIMEOUT_S).index
             if handover is not None and deleted_at < handover.index:
-                raise CommandError(
-                    "Consul lacks the copy. Stop it at once, and check its data_dir."
+                raise Advised(
+                    "Consul answers, but lacks the copy. Stop it at once, and start it with the "
+                    "data_dir of the registry."
                 )
             return True  # another run has finished
         if handover is not None:
@@ -105,15 +136,16 @@ class InPlace:
             except (CommandError, RegistryError) as error:
                 if "consul" in settled_programs(apis).values():  # by an earlier run's command
                     return self._write_and_swap(handover)
-                with suppress(CommandError, RegistryError):
-                    undo(handover, plan)
-                advice = THAWED if handover.stage == "none" else "All servers must be running."
-                raise CommandError(f"{error}\n{advice}") from error
+                try:
+                    outcome = undo(handover, plan)
+                except Advised as refusal:
+                    outcome = f"The servers take no writes. {refusal}"
+                raise Advised(f"{error}\n{outcome}") from error
         self._swap(plan, programs)
         return plan
 
     def _swap(self, plan: Plan, programs: Mapping[str, str]) -> None:
-        apis = _apis(self.entry, plan)
+        apis, self._written = _apis(self.entry, plan), plan
         if not (left := [each for each in plan.servers if programs[each.name] != "consul"]):
             return
         say_outline(f"Swapping the program on {', '.join(each.name for each in left)}")
@@ -125,14 +157,13 @@ class InPlace:
                 statuses = {each: it.poll() for each, it in commands.items() if it}
                 if not (left := [each for each in left if program_at(apis[each.name]) != "consul"]):
                     return
-                if failed := next((each for each in left if statuses.get(each)), None):
-                    output.seek(0)
-                    reason = f"{exit_text(statuses[failed] or 0)}.\n{output.read(4096)}".strip()
-                    raise CommandError(f"The swap command for {failed.name} failed: {reason}")
-        raise CommandError(
-            f"Consul does not answer at the address of {some([it.name for it in left])}. See its "
-            f"log. If it is older than {plan.version}, start the registry there again, and abort."
-        )
+                if None not in statuses.values() and any(map(statuses.get, left)):
+                    break  # all have ended, so the servers will stay as they are
+            if failed := next((each for each in left if statuses.get(each)), None):
+                output.seek(0)
+                reason = f"{exit_text(statuses[failed] or 0)}.\n{output.read(4096)}".strip()
+                raise CommandError(f"The swap command for {failed.name} failed: {reason}")
+        raise CommandError(f"Consul has not answered in time on {some([it.name for it in left])}.")
 
     def _start(self, server: OldServer, output: int) -> subprocess.Popen[bytes] | None:
         """The command outlives this run: half of it would leave a server without any program."""
@@ -154,7 +185,7 @@ def _validate_not_alone(name: str, consul: Client, plan: Plan) -> None:
     """A blank Consul has no peers, and gets the copy from the others, unless it bootstraps."""
     with suppress(RegistryError):
         if len(read(consul, "/v1/status/peers") or ()) == 1 < len(plan.servers):
-            raise CommandError(
+            raise Advised(
                 f"Consul on {name} has begun a cluster without the copy. Stop it at once, rename "
                 "its directory raft, and start it without -bootstrap."
             )
@@ -176,22 +207,20 @@ def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> str:
     programs = {name: program_at(api) for name, api in apis.items()}
     ours = frozenset(name for name in apis if programs[name] == "registry")
     can_force = has_quorum(plan.servers, ours) and "consul" not in programs.values()
-    if (others := apis.keys() - ours) and not (is_forced and can_force):
-        raise CommandError(
-            f"The registry does not run on {some(others)}. If Consul has not run there, start the "
-            "registry again. Otherwise finish the switch, and then move over from Consul."
-            + (" To do without it, add -force, and never start Consul there." if can_force else "")
-        )
+    if ours != apis.keys() and not (is_forced and can_force):
+        step = _instead_of_abort(programs, can_force=can_force)
+        raise Advised(f"The switch cannot be aborted.\n{observed(programs)}\n{step}")
 
     def is_outdated(name: str) -> bool:
         handover.await_stage_at(apis[name])
         return bool(apis[name].get(PATH, timeout=TIMEOUT_S).json()["Outdated"])
 
     if (outdated := sorted(filter(is_outdated, ours))) and not is_forced:
-        raise CommandError(
-            f"Consul may have taken writes on {some(outdated)}. To keep them, stop the registry "
-            "there, put Consul's directory raft back in place of the new one, start Consul, and "
-            "finish the switch. To lose them, add -force."
+        raise Advised(
+            f"Consul has already run on {some(outdated)}, and may have accepted writes. To keep "
+            "them, stop the registry there, put back the directory raft that Consul has used, "
+            "start Consul, and run `registry to-consul run`. To discard them, run "
+            "`registry to-consul abort -force`."
         )
 
     def withdraw_files() -> None:
@@ -205,6 +234,22 @@ def undo(handover: Handover, plan: Plan, *, is_forced: bool = False) -> str:
     withdraw_files()  # until now, another run could write them again
     handover.thaw()
     return "The registry's servers take writes again, without Consul's." if outdated else THAWED
+
+
+def _instead_of_abort(programs: Mapping[str, str], *, can_force: bool) -> str:
+    if running(programs, "consul"):
+        return (
+            "Consul may have accepted writes. Start Consul on the other servers too, and run "
+            "`registry to-consul run`. Afterwards you can move from Consul again."
+        )
+    silent = running(programs, "")
+    step = f"Start the registry on {silent}, and repeat this command."
+    if can_force:
+        step += (
+            f" To do without {silent}, run `registry to-consul abort -force`, and never start "
+            "Consul there."
+        )
+    return step
 
 
 def settled_programs(apis: Mapping[str, Client]) -> dict[str, str]:

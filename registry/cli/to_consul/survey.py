@@ -5,14 +5,9 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Any
 
-import msgspec
-
-from registry.cli.from_consul.client_back import PATH
 from registry.cli.from_consul.clusters import (
     PROBE_TIMEOUT_S,
-    TIMEOUT_S,
     OldServer,
     facts_of,
     guesses,
@@ -20,9 +15,10 @@ from registry.cli.from_consul.clusters import (
     peers_of,
     read,
 )
-from registry.cli.from_consul.findings import Finding, Trial
+from registry.cli.from_consul.findings import Trial
 from registry.cli.from_consul.survey import settings_of
 from registry.cli.to_consul import findings
+from registry.cli.to_consul.client_back import examine
 from registry.cli.to_consul.handover import Plan, report_in, save_copy
 from registry.client import Client
 from registry.errors import RegistryError
@@ -31,18 +27,27 @@ from registry.membership.agent_tags import is_client
 
 
 class Survey:
-    """`plan` is complete once `in_place` has run."""
+    """Asks each server. The version in `plan` is "" if no server has Consul's program."""
 
-    def __init__(self, ours: Client, version: str) -> None:
-        self._ours, self._cluster = ours, _cluster(ours)
-        self.found = list(findings.of_our_side(self._cluster))
+    def __init__(self, ours: Client) -> None:
+        self._ours, cluster, servers = ours, _cluster(ours), peers_of(ours)
+        apis = dict(_apis(ours, servers))
+        examined = {name: examine(api) for name, api in apis.items()}
+        self.found = list(findings.of_our_side(cluster))
+        self.found += findings.of_unasked([each.name for each in servers if each.name not in apis])
+        self.found += (finding for each in examined.values() for finding in each.findings)
+        versions = [each.version for each in examined.values() if each.version]
         self.plan = Plan(
-            datacenter=self._cluster.settings.datacenter,
-            servers=peers_of(ours),
-            version=version,
+            datacenter=cluster.settings.datacenter,
+            servers=servers,
+            apis={
+                name: (api.settings.address or api.url, api.settings.tls_server_name)
+                for name, api in apis.items()
+            },
+            version=min(versions, key=lambda it: list(map(int, it.split("."))), default=""),
             clients={
                 each.name: format_address((each.address, each.port))
-                for each in self._cluster.alive
+                for each in cluster.alive
                 if is_client(each.tags)
             },
         )
@@ -52,16 +57,6 @@ class Survey:
             save_copy(self._ours, self.plan.version, file)
             trial = Trial(size_bytes=file.tell(), report=report_in(file))
         self.found += findings.of_copy(trial)
-
-    def in_place(self) -> None:
-        found: dict[str, list[Finding] | None] = {each.name: None for each in self.plan.servers}
-        apis = {}
-        for name, api, _ in _apis(self._ours, self.plan.servers):
-            answer = api.get(PATH, {"version": self.plan.version}, timeout=TIMEOUT_S).json()
-            found[name] = msgspec.convert(answer["Findings"], list[Finding])
-            apis[name] = api.settings.address or api.url, api.settings.tls_server_name
-        self.found += findings.of_directories(found)
-        self.plan = msgspec.structs.replace(self.plan, apis=apis)
 
 
 def _cluster(client: Client) -> findings.Cluster:
@@ -74,15 +69,13 @@ def _cluster(client: Client) -> findings.Cluster:
     )
 
 
-def _apis(
-    entry: Client, servers: Sequence[OldServer]
-) -> Iterator[tuple[str, Client, dict[str, Any]]]:
-    """Yield the name, the HTTP API and the facts of each server that can be asked."""
+def _apis(entry: Client, servers: Sequence[OldServer]) -> Iterator[tuple[str, Client]]:
+    """Yield the name and the HTTP API of each server that can be asked."""
     own = facts_of(entry)["Config"]
     for server in servers:
         found = guesses(entry, server.host, f"server.{own['Datacenter']}.consul")
         for api in (*found, entry):  # the entry may be a load balancer, so it comes last
             with suppress(RegistryError):
-                if (facts := facts_of(api, PROBE_TIMEOUT_S))["Config"]["NodeName"] == server.name:
-                    yield server.name, api, facts
+                if facts_of(api, PROBE_TIMEOUT_S)["Config"]["NodeName"] == server.name:
+                    yield server.name, api
                     break

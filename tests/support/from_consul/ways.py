@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
-from support.from_consul.consul import MASTER_TOKEN, consul_version
+from support.from_consul.consul import MASTER_TOKEN
 from support.from_consul.consul_fleet import Fleet
 from support.loads.fleet_load import eventually
 
@@ -31,9 +31,6 @@ BACK_IN_PLACE_STEPS = (
 )
 #: In the log of a server that moves in place.
 IN_PLACE_STEPS = ("read Consul's log", "Consul can no longer start", "moved from Consul")
-
-#: The only warning: at each of its starts, Consul makes checks critical until they have run.
-_ACCEPT = "-accept=check-states"
 
 
 class InPlace:
@@ -64,22 +61,14 @@ class InPlace:
     def back(self) -> None:
         pairs = {pair[0].name: pair for pair in zip(self._ours, self._consuls, strict=True)}
         with shell_command(lambda name: swap(*pairs[name])) as line:
-            words = [
-                "to-consul",
-                "run",
-                version_flag(),
-                _ACCEPT,
-                f"-swap-command={line}",
-            ]
+            words = ["to-consul", "run", f"-swap-command={line}"]
             run_with_kills(self._ours[0], words, BACK_IN_PLACE_STEPS if self._kills else ())
         assert all(each.is_running for each in self._consuls)
 
     def client_back(self, number: int) -> None:
         ours, consul = self._fleet.clients[number], self._fleet.old.clients[number]
         with shell_command(lambda _: swap(ours, consul), consul.name) as start:
-            run_with_kills(
-                ours, ["to-consul", "client", version_flag(), _ACCEPT, f"-start-command={start}"]
-            )
+            run_with_kills(ours, ["to-consul", "client", f"-start-command={start}"])
         self._fleet.clients[number] = consul
 
 
@@ -87,10 +76,6 @@ def swap(ours: AgentProcess, consul: AgentProcess) -> None:
     ours.kill()
     if not consul.is_running:
         consul.start(wait=False)
-
-
-def version_flag() -> str:
-    return f"-consul-version={'.'.join(map(str, consul_version()))}"
 
 
 def run_with_kills(agent: AgentProcess, words: Sequence[str], kills: Sequence[str] = ()) -> None:

@@ -8,9 +8,9 @@ from unittest.mock import Mock
 import pytest
 
 from registry.cli.command import CommandError
-from registry.cli.from_consul import client_back
 from registry.cli.from_consul.server_port import greet
-from registry.cli.to_consul import commands
+from registry.cli.to_consul import client_back, commands
+from registry.cli.to_consul.observation import next_step
 from registry.client import ApiError
 from registry.testing.process import AgentProcess
 
@@ -22,11 +22,24 @@ def answering(answers: dict[str, Any]) -> Mock:
     return Mock(get=get)
 
 
-def test_a_failed_run_does_not_claim_that_consul_has_the_data() -> None:
-    consul = Mock(request=Mock(side_effect=ApiError(404, "")))
-    assert "has the data" not in commands._advice(consul, "handed-over")
-    assert "abort" not in commands._advice(consul, "handed-over")
-    assert "abort" in commands._advice(Mock(), "handed-over")
+@pytest.mark.parametrize(
+    ("programs", "are_files_written", "steps", "offers_abort"),
+    [
+        (("registry", "registry"), True, "To go on", True),
+        (("registry", ""), False, "Start the registry on b, and repeat", False),
+        (("", ""), True, "Start Consul on a, b.", True),
+        (("registry", ""), True, "Kill the registry on a, and start Consul there.\nStart", True),
+        (("consul", ""), True, "Start Consul on b.", False),
+        (("consul", "registry"), True, "Kill the registry on b", False),
+        (("consul", "consul"), True, "Remove the cause, and repeat", False),
+    ],
+)
+def test_the_next_step_fits_what_answers(
+    programs: tuple[str, str], are_files_written: bool, steps: str, offers_abort: bool
+) -> None:
+    text = next_step(dict(zip("ab", programs, strict=True)), are_files_written=are_files_written)
+    assert steps in text
+    assert ("abort" in text) == offers_abort
 
 
 def test_consul_must_have_the_id_and_the_services(capsys: pytest.CaptureFixture[str]) -> None:
@@ -46,9 +59,9 @@ def test_consul_must_have_the_id_and_the_services(capsys: pytest.CaptureFixture[
 
 @pytest.mark.parametrize("text", ["No cluster leader", "Permission denied"])
 def test_a_server_that_has_restarted_alone_gets_advice(text: str) -> None:
-    with pytest.raises(CommandError, match=text) as raised:
+    with pytest.raises(CommandError, match=r"leader|denied") as raised:
         commands._handover(Mock(client=Mock(get=Mock(side_effect=ApiError(500, text)))))
-    assert ("-http-addr of one of them" in str(raised.value)) == ("leader" in text)
+    assert ("start Consul on all" in str(raised.value)) == ("leader" in text)
 
 
 @pytest.mark.parametrize("has_tls", [False, True])

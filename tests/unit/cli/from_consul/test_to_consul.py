@@ -13,11 +13,12 @@ import pytest
 
 from registry.cli.command import CommandError
 from registry.cli.from_consul.clusters import OldServer
-from registry.cli.from_consul.findings import AgentSettings, Level
+from registry.cli.from_consul.findings import AgentSettings, Level, Trial
 from registry.cli.to_consul import arrival, handover, in_place
-from registry.cli.to_consul.findings import Cluster, of_our_side
+from registry.cli.to_consul.findings import Cluster, of_copy, of_our_side
 from registry.cli.to_consul.in_place import command_line
 from registry.client import Client, Settings
+from registry.values.consul_report import ConsulReport, Finding
 from registry.values.members import Member, MemberStatus
 
 
@@ -39,6 +40,18 @@ def test_our_clients_must_go_back_first() -> None:
     assert (found.level, found.topic) == (Level.BLOCKER, "clients")
 
 
+def test_only_lost_data_is_a_warning() -> None:
+    report = ConsulReport(
+        taken={"keys": 1_000_000},
+        warnings=[Finding("policies", "written in another form", 1)],
+        skipped=[Finding(kind, "", 1) for kind in ("lock delays", "releases")],
+    )
+    dead = msgspec.structs.replace(OUR_CLIENT, status=MemberStatus.FAILED)
+    ours = replace(OURS, members=[OUR_SERVER, dead], datacenters=["dc1", "dc2"])
+    found = [*of_our_side(ours), *of_copy(Trial(size_bytes=1, report=report))]
+    assert [each.topic for each in found if each.level is not Level.NOTE] == ["lost-releases"]
+
+
 PLAN = handover.Plan(
     datacenter="dc1",
     version="1.8",
@@ -55,7 +68,7 @@ def server_api(runs: str = "registry", *, is_outdated: bool = False) -> Mock:
 def test_only_a_forced_abort_gives_up_consuls_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     apis = {name: server_api(is_outdated=name != "a") for name in "abc"}
     monkeypatch.setattr(in_place, "_apis", lambda *_: apis)
-    with pytest.raises(CommandError, match="taken writes on b"):
+    with pytest.raises(CommandError, match="has already run on b"):
         in_place.undo(Mock(), PLAN)
     assert not any(api.delete.called for api in apis.values())
     assert "without Consul's" in in_place.undo(Mock(), PLAN, is_forced=True)
@@ -166,6 +179,6 @@ def test_a_freeze_of_somebody_else_stays(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(handover, "plan_in", Mock(return_value=None))
     request = Mock(return_value=Mock(json=lambda: {"Stage": "frozen", "ModifyIndex": 1}))
     freeze = handover.Handover(Mock(get=request, put=request))
-    with pytest.raises(CommandError, match="not for this switch"):
+    with pytest.raises(CommandError, match="frozen, but not by"):
         freeze.hand_over(PLAN)
     assert freeze.stage == "frozen"

@@ -17,7 +17,7 @@ import pytest
 
 from registry.agent.local.preparing import complete_service
 from registry.agent.records import FROM_API, LocalService
-from registry.cli.from_consul.client_back import PATH
+from registry.cli.to_consul.client_back import PATH
 from registry.config.data_dir import CANARY_FILE, MOVED, has_consul_run, own_directory
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.flags import AGENT_FLAGS

@@ -4,24 +4,54 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 import msgspec
 
-from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
+from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.cli.from_consul.clusters import STOP_TIMEOUT_S, facts_of, polls, read, runs_consul
 from registry.cli.from_consul.findings import Finding, bridge_finding, some
-from registry.cli.from_consul.report import ACCEPT, report_findings, validate_findings
+from registry.cli.from_consul.report import ACCEPT, validate_findings
 from registry.cli.from_consul.server_port import is_open, servers_without_bridge
 from registry.cli.output import say_now, say_outline, warn
 from registry.cli.processes import exit_text, outliving_the_terminal
+from registry.cli.to_consul.handover import program_at
 from registry.client import Client
 from registry.errors import RegistryError
-from registry.values.goflags import Flag, switch
+from registry.values.goflags import Flag
 from registry.values.members import Member
 
 PATH = "/v1/agent/consul-files"
 _SERVICES = "/v1/agent/services"
+
+#: An agent runs Consul's program three times, for up to 10 s each.
+_EXAMINATION_TIMEOUT_S = 45.0
+
+#: The next step after a failure, by the program that answers.
+_AFTER_WRITING = {
+    "registry": (
+        "The registry answers, and refuses registrations. Stop it for good and start Consul, or "
+        "run `registry to-consul abort`."
+    ),
+    "consul": "Consul answers. If it reaches no server, its log says why.",
+    "": (
+        "Nothing answers. Start Consul; if it does not start, its log says why. To stay with the "
+        "registry instead, start it, and run `registry to-consul abort`."
+    ),
+}
+_WHILE_WRITING = _AFTER_WRITING | {
+    "registry": "The registry answers. Repeat this command, or run `registry to-consul abort`.",
+    "": "Nothing answers. Start the registry, not Consul, and repeat this command.",
+}
+
+
+class Examination(msgspec.Struct, frozen=True, rename="pascal"):
+    """What an agent has found out about Consul in its place."""
+
+    #: Of the installed Consul; "" if there is none, which is a blocker.
+    version: str
+    findings: list[Finding]
 
 
 @command(
@@ -32,54 +62,62 @@ _SERVICES = "/v1/agent/services"
         default="",
         metavar="command",
     ),
-    Flag("consul-version", "The version of that Consul. Required.", default="", metavar="version"),
-    switch("check", "Only report what Consul could not run. Exits with 2 for warnings."),
-    switch("undo", "Let the agent accept registrations again, if Consul has not started."),
     ACCEPT,
-    FORMAT,
     http="client",
 )
 def client(call: Invocation) -> int:
     """Replaces the client agent at -http-addr with Consul. The agent writes its services, checks,
     tokens and keys into its data directory in Consul's formats, and stops without leaving. The
     node keeps its id and its sessions. The token needs agent:write and operator:write.
+    It first runs the checks of `to-consul check`.
 
-    $ registry to-consul client -consul-version=1.21 \\
+    $ registry to-consul client \\
     $     -start-command='systemctl disable --now registry && systemctl enable --now consul'
     """
     call.validate_argument_count(0)
-    if not call["consul-version"] and not call["undo"]:
-        raise CommandError("Missing -consul-version: what `consul version` shows, such as 1.21.")
-    agent, version = call.client, {"version": call["consul-version"]}
-    with fails_as("Error querying the agent (if it has stopped, start it and run this again)"):
+    agent = call.client
+    with fails_as("Error querying the agent"):
         facts = facts_of(agent)
     if runs_consul(facts):
         say_now("This node runs Consul.")
-        return 1 if call["undo"] else 0
+        return 0
     if facts["Config"]["Server"]:
         raise CommandError("This is a server. Use `registry to-consul run`.")
-    with fails_as("Error preparing the data directory"), outliving_the_terminal():
-        if call["undo"]:
-            agent.delete(PATH)
-            say_now("The agent accepts registrations.")
-            return 0
-        findings = msgspec.convert(agent.get(PATH, version).json()["Findings"], list[Finding])
-        findings += _bridge_findings(agent)
-        if call["check"]:
-            return report_findings(call, findings)
-        validate_findings(call, findings)
+    with fails_as("Error checking the agent"):
+        examination = examine_client(agent)
+        validate_findings(call, examination.findings)
         services = set(read(agent, _SERVICES))
+    with outliving_the_terminal():
         say_outline("Writing Consul's files, and stopping the agent")
-        with fails_as("Error writing the files (start our agent, not Consul, and run this again)"):
-            agent.put(PATH, version | {"stop": True})
-        member = facts["Member"]
-        _await_end(agent, member["Addr"], member["Port"])
-        if not call["start-command"]:
-            say_now("Now start Consul, with the same user and data directory.")
-            return 0
-        _start_consul(agent, call["start-command"])
+        with _advising(agent, _WHILE_WRITING):
+            agent.put(PATH, {"version": examination.version, "stop": True})
+        with _advising(agent, _AFTER_WRITING):
+            _await_end(agent, facts["Member"]["Addr"], facts["Member"]["Port"])
+            if not call["start-command"]:
+                say_now("Now start Consul, with the same user and data directory.")
+                return 0
+            _start_consul(agent, call["start-command"])
     with fails_as("Consul runs, but its services cannot be compared"):
         return _report_outcome(agent, facts, services)
+
+
+def examine(agent: Client) -> Examination:
+    answer = agent.get(PATH, {"check": True}, timeout=_EXAMINATION_TIMEOUT_S)
+    return msgspec.convert(answer.json(), Examination)
+
+
+def examine_client(agent: Client) -> Examination:
+    own = examine(agent)
+    return Examination(own.version, [*own.findings, *_bridge_findings(agent)])
+
+
+@contextmanager
+def _advising(agent: Client, steps: Mapping[str, str]) -> Iterator[None]:
+    """Add to an error the step for the program that answers now."""
+    try:
+        yield
+    except (CommandError, RegistryError) as error:
+        raise CommandError(f"{error}\n{steps[program_at(agent)]}") from error
 
 
 def _bridge_findings(agent: Client) -> Iterator[Finding]:
@@ -94,18 +132,15 @@ def _await_end(agent: Client, host: str, gossip_port: int) -> None:
     for _ in polls(STOP_TIMEOUT_S):
         if not is_open(host, gossip_port) and _answers_as_consul(agent) is None:
             return
-    raise CommandError("The agent still runs. Stop it for good, and start Consul.")
+    raise CommandError("The agent has not stopped.")
 
 
 def _start_consul(agent: Client, line: str) -> None:
     say_outline("Starting Consul")
     if status := subprocess.call(["/bin/sh", "-c", line]):
-        problem = f"The start command failed: {exit_text(status)}."
-    elif any(_answers_as_consul(agent) for _ in polls(STOP_TIMEOUT_S)):
-        return
-    else:
-        problem = "Consul does not answer, or reaches no server."
-    raise CommandError(f"{problem} Start Consul, or start our agent and run this with -undo.")
+        raise CommandError(f"The start command failed: {exit_text(status)}.")
+    if not any(_answers_as_consul(agent) for _ in polls(STOP_TIMEOUT_S)):
+        raise CommandError("Consul has not reached a server in time.")
 
 
 def _report_outcome(consul: Client, facts: Mapping[str, Any], services: set[str]) -> int:

@@ -1,0 +1,40 @@
+"""After a failure: which program answers at each server, and a step that works from there."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+ANSWERS = {"registry": "the registry answers", "consul": "Consul answers", "": "nothing answers"}
+
+
+def running(programs: Mapping[str, str], program: str) -> str:
+    """Name the servers at which this program answers. `programs` has `program_at` of each."""
+    return ", ".join(name for name, each in programs.items() if each == program)
+
+
+def observed(programs: Mapping[str, str]) -> str:
+    return "\n".join(f"    {name}: {ANSWERS[each]}" for name, each in programs.items())
+
+
+def next_step(programs: Mapping[str, str], *, are_files_written: bool) -> str:
+    """What to do after a failure of `to-consul run` that has left the servers without writes."""
+    ours, consul, silent = (running(programs, each) for each in ("registry", "consul", ""))
+    if not consul and not silent:
+        return (
+            "The servers take no writes. To go on, remove the cause and repeat this command.\n"
+            "To stay with the registry, run `registry to-consul abort`."
+        )
+    if silent and not are_files_written:
+        return f"Start the registry on {silent}, and repeat this command."
+    steps = []
+    if ours and are_files_written:  # it may have lost its quorum, so a repetition could fail
+        steps.append(f"Kill the registry on {ours}, and start Consul there.")
+    if silent:
+        steps.append(f"Start Consul on {silent}. If it does not start, its log says why.")
+    steps.append(f"{'Then' if steps else 'Remove the cause, and'} repeat this command.")
+    if not consul:
+        steps.append(
+            f"To stay with the registry instead, start it on {silent}, and run "
+            "`registry to-consul abort`."
+        )
+    return "\n".join(steps)
