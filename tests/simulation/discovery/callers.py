@@ -66,6 +66,8 @@ class Caller:
         self._process: object = None
         self._tasks: list[asyncio.Task[None]] = []
         self._answers: dict[str, set[int]] = {}  # the last one to each question and watch
+        self._answered: set[str] = set()  # the agent must still have an answer to these
+        self._ran_until_s = 0.0  # when the agent was last seen running
         self._indexes = dict.fromkeys(_WATCHES, 0)
 
     def begin(self) -> None:
@@ -81,6 +83,8 @@ class Caller:
         if process is not self._process:
             self._process = process
             self._reconnect()
+        if process:
+            self._ran_until_s = self._site.scheduler.now_s
         for program, duty in self._duties():
             if agent not in duty.binds and self._oracle.is_due(program, agent):
                 duty.binds.add(agent)
@@ -107,6 +111,8 @@ class Caller:
             duty.binds_early -= {(self._agent, each) for each in (*_QUESTIONS, *_WATCHES)}
         self._http, self._tasks = HttpClient(), []
         if self._process:
+            if not self._oracle.has_stored_answers(self._ran_until_s):
+                self._answered.clear()
             loops = self._keep_asking(), *map(self._watch, _WATCHES)
             self._tasks = [self._site.tester.spawn(each) for each in loops]
 
@@ -120,7 +126,7 @@ class Caller:
                 if may_deny and not answer:
                     continue  # the warm-up may have held the reply, after the catalog was read
                 if "query" not in question or (is_defined and self._site.has_queries):
-                    self._judge(question, answer)
+                    self._receive(question, answer)
             await is_set_within(self._news, self._rng.uniform(0, 2 * _PAUSE_S))
             await asyncio.sleep(self._rng.uniform(0, 0.2))
 
@@ -144,19 +150,24 @@ class Caller:
             reply = await self._http(self._agent, "GET", path, limit_s=400)
             if isinstance(answer := _answer(reply), str):
                 if reply.status:  # else its connection has broken
-                    self._judge(watch, answer)
+                    self._receive(watch, answer)
                 await asyncio.sleep(self._rng.uniform(1, 3))
                 continue
             index = int(reply.headers[b"x-consul-index"])
             self._indexes[watch] = index if index >= self._indexes[watch] else 0
             if answer != self._answers.get(watch):
                 self._news.set()
-            self._judge(watch, answer)
+            self._receive(watch, answer)
+
+    def _receive(self, question: str, answer: Answer) -> None:
+        if not isinstance(answer, str):
+            self._answered.add(question)
+            if answer != self._answers.get(question):
+                self._keep(question, answer)
+        self._judge(question, answer)
 
     def _judge(self, question: str, answer: Answer) -> None:
         self._site.scheduler.counts["answers judged"] += 1
-        if not isinstance(answer, str) and answer != self._answers.get(question):
-            self._keep(question, answer)
         if self._violation(question, answer) and not self._oracle.may_deny(self._agent):
             self._oracle.look()  # the facts may have changed a moment ago
             if violation := self._violation(question, answer):
@@ -184,7 +195,7 @@ class Caller:
     def _must_answer(self, question: str) -> bool:
         agent, oracle = self._agent, self._oracle
         outlasts = question in _QUESTIONS or ("cached" in question and "server" not in agent.keys)
-        is_kept = outlasts and question in self._answers
+        is_kept = outlasts and question in self._answered
         if not (is_kept or oracle.has_steady_leader(agent)):
             return False
         return agent.process is self._process and is_up(agent) and not oracle.may_fail(agent)

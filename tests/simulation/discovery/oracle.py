@@ -143,7 +143,6 @@ class Oracle:
         self._connected_s: dict[Agent, float] = {}
         self._processes: dict[Agent, object] = {}
         self._settled: set[object] = set()  # processes and disks that had a leader for a while
-        self._started_s: dict[Agent | None, float] = {}
         #: When each leased program last sent a renewal that no fault of its agent has stopped.
         self._heard_s = dict.fromkeys(site.leased, -math.inf)
         self._leadership: object = None
@@ -163,7 +162,6 @@ class Oracle:
             if not is_up(each) or self._processes.get(each) is not each.process
         }
         self._processes = {each: each.process for each in agents}
-        self._started_s |= dict.fromkeys(down, now_s)
         self._follow_connections(down)
         self._follow_renewals(down)
         self._follow_gossip()
@@ -214,15 +212,19 @@ class Oracle:
         probers = self._site.probers
         return max((connected_s[each] for each in probers if each in connected_s), default=math.inf)
 
+    def has_stored_answers(self, stopped_s: float) -> bool:
+        """Whether an agent that stopped at this time still has its last answers when it starts.
+
+        Stored views hold for one cluster. If the servers were emptied, the agent must have run
+        until the new servers answered.
+        """
+        return stopped_s >= self._site.emptied_at_s + _WARM_UP_S
+
     def may_fail(self, agent: Agent) -> bool:
         """A server that has just started has no views while it waits for the agents' syncs.
 
-        Without a leader it must answer from its disk, unless that was replaced. A client agent
-        that starts beside emptied servers must not use the stored views of its former cluster.
+        Without a leader it must answer from its disk, unless that was replaced.
         """
-        at_s, now_s = self._site.emptied_at_s, self._site.scheduler.now_s
-        if at_s < self._started_s.get(agent, 0) and now_s < at_s + _WARM_UP_S:
-            return True
         if agent not in self._site.servers or agent.process in self._settled:
             return False
         can_answer = agent.disk in self._settled and _has_command(agent)
