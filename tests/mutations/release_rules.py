@@ -9,7 +9,7 @@ from registry.features.appconfig.rollouts import (
     fleet,
     lifecycle,
 )
-from registry.features.appconfig.serving.query import ReadSources
+from registry.features.appconfig.serving.query import ReadSources, choose_release
 
 _FLEET = "--fleet state"
 _RULES = "features/appconfig/rollouts/test_rules.py"
@@ -25,7 +25,7 @@ RELEASE_RULES = {
     ),
     "release-header": Rule(
         "a canary is served under the number of the release before it",
-        [(ReadSources.run_as, "number if is_canary else current.number", "current.number")],
+        [(ReadSources.run_as, "release=number", "release=current.number")],
         Seed(0, _FLEET),
     ),
     "rollout-profiles": Rule(
@@ -61,13 +61,7 @@ RELEASE_RULES = {
     ),
     "rollout-chosen": Rule(
         "each reader gets a release in its first step",
-        [
-            (
-                ReadSources.run_as,
-                "if is_valid and current.is_open:",
-                "if is_valid and current.rollout_revision:",
-            )
-        ],
+        [(choose_release, "if current.is_open:", "if current.rollout_revision:")],
         Seed(0, _FLEET),
     ),
     "rollout-quiet": Rule(

@@ -237,15 +237,23 @@ async def test_only_changed_instances_are_asked_and_only_at_allowed_places(
     assert "127.0.0.2 is not in" in caplog.text
 
 
-async def test_a_rollout_and_its_rollback_refresh_only_the_chosen_instance(
-    agent: Guarded, instances: Instances
-) -> None:
+async def release_to_two_instances(
+    agent: Guarded, instances: Instances, options: dict[str, object]
+) -> int:
+    """Start the instances "a" and "b", release a change, and return the release's number."""
     await allow_refreshing(agent)
     for name in "ab":
         await instances.start(agent, name, f"/{name}/refresh", "prod", "127.0.0.1")
     await reports(agent, 2)
-    body = {"Files": FILES | CHANGE, "Rollout": {"Steps": ["id:a", "all"], "Bake": "1h"}}
-    number = (await agent.ok("PUT release/apply", body=body))["Number"]
+    body = {"Files": FILES | CHANGE, **options}
+    return int((await agent.ok("PUT release/apply", body=body))["Number"])
+
+
+async def test_a_rollout_and_its_rollback_refresh_only_the_chosen_instance(
+    agent: Guarded, instances: Instances
+) -> None:
+    rollout = {"Steps": ["id:a", "all"], "Bake": "1h"}
+    number = await release_to_two_instances(agent, instances, {"Rollout": rollout})
     await until(lambda: instances.asked)
     assert (await agent.ok(f"{GET}/instance=a/my-shop/prod"))["version"] == str(number)
     await agent.until("release/status/my-shop", lambda it: it["Instances"][0]["Release"] == number)
@@ -258,12 +266,7 @@ async def test_a_rollout_and_its_rollback_refresh_only_the_chosen_instance(
 async def test_a_paced_rollback_refreshes_each_instance_in_its_turn(
     agent: Guarded, instances: Instances
 ) -> None:
-    await allow_refreshing(agent)
-    for name in "ab":
-        await instances.start(agent, name, f"/{name}/refresh", "prod", "127.0.0.1")
-    await reports(agent, 2)
-    body = {"Files": FILES | CHANGE, "Now": True}
-    number = (await agent.ok("PUT release/apply", body=body))["Number"]
+    number = await release_to_two_instances(agent, instances, {"Now": True})
     await until(lambda: len(instances.asked) == 2)
     for name in "ab":
         await agent.ok(f"{GET}/instance={name}/my-shop/prod")

@@ -15,6 +15,7 @@ from registry.features.appconfig.files.content import DEFAULT, digest_of
 from registry.features.appconfig.rollouts.storage import (
     TRIALS,
     Activity,
+    Pin,
     activity_of,
     pins_topic,
 )
@@ -25,6 +26,7 @@ from registry.features.appconfig.serving.instances import (
     with_ids,
 )
 from registry.features.appconfig.store.current import (
+    Current,
     current_of,
     revision_of,
     served_index,
@@ -102,6 +104,25 @@ class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     release_index: int = 0
 
 
+class Choice(NamedTuple):
+    """The release that one reader gets."""
+
+    number: int
+    canary_revision: str | None  # its id; None for the current release
+    pins: tuple[Pin, ...]  # those that are in force, also for other readers
+
+
+def choose_release(current: Current, activity: Activity, restore_index: int, pin: int) -> Choice:
+    """Return the release that an instance gets. `pin` is the release of its trial, or 0."""
+    if activity.began_index < restore_index:
+        # A restored rollout may have been rolled back since. The leader is about to abort it.
+        return Choice(current.number, None, ())
+    if current.is_open:
+        return Choice(current.rollout, current.rollout_revision, ())
+    revision = next((each.revision for each in activity.pins if each.number == pin), None)
+    return Choice(current.number if revision is None else pin, revision, activity.pins)
+
+
 class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     """What a selection is served.
 
@@ -132,21 +153,14 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         current, activity = current_of(reader, self.app), activity_of(reader, self.app)
         floor = last_indexes(reader).restore_index  # a restore may change the number of the release
         index = max(served_index(reader, current), activity.modify_index, floor)
-        # A restored rollout may have been rolled back since. The leader is about to abort it.
-        is_valid = activity.began_index >= floor
-        pins = activity.pins if is_valid and not current.is_open else ()
-        number = self.pin or self._pin_of(reader, activity)
-        revisions = {each.number: each.revision for each in pins}
-        if is_valid and current.is_open:
-            number, revisions = current.rollout, {current.rollout: current.rollout_revision}
-        is_canary = number in revisions
-        revision = (
-            get_revision(reader, revisions[number]) if is_canary else revision_of(reader, current)
-        )
+        pin = self.pin or self._pin_of(reader, activity)
+        number, canary, pins = choose_release(current, activity, floor, pin)
+        is_canary = canary is not None
+        revision = revision_of(reader, current) if canary is None else get_revision(reader, canary)
         served = replace(
             self._find(permissions, reader, revision),
             pinned={} if self.instance else {each.number: each.hashes for each in pins},
-            release=number if is_canary else current.number,
+            release=number,
             repository=current.repository,
             is_canary=is_canary,
             # The steps of a rollout are no news for the other instances.

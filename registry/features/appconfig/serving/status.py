@@ -9,22 +9,29 @@ from registry.acl.permissions import Permissions
 from registry.features.appconfig.releases.applications import stays_behind
 from registry.features.appconfig.rollouts.fleet import health_by_place
 from registry.features.appconfig.rollouts.queries import progress_of
-from registry.features.appconfig.rollouts.records import GONE
+from registry.features.appconfig.rollouts.records import GONE, Place
 from registry.features.appconfig.rollouts.schemas import RolloutObject
 from registry.features.appconfig.rollouts.storage import (
-    TRIALS,
     activity_of,
     pins_topic,
     rollout_topic,
+    trials_of,
     unfinished_rollout,
 )
-from registry.features.appconfig.store.current import current_of, member_services, served_topics
+from registry.features.appconfig.serving.query import choose_release
+from registry.features.appconfig.store.current import (
+    Current,
+    current_of,
+    member_services,
+    served_topics,
+)
 from registry.features.appconfig.store.reports import REPORTS, Report, reports_topic
 from registry.features.appconfig.store.repositories import head_topic
 from registry.features.appconfig.store.rights import folder_of, prefix_of
 from registry.state.acl.declarations import unfiltered
 from registry.state.base import Query
 from registry.state.catalog.records import fold, instances_of, service_topic
+from registry.state.indexes import last_indexes
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
@@ -73,22 +80,10 @@ class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
         health = [known.get(place, GONE) for place in sorted(found)]
         rollout = unfinished_rollout(reader, self.app)
         progress = None if rollout is None else progress_of(permissions, reader, rollout)
-        # After a rollback, an instance keeps the withdrawn release until it is its turn.
-        pinned = {each.number for each in activity_of(reader, self.app).pins}
-        numbers = dict.fromkeys(sorted(found), served.rollout if served.is_open else served.number)
-        for place in numbers if pinned and not served.is_open else ():
-            trial = TRIALS.get(reader, *place, self.app)
-            if trial and trial.instance.follows and trial.number in pinned:
-                numbers[place] = trial.number
+        numbers = _releases_at(reader, served, sorted(found))
         is_behind = stays_behind(reader, served)
         return 0, Status(
-            served.number,
-            reports,
-            health,
-            progress,
-            list(numbers.values()),
-            served.repository,
-            is_behind,
+            served.number, reports, health, progress, numbers, served.repository, is_behind
         )
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
@@ -96,3 +91,11 @@ class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
         served = *served_topics(current), head_topic(current.repository), pins_topic(self.app)
         health = map(service_topic, sorted(member_services(reader, current)))
         return (reports_topic(self.app), rollout_topic(self.app), *health, *served)
+
+
+def _releases_at(reader: Reader, current: Current, places: list[Place]) -> list[int]:
+    """The release that the instance at each place gets."""
+    activity, floor = activity_of(reader, current.app), last_indexes(reader).restore_index
+    trials = trials_of(reader, current.app)
+    pins = {each.instance.place: each.number for each in trials if each.instance.follows}
+    return [choose_release(current, activity, floor, pins.get(at, 0)).number for at in places]

@@ -260,14 +260,17 @@ def test_a_cancelled_preparation_does_not_refuse_the_release() -> None:
 
 
 def test_a_restored_rollout_is_served_to_nobody() -> None:
-    replica, read = newest_replica(), ReadSources(app="web")
+    replica, read, status = newest_replica(), ReadSources(app="web"), ReleaseStatus(app="web")
     release(replica, web={"a": 1})
     replica.apply(release_of({"web": {"a": 2}}, terms=Terms()))
     replica.apply(AdvanceRollout(app="web", number=2, step=2, phase=BAKING))
+    replica.apply(Register(node="n", address="192.0.2.1", service=Service(id="web", name="web")))
     assert values_of(replica.ask(read)) == {"a": 2}
+    assert replica.ask(status).served == [2]
     assert replica.restore(replica.dump()) is None
     served = replica.ask(read)
     assert (values_of(served), served.release, served.is_canary) == ({"a": 1}, 1, False)
+    assert replica.ask(status).served == [1]
 
 
 def test_a_restore_brings_back_objects_and_releases_together() -> None:
