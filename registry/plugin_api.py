@@ -70,10 +70,6 @@ Status = Literal["passing", "warning", "critical"]
 #: How long a blocking read waits by default.
 WAIT_S = 300.0
 
-#: While a plugin's store has this key, `registry status` warns if the leader neither has the
-#: plugin's leader tasks nor names it in `plugins.disable`.
-EXPECTED_KEY = "_expected"
-
 
 class Rule(msgspec.Struct, frozen=True):
     """A permission that a plugin declares, like a rule of a policy. The most specific rule decides.

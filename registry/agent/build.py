@@ -48,6 +48,7 @@ from registry.agent.plugin_facts import agent_facts
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
+from registry.agent.refusals import Refusals
 from registry.agent.reloading import Reloader
 from registry.agent.roles.base import AgentRole
 from registry.agent.roles.client import ClientRole
@@ -231,6 +232,8 @@ class AgentParts:
             own_records=lambda: role.backend.ask(OwnRecordsCall(proof=self.proof)),
         )
         self.sync.flushed.subscribe(role.views.note_own_change)
+        refusals = Refusals()
+        refusals.changed.subscribe(lambda _: self.sync.blocked_changed.set())
         self._reports = SyncReports(
             self.sync,
             role.backend,
@@ -240,6 +243,7 @@ class AgentParts:
             self.local,
             tokens.reported,
             lambda: role.former_index,
+            refusals.text,
         )
         self._reports.is_unknown.subscribe(lambda _: pools.introduce())
         if config.acl.enabled:
@@ -250,6 +254,7 @@ class AgentParts:
         )
         pools.user_events.subscribe(self._user_event)
         self.facade = facade = AgentFacade(
+            refusals=refusals,
             config=config,
             node_name=config.node_name,
             node_id=node_id,

@@ -18,6 +18,7 @@ from registry.agent.gossip.events import Events, EventsElsewhere, LocalEvents
 from registry.agent.local.state import LocalState
 from registry.agent.process.logs import LogTap
 from registry.agent.protocols import Backend, Datacenters, Membership, PermissionsSource
+from registry.agent.refusals import Refusals
 from registry.agent.result_cache import ResultCache
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.views.view import Views
@@ -92,6 +93,7 @@ class AgentFacade:
     plugin_budget: CallBudget = field(default_factory=CallBudget)
     #: Whether the last sync with the catalog has found no leader.
     is_in_outage: Callable[[], bool] = lambda: False
+    refusals: Refusals = field(default_factory=Refusals)
     #: For `part`. All copies of the facade share it.
     parts: dict[type, Any] = field(default_factory=dict, repr=False)
     #: The token with which this facade acts; "" is anonymous.

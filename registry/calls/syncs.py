@@ -85,6 +85,8 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
     tokens: dict[TokenKind, str] = msgspec.field(default_factory=dict)
     #: The highest index that the agent has seen in a former cluster, or 0.
     former_index: int = 0
+    #: Why the agent refuses the requests of its programs, or "".
+    refusal: str = ""
 
 
 class OwnRecords(msgspec.Struct, frozen=True, array_like=True):

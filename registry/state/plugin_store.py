@@ -16,7 +16,7 @@ from registry.state.acl.declarations import unfiltered
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.tables import Table, rows_under
 from registry.state.topics import Topic
-from registry.storage.keys import SEPARATOR, decode_part, encode_part
+from registry.storage.keys import SEPARATOR, encode_part
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 from registry.values.quote import quote
@@ -25,9 +25,6 @@ from registry.values.quote import quote
 #: `apply` depends on these: other numbers need another command.
 KEYS_MAX: Final = 1024
 BYTES_MAX: Final = 1 << 20
-
-#: A client agent may invent names of plugins, so a search among them needs a limit.
-_SEARCHED_MAX: Final = 1000
 
 
 class StoreEntry(msgspec.Struct, frozen=True, gc=False):
@@ -61,12 +58,6 @@ def _topic(plugin: str) -> Topic:
 
 def _usage(reader: Reader, plugin: str) -> _Usage:
     return _USAGE.get(reader, plugin) or _Usage()
-
-
-def plugins_with_key(reader: Reader, key: str) -> list[str]:
-    rows = rows_under(reader, _USAGE.prefix, limit=_SEARCHED_MAX)
-    names = (decode_part(name).decode(errors="replace") for name, _ in rows)
-    return [name for name in names if reader.get(_ENTRIES.key(name, key))]
 
 
 def _size(entry: StoreEntry | None) -> int:

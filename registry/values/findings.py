@@ -17,13 +17,12 @@ SERVERS, LOG_ENGINE = "servers", "log-engine"
 #: The checks of whether a server could start again, and connect again.
 RESTART, TLS = "restart", "tls"
 
-#: `registry rotate KIND` has the key KIND below this until it finishes. Several keys or authorities
-#: would be no sign: they may be intended. The flags are the end of a pause, in ms since 1970.
-ROTATIONS_PREFIX = "registry-rotations/"
-
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """One problem and its remedy, in whole sentences and without secrets.
+
+    It tells what a check has just tried or observed, and never what may have happened earlier.
+    The remedy advises no step that loses data, such as a restore: the check cannot know the cost.
 
     It is "critical" if something fails now, a "warning" if a person must act before it does, and
     "unknown" if the check could not tell. `node` and `service` are what it is about, if anything.

@@ -82,10 +82,9 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
         command(server, "force-leave", b.name)
         wait_for_passing(server, "a", "b")
 
-        wait_until(lambda: "lost-data" in str(read(server, "operator/findings")), "the notice")
-        assert "Blank servers replaced a former cluster" in command(server, "status", status=3)
+        assert "restore" not in command(server, "status")
         command(server, "snapshot", "restore", str(tmp_path / "snapshot"))
-        wait_until(lambda: read(server, "operator/findings") == [], "its end")
+        wait_for_passing(server, "a", "b")
 
 
 def test_a_blank_server_that_has_lost_a_token(tmp_path: Path) -> None:
@@ -112,7 +111,7 @@ def test_a_blank_server_that_has_lost_a_token(tmp_path: Path) -> None:
             server.kill()
             shutil.rmtree(server.data_dir)
             server.start()
-            wait_until(lambda: "lost-data" in str(read(server, "operator/findings")), "the notice")
+            wait_until(lambda: "not exist" in str(read(server, "operator/findings")), "a finding")
             wait_until(lambda: over_http(server) == 0, "an answer without the refused service")
             assert f"token of {agent.name} does not exist" in command(server, "status", status=3)
             with pytest.raises(ApiError, match="ACL not found"):

@@ -25,6 +25,7 @@ BACKUP = 'consul_findings check="backup",severity="warning",'
 DISK = 'consul_findings check="disk",severity="warning",'
 DNS = 'consul_findings check="dns",severity="critical",'
 PASSING = 'consul_catalog_instances service="web",state="passing",'
+CRITICAL = 'consul_catalog_instances service="web",state="critical",'
 WARNING = 'consul_catalog_instances service="web",state="warning",'
 
 AGENT = {
@@ -58,7 +59,7 @@ SERVER = AGENT | {
     "consul_release_held": 0,
     "consul_release_last_taken_back": 0,
     "consul_catalog_services_down": 0,
-    **dict.fromkeys((BACKUP, DISK, DNS, WARNING), 0),
+    **dict.fromkeys((BACKUP, DISK, DNS, WARNING, CRITICAL), 0),
     PASSING: 1,
 }
 #: Servers a, b and c, and the client w with a certificate of `auto_encrypt`, are in dc1. The server
@@ -107,9 +108,11 @@ CASES = [
     Case("DNS fails", {name: {DNS: 3} for name in "abc"}, "SelfCheckFails"),
     Case("a finding with an alert of its own", {name: {DISK: 1} for name in "abc"}),
     Case("only warnings", {name: {PASSING: 0, WARNING: 1} for name in "abc"}),
+    Case("maintenance of the only instance", {name: {PASSING: 0} for name in "abc"}),
+    Case("one of two fails", {name: {CRITICAL: 1} for name in "abc"}),
     Case(
         "0 of 1 healthy",
-        {name: {PASSING: 0, "consul_catalog_services_down": 1} for name in "abc"},
+        {name: {PASSING: 0, CRITICAL: 1, "consul_catalog_services_down": 1} for name in "abc"},
         "ServiceDown",
     ),
     Case(
@@ -246,6 +249,11 @@ def test_exactly_the_right_alerts_fire(tmp_path: Path) -> None:
     file = tmp_path / "tests.yml"
     file.write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": tests}))
     promtool("test", "rules", file)
+
+
+def test_no_alert_about_services_or_clients_pages() -> None:
+    paging = " ".join(rule["expr"] for rule in RULES if rule["labels"]["severity"] == "critical")
+    assert not re.findall(r"consul_(?:catalog|members|release)_\w+", paging)
 
 
 def test_each_alert_has_a_case_and_links_to_its_remedy() -> None:

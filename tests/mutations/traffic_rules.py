@@ -3,7 +3,6 @@
 from mutations.discovery_rules import with_fault
 from mutations.rule import Rule
 from registry.agent.outbound.dialer import Dialer
-from registry.agent.self_checks.core import lost_data
 from registry.features.external_checks.dispatcher import Dispatcher
 from registry.features.external_checks.esm import completed
 from registry.features.leases.leader import LeaseKeeper
@@ -39,11 +38,6 @@ TRAFFIC_RULES = {
         "a stream names a hidden service when that ends",
         [(_readable, "_may_read_name(permissions, resource, each)", "True")],
         "state/test_recent.py::test_a_removal_resets_nothing_and_is_shown_by_its_spelling",
-    ),
-    "rebuild-notice": Rule(
-        "status is green although blank servers have lost all drains",
-        [(lost_data, "last_indexes(server.machine.reader).rebuilt_ms", "0")],
-        "agent/test_self_checks.py::test_lost_data_is_reported_for_an_hour",
     ),
     "drain-clock": Rule(
         "a drain lasts longer because the leader's clock was wrong for a moment",

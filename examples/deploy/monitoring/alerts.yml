@@ -1,5 +1,7 @@
 # Alert rules for Prometheus. registry/docs/monitoring.md has the remedy for each.
 #
+# Page for `severity: critical`. Those alerts are about the registry itself, never about a service.
+#
 # They expect one job for each cluster, with a name that begins with `registry`, and the target
 # labels `datacenter` and `role`, as in prometheus.yml. The runbook links lead to `make docs-serve`:
 # replace their beginning with the address of your copy of the manual.
@@ -79,16 +81,18 @@ groups:
           summary: The self-check {{ $labels.check }} warns, or has no result, in datacenter {{ $labels.datacenter }}.
           runbook_url: http://127.0.0.1:8000/monitoring.html#registryselfcheckwarns
 
-      # A server without a leader may have an old state. The last line is for a token without service:read.
+      # It does not page, because a slow start or a deployment looks the same. A server without a leader
+      # may have an old state. The last line is for a token without service:read.
       - alert: RegistryServiceDown
         expr: |
           max by (job, datacenter, service) (
             consul_catalog_instances{job=~"registry.*", state=~"passing|warning"}
             and on (job, instance) consul_server_hasLeader{job=~"registry.*"} == 1
           ) == 0
+          and max by (job, datacenter, service) (consul_catalog_instances{job=~"registry.*", state="critical"}) > 0
           or on (job, datacenter) min by (job, datacenter) (consul_catalog_services_down{job=~"registry.*"}) > 0
         for: 2m
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
           summary: A service in datacenter {{ $labels.datacenter }} has no healthy instance{{ with $labels.service }} ({{ . }}){{ end }}.
           runbook_url: http://127.0.0.1:8000/monitoring.html#registryservicedown

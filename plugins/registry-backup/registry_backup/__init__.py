@@ -48,8 +48,9 @@ async def _inspect(context: PluginContext, request: None, node: str) -> Report:
     return await schedule.inspect()
 
 
-async def _request_backup(context: PluginContext, request: None, node: str) -> None:
-    context.state.request_backup()
+async def _request_backup(context: PluginContext, request: None, node: str) -> int:
+    schedule: Schedule = context.state
+    return schedule.request_backup()
 
 
 async def _verify(context: PluginContext, is_new: bool, node: str) -> Verdict | None:
@@ -63,7 +64,7 @@ REPORT = CallHandler(
 INSPECT = msgspec.structs.replace(REPORT, name="inspect", answer=_inspect)
 
 #: Only for management tokens: both read the whole state.
-BACK_UP = CallHandler(name="back-up", request=None, response=None, answer=_request_backup)
+BACK_UP = CallHandler(name="back-up", request=None, response=int, answer=_request_backup)
 VERIFY = CallHandler(name="verify", request=bool, response=Verdict | None, answer=_verify)
 
 
@@ -138,9 +139,9 @@ def registry_http_routes() -> list[HttpRoute]:
         return Response(msgspec.json.encode(report), media_type="application/json")
 
     async def back_up(request: Request) -> Response:
-        """Make the leader begin a backup."""
-        await _ask_leader(BACK_UP, request)
-        return Response()
+        """Make the leader begin a backup. Its `TimeMs` is at least that of this response."""
+        time_ms = await _ask_leader(BACK_UP, request)
+        return Response(msgspec.json.encode({"TimeMs": time_ms}), media_type="application/json")
 
     async def verify(request: Request) -> Response:
         """Make the leader restore the last backup in a temporary directory."""

@@ -35,10 +35,6 @@ def schedule_findings(status: Status, interval_s: float, now_ms: int) -> list[Fi
     if (age_s := (now_ms - last.time_ms) / 1000) > 2 * interval_s + GRACE_S:
         text = f"The last backup is {age_s:.0f} s old, but one is due every {interval_s:.0f} s."
         found.append(warning(text, f"Check the leader's log, disk and clock, and {_AGAIN}"))
-    if last.foreign_file:
-        text = f"This cluster began empty, and {last.foreign_file} is a backup of another one."
-        remedy = f"If data was lost, restore it. If not, move that cluster's files, and {_AGAIN}"
-        found.append(warning(text, remedy))
     return found
 
 

@@ -65,9 +65,6 @@ def rows(report: Report) -> Iterator[tuple[str, str]]:
     for problem in report.problems:
         yield "Problem", problem
     yield "Next backup", _time(report.next_time_ms)
-    if count := report.unpruned:
-        advice = "delete them when you no longer need them"
-        yield "Never pruned", f"{count} of the files, of an ended series: {advice}"
 
 
 def _now(arguments: argparse.Namespace) -> int:

@@ -14,7 +14,7 @@ from typing import BinaryIO
 
 from registry.plugin_api import SnapshotInfo
 
-_NAME_END = r"(?P<index>\d+)-(?P<series>(?P<cluster>[0-9a-f]{8})(-[0-9a-f]{8})?(-extra)?)\.snap"
+_NAME_END = r"(?P<index>\d+)-(?P<series>[0-9a-f]{8}(-[0-9a-f]{8})?(-extra)?)\.snap"
 
 #: In place of the id, which a cluster lacks in its first moments.
 _NO_ID = "0" * 8
@@ -76,25 +76,12 @@ class Directory:
             (self._path / name).unlink(missing_ok=True)
         return len(old)
 
-    def count_unpruned(self, latest: Path) -> int:
-        """The number of snapshots of the series that `latest` has ended."""
-        if (last := self._snapshot.fullmatch(latest.name)) is None:
-            return 0
-        series = last["series"].removesuffix("-extra")
-        return sum(each["series"].removesuffix("-extra") != series for each in self._snapshots())
-
     def is_newest(self, file: Path) -> bool:
         """Whether the file exists, and no snapshot here has a later time."""
         try:
             return file.exists() and all(each.string <= file.name for each in self._snapshots())
         except OSError:
             return False
-
-    def foreign_file(self, info: SnapshotInfo) -> str:
-        """The newest snapshot of another cluster; "" if this one has the data of another."""
-        own = info.cluster_id[:8], _NO_ID
-        names = [each.string for each in self._snapshots() if each["cluster"] not in own]
-        return str(self._path / max(names)) if names and info.origin == info.cluster_id else ""
 
     def _snapshots(self) -> list[re.Match[str]]:
         return [it for path in self._path.iterdir() if (it := self._snapshot.fullmatch(path.name))]

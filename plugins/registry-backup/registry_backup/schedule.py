@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from registry.errors import RegistryError, Rejected
 from registry.hooks import Finding, PluginContext
-from registry.plugin_api import EXPECTED_KEY
 
 from .checks import WAIT_S, Checker, schedule_findings
 from .directory import Directory, sync
@@ -41,16 +40,17 @@ class Schedule:
         #: The last file that this agent wrote, and the monotonic time of its last regular backup.
         self._own_file, self._regular_s = "", -math.inf
         self._changed = asyncio.Event()
-        self._is_requested = False
+        self._is_requested = self._is_saving = False
         #: Whether the cause of a failure may be gone: the settings or the leader are new.
         self._may_retry = False
         #: A failure that the store did not take, by the modify index of the status before it.
         self._unstored: dict[int, Failure] = {}
 
-    def request_backup(self) -> None:
-        """Make a backup as soon as the current one, if any, has ended."""
+    def request_backup(self) -> int:
+        """Make a backup as soon as the current one, if any, has ended. Returns the time now."""
         self._is_requested = True
         self._changed.set()
+        return _now_ms()
 
     def settings_changed(self) -> None:
         self._may_retry = True
@@ -66,22 +66,20 @@ class Schedule:
         report = await self.report()
         if report.last is None or report.failure:
             return report
-        file = Path(report.last.file)
-        directory = Directory(file.parent, self.context.datacenter)
         try:
             async with asyncio.timeout(WAIT_S):
-                if found := await self.findings():
-                    return replace(report, problems=tuple(f"{it.text} {it.remedy}" for it in found))
-                count = await asyncio.to_thread(directory.count_unpruned, file)
+                found = await self.findings()
         except (OSError, RegistryError) as error:
             reason = str(error) or "no result yet; ask again"
             return replace(report, problems=(f"The last backup is not checked: {reason}",))
-        return replace(report, unpruned=count)
+        return replace(report, problems=tuple(f"{it.text} {it.remedy}" for it in found))
 
     async def findings(self) -> list[Finding]:
         status, _ = await self._read()
         found = schedule_findings(status, self.context.settings.interval_s, _now_ms())
-        return found + (await self._checker.findings(status.last.file) if status.last else [])
+        if status.last is None or self._is_saving:  # a new leader may lack the last file
+            return found
+        return found + await self._checker.findings(status.last.file)
 
     async def verify(self, *, is_new: bool) -> Verdict | None:
         """Restore the last backup on trial. Returns None while that is running."""
@@ -111,9 +109,6 @@ class Schedule:
     async def _step(self, term: int) -> None:
         """Make a backup if one is due. Otherwise wait until that may be so."""
         self._changed.clear()
-        with suppress(OSError, RegistryError):  # a full store must not prevent a backup
-            if await self.context.store.get(EXPECTED_KEY) is None:
-                await self.context.store.put(EXPECTED_KEY, b"")
         status, index = await self._read()
         settings: Settings = self.context.settings
         self._set_gauges(status.last)
@@ -129,12 +124,15 @@ class Schedule:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), left_ms / 1000)
             return
+        self._is_saving = True
         try:
             backup = await self._save(directory, term, is_extra=is_extra)
             if await self._write(Status(last=backup), index):
                 await self._prune(directory, settings.keep, Path(backup.file))
         except (OSError, RegistryError) as error:
             await self._record_failure(error, status, index)
+        finally:
+            self._is_saving = False
 
     async def _is_outdated(self, status: Status, directory: Directory) -> bool:
         """Whether the last backup is not the newest file, which an operator would restore.
@@ -181,7 +179,6 @@ class Schedule:
             file=str(path),
             index=info.index,
             size_bytes=size_bytes,
-            foreign_file=await asyncio.to_thread(directory.foreign_file, info),
         )
 
     async def _record_failure(self, error: Exception, status: Status, index: int) -> None:

@@ -16,8 +16,6 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     file: str
     index: int
     size_bytes: int
-    #: The newest snapshot of another cluster beside it, if this cluster has restored none.
-    foreign_file: str = ""
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
@@ -55,5 +53,3 @@ class Report(Status, frozen=True, kw_only=True, rename="pascal"):
     next_time_ms: int
     #: The findings of `registry status`, if the last attempt succeeded.
     problems: tuple[str, ...] = ()
-    #: The number of snapshots that no backup will push out. It is 0 while anything is wrong.
-    unpruned: int = 0

@@ -73,9 +73,9 @@ async def back_up(agent: InProcessAgent, after: Path) -> Path:
     return await next_backup(agent, after)
 
 
-async def findings(agent: InProcessAgent, check: str = "backup") -> str:
+async def findings(agent: InProcessAgent) -> str:
     found = (await agent.http.get("/v1/operator/findings")).raise_for_status().json()
-    return " ".join(each["Text"] for each in found if each["Check"] == check)
+    return " ".join(each["Text"] for each in found if each["Check"] == "backup")
 
 
 async def test_the_panel_shows_the_status(tmp_path: Path) -> None:
@@ -217,22 +217,24 @@ async def test_it_does_nothing_until_a_reload_configures_it(
         await next_backup(agent, first)
 
 
-async def test_backups_that_have_stopped_are_a_finding_until_the_plugin_is_disabled(
+async def test_a_rotation_of_secrets_ends_with_a_backup_that_needs_no_old_key(
     tmp_path: Path,
 ) -> None:
-    async with agent_with({}) as agent:
-        assert await findings(agent, "plugins") == ""
-        agent.write_config("backup.json", section(tmp_path))
+    old, new = new_key(), new_key()
+    secrets = {"key_file": write_keys(tmp_path / "keys", old)}
+    async with agent_with({**section(tmp_path), "acl": ACL, "secrets": secrets}) as agent:
+        agent.http.headers.update(AS_ROOT)
+        await until(Guarded(agent).is_ready)
+        first = await next_backup(agent)
+        for body in with_secrets("web", password="text"):
+            await Guarded(agent).ok("PUT release/apply", body=body)
+        await back_up(agent, first)
+        write_keys(tmp_path / "keys", new, old)
         await agent.http.put("/v1/agent/reload")
-        file = await next_backup(agent)
-        assert await findings(agent, "plugins") == ""
-        agent.write_config("backup.json", {})
+        assert await Guarded(agent).run_command(ROOT, "rotate secrets", "-reencrypt") == 0
+        write_keys(tmp_path / "keys", new)
         await agent.http.put("/v1/agent/reload")
-        assert 'plugin "backup"' in await findings(agent, "plugins")
-    for disable in ([], ["backup"]):
-        async with agent_in_process({}, config={"plugins": {"disable": disable}}) as agent:
-            (await agent.http.put("/v1/snapshot", content=file.read_bytes())).raise_for_status()
-            assert bool(await findings(agent, "plugins")) != bool(disable)
+        assert (await findings(agent), await run("verify", agent, f"-token={ROOT}")) == ("", 0)
 
 
 async def test_a_file_that_is_not_checked_in_time_is_a_problem(
@@ -256,9 +258,7 @@ async def test_with_access_control_it_needs_no_token_but_its_clients_do(tmp_path
         assert (await agent.send("POST backup")).status_code == 200
 
 
-async def test_a_blank_server_deletes_no_backup_and_names_the_good_one(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_a_blank_server_deletes_no_backup_and_gives_no_advice(tmp_path: Path) -> None:
     async with agent_with(section(tmp_path, keep=1)) as agent:
         good = await back_up(agent, first := await next_backup(agent))
     async with agent_with(section(tmp_path, keep=1)) as agent:
@@ -266,13 +266,9 @@ async def test_a_blank_server_deletes_no_backup_and_names_the_good_one(
         await back_up(agent, empty)
         await until(lambda: not empty.exists())
         assert (first.exists(), good.exists()) == (True, True)
-        assert f"{good} is a backup of another" in await findings(agent)
-        assert (await status_of(agent))["Unpruned"] == 0  # no advice to delete the good ones
+        assert await findings(agent) == ""
         (await agent.http.put("/v1/snapshot", content=good.read_bytes())).raise_for_status()
         assert await next_backup(agent, first) > empty  # the newest file has the data again
-        assert (await status_of(agent))["Unpruned"] == 4
-        assert await run("status", agent) == 0
-        assert "Never pruned  4 of the files" in capsys.readouterr().out
         assert await findings(agent) == ""
 
 

@@ -16,6 +16,7 @@ from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.calls.syncs import (
+    TEXT_MAX,
     AgentProof,
     Epoch,
     OwnRecordsCall,
@@ -53,6 +54,7 @@ class SyncReports:
     local: LocalState
     tokens: Callable[[], dict[TokenKind, str]] = dict
     former_index: Callable[[], int] = int
+    refusal: Callable[[], str] = str
 
     def __post_init__(self) -> None:
         #: Publishes when this agent should introduce itself to the servers' gossip.
@@ -113,6 +115,7 @@ class SyncReports:
             blocked=self.sync.blocked,
             tokens=self.tokens(),
             former_index=self.former_index(),
+            refusal=self.refusal()[:TEXT_MAX],
         )
         async with task_group() as group:
             asking = group.create_task(self.backend.ask(call))

@@ -13,38 +13,26 @@ from registry.agent.self_checks.tokens import TokenCheck
 from registry.calls.cluster import FactsCall
 from registry.errors import ConfigError, RegistryError, Rejected
 from registry.hooks import SelfCheck
-from registry.plugin_api import EXPECTED_KEY
-from registry.runtime.wall_clock import now_ms
 from registry.server.datacenters import RemoteBackend
 from registry.server.secrets.findings import undecryptable, unshared_keys
 from registry.server.server import Server
-from registry.state.indexes import last_indexes
-from registry.state.kv import get_entry
-from registry.state.plugin_store import plugins_with_key
-from registry.values.findings import LOG_ENGINE, RESTART, ROTATIONS_PREFIX, TLS, Finding
-from registry.values.times import time_text
+from registry.values.findings import LOG_ENGINE, RESTART, TLS, Finding
 
 DISK_VARIABLE, DISK_PERCENT_MAX = "REGISTRY_DISK_WARNING_PERCENT", 90
 
 #: The time limit for another datacenter, which is within that of the check.
 DATACENTER_S = 1.5
 
-#: An operator may have no snapshot, so the notice of lost data must end by itself.
-LOST_DATA_NOTICE_MS = 3_600_000
-
 
 def core_checks(server: Server) -> list[SelfCheck]:
     """Each `run` receives the `AgentFacade`."""
     return [
-        SelfCheck(name="agents", run=partial(silent_agents, server), where="leader"),
+        SelfCheck(name="agents", run=partial(agents, server), where="leader"),
         SelfCheck(name="datacenters", run=partial(datacenters, server)),
         SelfCheck(name="disk", run=disk),
         SelfCheck(name="freeze", run=partial(frozen, server)),
         SelfCheck(name=LOG_ENGINE, run=log_engine),
-        SelfCheck(name="lost-data", run=partial(lost_data, server), where="leader"),
-        SelfCheck(name="plugins", run=partial(lost_plugins, server), where="leader"),
         SelfCheck(name=RESTART, run=restart),
-        SelfCheck(name="rotations", run=partial(rotations, server), where="leader"),
         SelfCheck(name="secrets", run=lambda it: undecryptable(server.key_trials, it.node_name)),
         SelfCheck(
             name="secrets-keys", run=lambda _: unshared_keys(server.key_trials), where="leader"
@@ -68,8 +56,7 @@ async def datacenters(server: Server, agent: AgentFacade) -> list[Finding]:
         Finding(
             severity="warning",
             text=f"{agent.node_name} cannot use the datacenter {name}: {error}.",
-            remedy="Run `registry status` there. Both need the other's CA and RPC port. If it is "
-            "gone for good, run `registry force-leave NODE.DATACENTER` for its servers.",
+            remedy="Run `registry status` there. Both need the other's CA and RPC port.",
         )
         for name, error in zip(names, await asyncio.gather(*map(error_of, names)), strict=True)
         if error
@@ -135,40 +122,19 @@ async def log_engine(agent: AgentFacade) -> list[Finding]:
     return [Finding(check=LOG_ENGINE, severity="warning", text=text, remedy=remedy)]
 
 
-async def lost_plugins(server: Server, agent: AgentFacade) -> list[Finding]:
-    records = agent.plugins.records("registry_leader_tasks")
-    running = {each.name for each in records if agent.plugins.is_configured(each)}
-    return [
+async def agents(server: Server, agent: AgentFacade) -> list[Finding]:
+    """The running agents that cannot serve: they say so themselves, or cannot reach the leader."""
+    refusing = [
         Finding(
             severity="warning",
-            text=f'The plugin "{name}" has stopped: the leader lacks it or its settings.',
-            remedy="Install and configure it on every server. To stop it on purpose, add it to "
-            "plugins.disable.",
+            text=f"{name} refuses requests: {reason}.",
+            remedy="Correct that on its host. The agent's log has the details.",
+            node=name,
+            is_public=True,
         )
-        for name in plugins_with_key(server.machine.reader, EXPECTED_KEY)
-        if name not in running and name not in agent.config.plugins.disable
+        for name, reason in sorted(server.syncs.refusing_agents().items())
     ]
-
-
-async def lost_data(server: Server, agent: AgentFacade) -> list[Finding]:
-    at_ms = last_indexes(server.machine.reader).rebuilt_ms
-    if abs(now_ms() - at_ms) >= LOST_DATA_NOTICE_MS:
-        return []
-    finding = Finding(
-        severity="warning",
-        text=f"Blank servers replaced a former cluster at {time_text(at_ms)}. Its keys, tokens, "
-        "external instances and weights are gone, and all drains have ended. "
-        "This notice lasts for an hour.",
-        remedy="Run `registry snapshot restore`, or write them again. Agents log each lost "
-        "drain. An agent whose token is lost cannot register its services until the token "
-        "exists again.",
-        is_public=True,
-    )
-    return [finding]
-
-
-async def silent_agents(server: Server, agent: AgentFacade) -> list[Finding]:
-    return [
+    return refusing + [
         Finding(
             severity="warning",
             text=f"{name} gossips but cannot reach the leader, so its dead instances stay listed.",
@@ -179,19 +145,4 @@ async def silent_agents(server: Server, agent: AgentFacade) -> list[Finding]:
             is_public=True,
         )
         for name in sorted(server.syncs.silent_agents())
-    ]
-
-
-async def rotations(server: Server, agent: AgentFacade) -> list[Finding]:
-    """A note from a snapshot does not count: its rotation may have ended since."""
-    return [
-        Finding(
-            severity="warning",
-            text=f"`registry rotate {kind}` has not finished, so the old key may still be valid.",
-            remedy="If it is not still running, run it again in the same directory. If you have "
-            f"finished by hand, run `registry kv delete {ROTATIONS_PREFIX}{kind}`.",
-        )
-        for kind in ("ca", "gossip", "secrets")
-        if (note := get_entry(server.machine.reader, f"{ROTATIONS_PREFIX}{kind}".encode()))
-        if note.modify_index > server.machine.restore_index and note.flags <= now_ms()
     ]

@@ -24,7 +24,7 @@ from registry.state.kv import ENTRIES as KV_ENTRIES
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
 from registry.values.capacity import URGENCY, CheckPast, check_state, instance_state
-from registry.values.catalog import PASSING, WARNING, fold
+from registry.values.catalog import CRITICAL, PASSING, WARNING, fold
 from registry.values.members import MemberStatus
 
 #: The services with series of their own: those with the smallest healthy share.
@@ -155,7 +155,7 @@ def _count_state(reader: Reader) -> Iterator[StateGauge]:
 
 
 def _count_instances(reader: Reader) -> Iterator[StateGauge]:
-    """The instances of each service by their state, as `registry status` judges them."""
+    """The instances of each service by their state, as `registry health` judges them."""
     counts: dict[str, Counter[str]] = defaultdict(Counter)
     spellings: dict[str, str] = {}
     for each in health_of(reader, INSTANCES.scan(reader)):
@@ -164,7 +164,8 @@ def _count_instances(reader: Reader) -> Iterator[StateGauge]:
         state = instance_state(name, "", "", "", failing)
         counts[name][state.status] += 1
     healthy = {name: (it[PASSING] + it[WARNING]) / it.total() for name, it in counts.items()}
-    yield StateGauge("catalog.services_down", sum(not share for share in healthy.values()))
+    down = [name for name, share in healthy.items() if not share and counts[name][CRITICAL]]
+    yield StateGauge("catalog.services_down", len(down))
     for name in sorted(healthy, key=healthy.__getitem__)[:SERVICES_MAX]:
         for status in URGENCY:
             yield StateGauge(_INSTANCES, counts[name][status], {"service": name, "state": status})

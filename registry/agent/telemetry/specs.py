@@ -146,7 +146,10 @@ SERVER = (
         "state",
     ),
     gauge(
-        "catalog.services_down", "services", "Services without a healthy instance.", "datacenter"
+        "catalog.services_down",
+        "services",
+        "Services with a critical instance and no healthy one.",
+        "datacenter",
     ),
     gauge("findings", "findings", "Self-check findings on all servers.", "check", "severity"),
     gauge("state.differing_servers", "servers", "Servers whose state is known to differ."),

@@ -49,10 +49,10 @@ def health(call: Invocation) -> int:
         else:
             screen.say_table(list(map(service_row, services)))
         reader.warn_of_limits()
-    return reader.exit_status(exit_status(services))
+    return reader.exit_status(_exit_status(services))
 
 
-def exit_status(services: Sequence[ServiceState]) -> int:
+def _exit_status(services: Sequence[ServiceState]) -> int:
     failing = [each for each in services if each.is_failing]
     if any(not each.healthy for each in failing):
         return OUTAGE

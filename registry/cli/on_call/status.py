@@ -13,7 +13,7 @@ from registry.cli.on_call import absences, blocked, capacity, out_of_service, sc
 from registry.cli.on_call.capacity import Histories, check_text, check_title, service_row
 from registry.cli.on_call.comparison import has_difference, print_comparison, read_comparison
 from registry.cli.on_call.failures import print_failures, read_diagnosis
-from registry.cli.on_call.health import exit_status, no_instances_text
+from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.cli.on_call.servers import UNHEALTHY, UNKNOWN, ServerState, read_servers
 from registry.client import ApiError
@@ -55,19 +55,22 @@ class Report(Diagnosis, frozen=True):
 
     def exit_status(self) -> int:
         """Return the status if there is a leader. The last read may still have lost it."""
-        of_services = exit_status(self.failing_services)
         severities = {each.severity for each in self.findings}
-        if "critical" in severities or of_services == OUTAGE:
+        if "critical" in severities:
             return OUTAGE
-        differs = self.comparison and has_difference(self.comparison)
-        if of_services or self.problems or self.failing_nodes or differs:
-            return DEGRADED
-        lacks_gossip = any(each.reason == "no-gossip" for each in self.absent_nodes)
-        if lacks_gossip or "warning" in severities:
-            return DEGRADED
-        if any(each.kind != "node" or each.cause == "rejected" for each in self.not_synced):
+        if "warning" in severities or self._needs_repair():
             return DEGRADED
         return 1 if self.services is None or severities else 0
+
+    def _needs_repair(self) -> bool:
+        """Whether a server or a running agent has a fault. A client that is gone has none."""
+        return bool(
+            self.problems
+            or any(each.check == SERVERS and each.node for each in self.findings)
+            or (self.comparison and has_difference(self.comparison))
+            or any(each.reason == "no-gossip" for each in self.absent_nodes)
+            or any(each.kind != "node" or each.cause == "rejected" for each in self.not_synced)
+        )
 
 
 @command(
@@ -77,16 +80,15 @@ class Report(Diagnosis, frozen=True):
     http="client",
 )
 def status(call: Invocation) -> int:
-    """Shows the agent's datacenter on one screen: the leader, the servers and whether their states
-    are equal, the findings of the self-checks with their remedies, the failures by their
-    harm to services, what is out of service, and what has recovered in the last hour.
+    """Says whether the registry works, from what it has just tried: the leader, the servers, and
+    the findings of the self-checks with their remedies. It also lists the services and nodes that
+    fail or are out of service, but they never change its exit status: see registry health.
     Without a leader, it shows stale data and says so. It judges only what the token may read, and
     names what it cannot check.
 
-    The exit status is 0 if nothing fails; an instance that is drained or in maintenance is no
-    failure. It is 2 for an outage: there is no leader, a service has no healthy instance, or a
-    finding is critical. It is 3 for other problems. Otherwise it is 1 if a read has failed, a
-    self-check has no result, or the token sees no service.
+    The exit status is 0 if the registry works. It is 2 if it does not: there is no leader, or a
+    finding is critical. It is 3 if the registry works but needs repair, for example because a
+    server is down or backups fail. It is 1 if the command could not find out.
     """
     call.validate_argument_count(0)
     with fails_as("Error reading the status"):

@@ -24,10 +24,8 @@ from registry.runtime.certificates import (
     public_key,
     renewed_certificate,
 )
-from registry.runtime.wall_clock import now_ms
 from registry.values.goflags import switch
 
-_KEEP_OLD_DAYS = 30
 _BY_HAND = f'follow "Rotations" in `{PROGRAM} docs security`'
 
 
@@ -56,9 +54,7 @@ def rotate_ca(call: Invocation) -> None:
         if rotation.progress.step == 2:
             _deploy(rotation, "all servers have certificates signed by it")
             if call["keep-old"]:
-                rotation.note_unfinished(paused_until_ms=now_ms() + _KEEP_OLD_DAYS * 86_400_000)
                 print("The old authority is trusted until you repeat this without -keep-old.")
-                print(f"`{PROGRAM} status` warns of that after {_KEEP_OLD_DAYS} days.")
                 return
         old = rotation.progress.old_authority
         rotation.advance(3, partial(_trusting, rotation, lambda trusted: trusted | {old: ""}))

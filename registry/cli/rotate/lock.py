@@ -15,9 +15,8 @@ from registry.cli.command import PROGRAM, CommandError
 from registry.cli.output import warn
 from registry.cli.rotate.agents import Agents, Behind
 from registry.client import AgentUnreachable, ApiError
-from registry.values.findings import ROTATIONS_PREFIX
 
-_KEY = f"{ROTATIONS_PREFIX}lock"
+_KEY = "registry-rotations/lock"
 _PATH = f"/v1/kv/{_KEY}"
 _RELEASE_S = 5.0
 

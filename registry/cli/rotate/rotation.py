@@ -30,7 +30,6 @@ from registry.cli.rotate.staleness import (
 from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.runtime.private_files import open_private
 from registry.values.durations import SECOND
-from registry.values.findings import ROTATIONS_PREFIX
 from registry.values.goflags import Flag
 
 FLAGS = (
@@ -62,7 +61,6 @@ class Rotation:
     def __init__(self, directory: ClusterDirectory, kind: str, deploy: str, wait_s: float) -> None:
         self.directory, self._deploy = directory, deploy
         self._file = directory.rotation_file(kind)
-        self._note = f"/v1/kv/{ROTATIONS_PREFIX}{kind}"
         self._servers = directory.cluster().servers
         self.agents = Agents(map(directory.client_settings, self._servers), wait_s)
         self.progress = Progress()
@@ -75,25 +73,12 @@ class Rotation:
         if self.progress.step < step:
             self.progress = msgspec.structs.replace(self.progress, step=step, **new)
             self.write(lambda: {self._file: msgspec.json.encode(self.progress).decode(), **files()})
-        self.note_unfinished()
-
-    def note_unfinished(self, paused_until_ms: int = 0) -> None:
-        """Tell the self-checks. A failure stops nothing: a rotation may be what ends an outage."""
-        try:
-            self.agents.ask("PUT", self._note, parameters={"flags": paused_until_ms})
-        except (AgentUnreachable, ApiError) as error:
-            warn(f"Warning! `status` might not show this rotation's progress: {error}")
 
     def write(self, files: Callable[[], dict[Path, str]]) -> None:
         with self.directory.locked():  # `init -add` comes before or after
             self.directory.replace(files())
 
     def finish(self) -> None:
-        def remove_note() -> Behind:
-            self.agents.ask("DELETE", self._note)
-            return {}
-
-        self.agents.until("the servers have recorded the completion", remove_note)
         self._file.unlink()
         if self._is_continued:
             warn("Warning! This finished an earlier rotation. After a break-in, rotate once more.")

@@ -12,11 +12,16 @@ from registry.cli.command import PROGRAM, CommandError, Invocation, UsageError, 
 from registry.cli.commands.local import new_gossip_key
 from registry.cli.init.cluster import RETIRED, keys_in_use
 from registry.cli.init.directory import SECRET_FILES
+from registry.cli.output import warn
 from registry.cli.rotate.agents import ABSENT, ANSWER_S, SECRETS_KEYS, Agents, Behind
 from registry.cli.rotate.rotation import FLAGS, Rotation, addressed_agents, open_rotation
+from registry.client import AgentUnreachable, ApiError
 from registry.runtime.key_files import read_keys
 from registry.values.fingerprints import fingerprint
 from registry.values.goflags import Flag, switch
+
+#: The endpoint of the plugin `backup`.
+_BACKUP = "/v1/backup"
 
 
 @command(
@@ -36,6 +41,7 @@ def rotate_secrets(call: Invocation) -> None:
 
     That includes old versions and stored releases. Clients may write meanwhile. All servers must
     run. After an interruption, the same command continues. admin/secrets.keys keeps the old keys.
+    If the servers make backups, it waits for a new one before it takes the old key away.
     """
     call.validate_argument_count(0)
     if call["reencrypt"]:
@@ -71,6 +77,29 @@ def _reencrypt(agents: Agents) -> None:
         return _behind(report, lambda _: len(keys) == 1, "differs in its first key") or attempt()
 
     agents.until("all secrets are encrypted with the first key", checked_attempt)
+    _back_up(agents)
+
+
+def _back_up(agents: Agents) -> None:
+    """If the servers make backups, get one that needs no old key. A failure stops no rotation."""
+
+    def is_saved() -> Behind:
+        report = agents.ask("GET", _BACKUP)
+        last, failure = report["Last"], report["Failure"]
+        if last and last["TimeMs"] >= asked_ms:
+            return {}
+        if failure and failure["TimeMs"] >= asked_ms:
+            raise CommandError(failure["Error"])
+        return {"the leader": "has not saved it yet"}
+
+    try:
+        asked_ms = agents.ask("POST", _BACKUP)["TimeMs"]
+        agents.until("a new backup needs no old key", is_saved)
+    except (AgentUnreachable, ApiError, CommandError) as error:
+        if isinstance(error, ApiError) and error.status == 404:  # there is no backup plugin
+            print("Save a new snapshot: the earlier ones need the old key.")
+        else:
+            warn(f"Warning! The last backup needs the old key, and a new one has failed: {error}")
 
 
 def _behind(report: Any, is_done: Callable[[Any], bool], otherwise: str) -> Behind:
@@ -139,7 +168,7 @@ class _Keys:
         self._give([new], "no server has an old key")
         rotation.finish()
         print(f"The secrets key is now {new}. Back up {self._path} again.")
-        print(f"Earlier snapshots need a retired key: save one, or run `{PROGRAM} backup now`.")
+        print("That file keeps the old key. To restore an earlier snapshot, use -restore-key.")
 
     def _give(self, keys: Sequence[str], goal: str) -> None:
         """Write these keys for the servers, and wait until each has exactly them."""

@@ -51,7 +51,7 @@ class LoginCheck:
                 severity="warning",
                 text=f"The auth method {method.name} fails its test: {error}.",
                 remedy=f"Let {agent.node_name} reach its issuer and load its plugin, "
-                "or update or delete it with `registry acl auth-method`.",
+                "or correct it with `registry acl auth-method update`.",
             )
             for method, error in zip(methods, errors, strict=True)
             if error

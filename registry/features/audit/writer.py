@@ -13,6 +13,7 @@ from queue import SimpleQueue
 from typing import Final
 
 from registry.agent.process.log_files import LogFile
+from registry.agent.refusals import Refusals
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AuditSink
 from registry.features.audit.entries import gap_line
@@ -26,6 +27,8 @@ BATCH_BYTES_MAX: Final = 256 << 10
 QUEUE_BYTES_MAX: Final = 16 << 20
 #: How long an enforced request, or the end of the agent, waits for the disk.
 DISK_TIMEOUT_S: Final = 5.0
+#: An enforced sink repeats a failed write, so that it notices a repair without any request.
+RETRY_S: Final = 1.0
 
 
 def open_sink(sink: AuditSink) -> LogFile:
@@ -61,8 +64,12 @@ class AuditWriter:
     the process alive.
     """
 
-    def __init__(self, name: str, sink: AuditSink, file: LogFile, metrics: Metrics) -> None:
-        self._name, self._sink, self._file, self._metrics = name, sink, file, metrics
+    def __init__(
+        self, name: str, sink: AuditSink, file: LogFile, metrics: Metrics, refusals: Refusals
+    ) -> None:
+        self._name, self._sink, self._file = name, sink, file
+        self._metrics, self._refusals = metrics, refusals
+        self._retry: asyncio.TimerHandle | None = None
         self.is_enforced = sink.delivery_guarantee == "enforced"
         self._batch_bytes_max = min(BATCH_BYTES_MAX, sink.rotate_bytes or BATCH_BYTES_MAX)
         self._loop = asyncio.get_running_loop()
@@ -77,7 +84,11 @@ class AuditWriter:
         batch = self.add(line)
         if not self.is_enforced:
             return True
-        return batch is not None and await batch.wait()
+        if batch is not None and await batch.wait():
+            return True
+        if batch is None or not batch.done.is_set():
+            self._refuse("the disk is too slow")
+        return False
 
     def add(self, line: bytes) -> _Batch | None:
         """Add a line without waiting. Returns None if the queue is full."""
@@ -97,7 +108,12 @@ class AuditWriter:
         """Wait for the last lines, and end the thread."""
         if self._batches and not await self._batches[-1].wait():
             logger.error("the last lines of the audit log are lost: sink=%s", self._name)
+        if self._retry:
+            self._retry.cancel()
         self._to_thread.put(None)
+
+    def _refuse(self, error: str) -> None:
+        self._refusals.set(self, f"it cannot write its enforced audit log: {error}")
 
     def _send_first(self) -> None:
         gap = gap_line(self._lost) if self._lost else b""
@@ -129,6 +145,13 @@ class AuditWriter:
             )
         if self._batches:
             self._send_first()
+        if self._retry:
+            self._retry.cancel()
+        if error is None:
+            self._refusals.clear(self)
+        elif self.is_enforced:
+            self._refuse(error)
+            self._retry = self._loop.call_later(RETRY_S, self.add, b"")  # only the line of the gap
 
     def _lose(self, count: int, error: str) -> None:
         if not self._lost:

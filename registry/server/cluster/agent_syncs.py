@@ -98,6 +98,7 @@ class AgentSyncs:
         #: By node, a mark of the last report of its process in this term, unless it was cut off.
         self._connected: dict[str, object] = {}
         self._tokens: dict[str, dict[TokenKind, str]] = {}
+        self._refusals: dict[str, str] = {}
         self._term, self._term_began_s = -1, 0.0
         #: By node, the id of the last epoch in which its agent has synced.
         self._synced_in: dict[str, str] = {}
@@ -113,6 +114,7 @@ class AgentSyncs:
         if has_restarted or member.status is MemberStatus.REAPED:
             self._connected.pop(member.name, None)
             self._tokens.pop(member.name, None)
+            self._refusals.pop(member.name, None)
             self._synced_in.pop(member.name, None)
         self._members[member.name] = member
         self.changed.set()
@@ -129,6 +131,7 @@ class AgentSyncs:
         self._connected[name] = mark = object()
         self._note_blocked(name, call.blocked)
         self._tokens[name] = {kind: it for kind, it in call.tokens.items() if len(it) <= TEXT_MAX}
+        self._refusals[name] = call.refusal[:TEXT_MAX]
         await self._former_indexes.note(call.former_index)
         epoch = self._epoch(name)
         if not epoch.needs_sync_after(call.synced):
@@ -175,6 +178,11 @@ class AgentSyncs:
         """The tokens in the last report of each live agent."""
         reported, alive = self._tokens.items(), MemberStatus.ALIVE
         return {name: tokens for name, tokens in reported if self._members[name].status is alive}
+
+    def refusing_agents(self) -> dict[str, str]:
+        """The reason of each connected agent that reports that it refuses requests."""
+        self._note_term()
+        return {name: it for name, it in self._refusals.items() if it and name in self._connected}
 
     def silent_agents(self) -> list[str]:
         """The names of the live agents whose report is overdue."""

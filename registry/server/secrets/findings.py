@@ -21,8 +21,7 @@ async def undecryptable(trials: KeyTrials, node: str) -> list[Finding]:
         Finding(
             severity="critical",
             text=f"{node} cannot decrypt the secrets of the key {key}: {missing[key.fingerprint]}.",
-            remedy=f"Give {node} that key, from another server or from admin/secrets.keys. If it "
-            "is lost, set these secrets again, and purge the releases that had them.",
+            remedy=f"Give {node} that key, from another server or from admin/secrets.keys.",
         )
         for key in needed
         if key.fingerprint in missing

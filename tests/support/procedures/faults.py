@@ -34,10 +34,11 @@ def emptied_disk(site: Site) -> None:
     site.wait_for_voters()
 
 
-def stopped_agent(site: Site) -> None:
-    """Not one of more than three servers: autopilot would remove it, and nothing would fail."""
-    hosts = [each for each in site.hosts if len(site.servers) == 3 or not each.is_server]
-    site.stop(host := site.spare(site.rng.choice(hosts)), kills=True)
+def stopped_server(site: Site) -> None:
+    """Not one of more than three: autopilot would remove it, and nothing would fail."""
+    if len(site.servers) > 3:
+        return
+    site.stop(host := site.spare(site.any_server()), kills=True)
 
     def remedy() -> None:
         if host in site.stopped:
@@ -105,7 +106,7 @@ def damaged_backup(site: Site) -> None:
 
 FAULTS = (killed_agent, all_killed, new_leader, emptied_disk)
 MISTAKES = (
-    stopped_agent,
+    stopped_server,
     stale_key_file,
     other_acl_policy,
     lost_token,

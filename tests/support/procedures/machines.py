@@ -20,7 +20,7 @@ STOP_S = 60
 
 
 class Machines(Protocol):
-    """The hosts of agents. Each agent has the log engine "postgres"."""
+    """The hosts of agents. For random sequences, each has the log engine "postgres"."""
 
     def new_address(self) -> str: ...
 
@@ -39,15 +39,15 @@ class Machines(Protocol):
 class Processes:
     """Agents on loopback addresses."""
 
-    def __init__(self, logs: Path, engine_arguments: Sequence[str]) -> None:
-        self._logs, self._engine_arguments = logs, engine_arguments
+    def __init__(self, logs: Path, more_arguments: Sequence[str]) -> None:
+        self._logs, self._more_arguments = logs, more_arguments
         self._running: dict[Host, subprocess.Popen[bytes]] = {}
 
     def new_address(self) -> str:
         return loopback_address()
 
     def start(self, host: Host, arguments: Sequence[str]) -> None:
-        command = [sys.executable, "-m", "registry", "agent", *arguments, *self._engine_arguments]
+        command = [sys.executable, "-m", "registry", "agent", *arguments, *self._more_arguments]
         with open(self._logs / f"{host.name}.log", "ab") as log:
             self._running[host] = subprocess.Popen(command, cwd=self._logs, stdout=log, stderr=log)
 

@@ -34,12 +34,16 @@ def random_steps(rng: random.Random) -> list[str]:
     return steps
 
 
+def other_plugins() -> str:
+    """The installed plugins that the agents do not load."""
+    return ",".join(entry_points(group=GROUP).names - {"backup"})
+
+
 def run_sequence(machines: Machines, root: Path, rng: random.Random, steps: Sequence[str]) -> None:
     """Raises `Violation`. A mistake lasts through the next procedure, unless it hinders that."""
     machines.note("runs", " ".join(steps))
     site = Site(machines, root, rng)
-    others = ",".join(entry_points(group=GROUP).names - {"backup"})
-    with patch.dict(os.environ, {IGNORE_VARIABLE: others}):
+    with patch.dict(os.environ, {IGNORE_VARIABLE: other_plugins()}):
         manual.install(site)
         probes.prepare(site)
         probes.add_values(site)
@@ -50,7 +54,7 @@ def run_sequence(machines: Machines, root: Path, rng: random.Random, steps: Sequ
                 probes.add_values(site)
             machines.note(f"step {name}")
             STEPS[name](site)
-            is_mistake = STEPS[name] in MISTAKES
+            is_mistake = STEPS[name] in MISTAKES and site.mistake is not None
             _judge(site, users, must_name=is_mistake)
             if site.mistake and (not is_mistake or number == len(steps)):
                 site.mend()
@@ -69,9 +73,7 @@ def _judge(site: Site, users: probes.Probes, *, must_name: bool = False) -> None
         if site.mistake and status and _names(text, site.mistake.cause):
             site.machines.note("failures named" if failures else "mistakes named early")
             return
-        # Two slow restarts of an agent count as flapping for ten minutes.
-        is_excused = "(flapping)" in text and "Self-checks: pass" in text
-        if not (failures or must_name) and (not status or is_excused or site.mistake):
+        if not (failures or must_name) and (not status or site.mistake):
             site.machines.note("probes passed")
             return
         site.machines.note("probes repeated", failures)

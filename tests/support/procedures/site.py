@@ -144,7 +144,7 @@ class Site:
         if words[0] in ("init", "rotate"):
             words.append(f"-dir={self.directory}")
         else:
-            variables = self._variables(at or self.any_server())
+            variables = self.variables(at or self.any_server())
         output = io.TextIOWrapper(written := io.BytesIO(), "utf-8", write_through=True)
         with patch.dict(os.environ, variables), redirect_stdout(output), redirect_stderr(output):
             status = main(words)
@@ -152,7 +152,7 @@ class Site:
         self.machines.note("commands", f"registry {line}: {status}\n{text}".rstrip())
         return status, text
 
-    def _variables(self, host: Host) -> dict[str, str]:
+    def variables(self, host: Host) -> dict[str, str]:
         exported = re.findall(r"export (\w+)=(.*)", (self.admin / "env.sh").read_text())
         url = f"https://{host.address}:8501" if host in self.servers else f"{host.address}:8500"
         variables = {name: shlex.split(value)[0] for name, value in exported}

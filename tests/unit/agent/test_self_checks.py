@@ -26,12 +26,10 @@ from registry.calls.findings import (
 from registry.config.values import AgentConfig
 from registry.errors import PermissionDenied, Unavailable
 from registry.hooks import Finding, KvValidator, PluginContext, SelfCheck, hookimpl
-from registry.runtime.wall_clock import now_ms
 from registry.server.acl.authorizer import ResolvedToken
 from registry.server.cluster import agent_syncs
 from registry.server.datacenters import DatacenterClients
 from registry.state.acl.grants import permissions_of
-from registry.state.cluster import RaiseIndexes
 from registry.testing.command_line import Stub
 from registry.testing.consensus import InstantBackend
 from registry.testing.in_process import agent_in_process
@@ -209,6 +207,29 @@ async def test_a_client_with_another_authority_is_not_green(
         assert await agent.run_command(ROOT, "status") == 3
 
 
+async def test_a_client_that_cannot_write_its_enforced_audit_log_is_named(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (folder := tmp_path / "audit").mkdir()
+    sink = {"path": str(folder / "log"), "delivery_guarantee": "enforced"}
+    async with (
+        member(tmp_path / "a", {"server": True, "bootstrap": True}, None) as server,
+        member(tmp_path / "b", {"audit": {"enabled": True, "sink": {"s": sink}}}, server) as client,
+    ):
+        agent = Guarded(server)
+        await Guarded(client).until("catalog/nodes", lambda it: len(it) == 2)
+        assert await agent.run_command(ROOT, "status") == 0
+        folder.rename(tmp_path / "away")
+        folder.touch()
+        assert await Guarded(client).run_command(ROOT, "status") == 1
+        assert "The audit log cannot be written" in capsys.readouterr().err
+        await agent.until(PATH, lambda it: "b refuses requests: it cannot write its" in str(it))
+        assert await agent.run_command(ROOT, "status") == 3
+        folder.unlink()
+        folder.mkdir()
+        await agent.until(PATH, lambda it: it == [])  # without a request to the client
+
+
 async def test_another_datacenter_judges_the_rights_of_a_global_dns_token() -> None:
     async with guarded_agent() as primary:
         of_nodes = {
@@ -248,14 +269,6 @@ async def test_an_auth_method_without_keys(
         assert f"lacks the login type {kind}" in str(await agent.ok(f"GET {PATH}"))
 
 
-async def test_a_rotation_in_a_snapshot_may_have_ended_since(agent: Guarded) -> None:
-    await agent.ok("PUT kv/registry-rotations/ca")
-    assert await found(agent) == ["rotations warning"]
-    snapshot = (await agent.send("GET snapshot")).content
-    await agent.http.put("/v1/snapshot", content=snapshot, headers={"X-Consul-Token": ROOT})
-    assert await found(agent) == []
-
-
 async def test_a_large_fleet_costs_another_datacenter_few_questions() -> None:
     backend = InstantBackend()
     server = Mock(machine=backend.machine, read=Mock(wraps=backend.read))
@@ -263,16 +276,6 @@ async def test_a_large_fleet_costs_another_datacenter_few_questions() -> None:
     server.syncs.tokens_by_node = lambda: {f"n{it}": {"agent": f"t{it}"} for it in range(5000)}
     first, *missing = await tokens.TokenCheck(server).run(Mock(datacenter="dc2"))
     assert (first.severity, len(missing), server.read.call_count) == ("unknown", 32, 32)
-
-
-async def test_lost_data_is_reported_for_an_hour(monkeypatch: pytest.MonkeyPatch) -> None:
-    backend = InstantBackend()
-    server = Mock(machine=backend.machine)
-    assert not await core.lost_data(server, Mock())
-    await backend.write(RaiseIndexes())
-    assert await core.lost_data(server, Mock())
-    monkeypatch.setattr(core, "now_ms", lambda: now_ms() + 3_660_000)
-    assert not await core.lost_data(server, Mock())
 
 
 async def test_the_worst_services_have_gauges_for_tokens_that_may_read_them(
@@ -286,6 +289,8 @@ async def test_the_worst_services_have_gauges_for_tokens_that_may_read_them(
         text = (await agent.send(f"GET {path}", token)).text
         assert "shop" not in text
     assert 'consul_catalog_services_down{datacenter="dc1"} 1' in text
+    await agent.register("n", "shop", Check={"CheckID": "_node_maintenance", "Name": "planned"})
+    await until_metrics(agent, 'services_down{datacenter="dc1"} 0', 'state="critical"} 1')
     await agent.ok("PUT catalog/deregister", body={"Node": "n"})
     await until_metrics(agent, 'service="consul",state="passing"} 1', "shop")
 

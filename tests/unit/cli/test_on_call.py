@@ -17,7 +17,7 @@ import dns.message
 import dns.query
 import pytest
 
-from registry.cli.on_call import absences, screen, timeline
+from registry.cli.on_call import absences, blocked, screen, timeline
 from registry.cli.on_call.servers import read_servers
 from registry.client import Client, Settings
 from registry.errors import ServerTooOld
@@ -131,7 +131,7 @@ def cells(text: str) -> list[list[str]]:
 
 def test_status_ranks_failures_by_harm_and_keeps_maintenance_apart(run: RunCommand) -> None:
     done = run("status")
-    assert (done.status, done.err) == (2, "")
+    assert (done.status, done.err) == (3, "")  # only because the agent cannot sync a service
     rows = cells(done.out)
     assert [row[:2] for row in rows[rows.index(["Failures:"]) :]] == [
         ["Failures:"],
@@ -153,6 +153,21 @@ def test_status_ranks_failures_by_harm_and_keeps_maintenance_apart(run: RunComma
         (facts["Leader"], True)
     ]
     assert (facts["FailingServices"][0]["Healthy"], facts["Stale"]) == (0, False)
+
+
+def test_failing_services_and_nodes_leave_the_exit_status_of_status_alone(
+    run: RunCommand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(blocked, "read_blocked", lambda _: [])
+    done = run("status")
+    assert (done.status, "node dead" in done.out, "0 of 2 healthy" in done.out) == (0, True, True)
+
+
+def test_a_server_that_does_not_answer_needs_repair(cli: RunCommand, calm: Stub) -> None:
+    finding = {"Check": "servers", "Severity": "unknown", "Text": "", "Remedy": ""}
+    for node, status in (("s2", 3), ("", 1)):
+        calm.answer("GET /v1/operator/findings", [finding | {"Node": node}])
+        assert cli("status").status == status
 
 
 def test_status_and_the_web_ui_agree(run: RunCommand, site: Site) -> None:

@@ -88,7 +88,7 @@ def test_the_last_instance_needs_force_and_is_an_outage(run: RunCommand, client:
     done = run("drain web")
     assert (done.status, "no healthy instance of: web. Nothing was" in done.err) == (1, True)
     assert run("drain web -force").status == 0
-    assert (failing(run, client), run("status").status) == (["web"], 2)
+    assert (failing(run, client), run("health").status, run("status").status) == (["web"], 2, 0)
     done = run("why web")
     assert (done.status, f"?passing returns {len(passing(client))} of" in done.out) == (2, True)
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from registry.agent.process.log_files import LogFile
+from registry.agent.refusals import Refusals
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AuditSink
 from registry.features.audit.writer import QUEUE_BYTES_MAX, AuditWriter, open_sink
@@ -24,7 +25,7 @@ def lost(metrics: Metrics) -> float:
 
 async def test_files_rotate_by_size_and_the_oldest_are_deleted(tmp_path: Path) -> None:
     sink = AuditSink(path=str(tmp_path / "a.json"), rotate_bytes=4, rotate_max_files=2, mode="640")
-    writer = AuditWriter("a", sink, open_sink(sink), Metrics())
+    writer = AuditWriter("a", sink, open_sink(sink), Metrics(), Refusals())
     for number in range(9):
         writer.add(b"%d\n" % number)
     await writer.close()
@@ -44,7 +45,7 @@ def test_files_rotate_by_age_and_a_torn_line_is_ended(tmp_path: Path) -> None:
 async def test_after_a_failure_the_file_says_how_many_lines_are_lost(tmp_path: Path) -> None:
     path, metrics = tmp_path / "a.json", Metrics()
     sink = AuditSink(path=str(path), delivery_guarantee="enforced")
-    writer = AuditWriter("a", sink, open_sink(sink), metrics)
+    writer = AuditWriter("a", sink, open_sink(sink), metrics, Refusals())
     path.unlink()
     path.mkdir()
     assert [await writer.deliver(line) for line in (b"1\n", b"2\n")] == [False, False]
@@ -60,7 +61,7 @@ async def test_a_hanging_disk_blocks_nothing_and_the_queue_is_bounded(
 ) -> None:
     sink, metrics, released = AuditSink(path="/dev/null"), Metrics(), threading.Event()
     monkeypatch.setattr(LogFile, "append", lambda self, lines: released.wait())
-    writer = AuditWriter("a", sink, open_sink(sink), metrics)
+    writer = AuditWriter("a", sink, open_sink(sink), metrics, Refusals())
     for _ in range(7):
         await writer.deliver(bytes(QUEUE_BYTES_MAX // 4))
     assert lost(metrics) == 3

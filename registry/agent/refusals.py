@@ -1,0 +1,26 @@
+"""Why an agent refuses requests now. It tells the leader, so that `registry status` names it."""
+
+from __future__ import annotations
+
+from registry.values.publisher import Publisher
+
+
+class Refusals:
+    """A part of the agent that makes requests fail sets its reason, and clears it once it works."""
+
+    def __init__(self) -> None:
+        self.changed = Publisher[None]()
+        self._reasons: dict[object, str] = {}
+
+    def set(self, part: object, reason: str) -> None:
+        if self._reasons.get(part) != reason:
+            self._reasons[part] = reason
+            self.changed.publish(None)
+
+    def clear(self, part: object) -> None:
+        if self._reasons.pop(part, None):
+            self.changed.publish(None)
+
+    def text(self) -> str:
+        """Return all reasons, or "" if the agent serves."""
+        return "; ".join(self._reasons.values())
