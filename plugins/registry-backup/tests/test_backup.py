@@ -218,7 +218,7 @@ async def test_it_does_nothing_until_a_reload_configures_it(
 
 
 async def test_a_rotation_of_secrets_ends_with_a_backup_that_needs_no_old_key(
-    tmp_path: Path,
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     old, new = new_key(), new_key()
     secrets = {"key_file": write_keys(tmp_path / "keys", old)}
@@ -235,6 +235,27 @@ async def test_a_rotation_of_secrets_ends_with_a_backup_that_needs_no_old_key(
         write_keys(tmp_path / "keys", new)
         await agent.http.put("/v1/agent/reload")
         assert (await findings(agent), await run("verify", agent, f"-token={ROOT}")) == ("", 0)
+        monkeypatch.setattr(schedule.Schedule, "_save", AsyncMock(side_effect=DiskFull("full")))
+        assert await Guarded(agent).run_command(ROOT, "rotate secrets", "-reencrypt") == 0
+        assert "a new one has failed: DiskFull" in capsys.readouterr().err
+
+
+async def test_a_missing_file_is_no_finding_while_it_is_being_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_saving = asyncio.Event()
+
+    async def save_slowly(*_: object, is_extra: bool) -> None:
+        is_saving.set()
+        await asyncio.Event().wait()
+
+    async with agent_with(section(tmp_path)) as agent:
+        (await next_backup(agent)).unlink()
+        assert "No such file" in await findings(agent)
+        monkeypatch.setattr(schedule.Schedule, "_save", save_slowly)
+        await agent.http.post("/v1/backup")
+        await is_saving.wait()
+        assert await findings(agent) == ""
 
 
 async def test_a_file_that_is_not_checked_in_time_is_a_problem(
