@@ -41,7 +41,7 @@ RESTART_GRACE_S_MAX = 600
 _RECONNECT_TIMEOUT_TAG = "rc_tm"
 
 #: The id of the agent's cluster, and on a server that of the cluster whose snapshot it restored.
-_CLUSTER_TAG, _FORMER_CLUSTER_TAG = "cluster", "cluster_from"
+_CLUSTER_TAG = "cluster"
 
 _CLUSTER_ID = re.compile(r"[0-9a-f-]{36}")
 
@@ -223,15 +223,10 @@ def cluster_of(tags: Mapping[str, str]) -> str:
     return cluster if is_cluster_id(cluster) else ""
 
 
-def former_cluster_of(tags: Mapping[str, str]) -> str:
-    return tags.get(_FORMER_CLUSTER_TAG, "")
-
-
-def with_cluster(tags: Mapping[str, str], cluster: str, former: str = "") -> dict[str, str]:
-    """Return the tags with these cluster ids, sorted by name. An empty id has no tag."""
-    ids = {_CLUSTER_TAG: cluster, _FORMER_CLUSTER_TAG: former}
-    merged = sorted({**tags, **ids}.items())
-    return {name: value for name, value in merged if value or name not in ids}
+def with_cluster(tags: Mapping[str, str], cluster: str) -> dict[str, str]:
+    """Return the tags with this cluster id, sorted by name. An empty id has no tag."""
+    merged = sorted({**tags, _CLUSTER_TAG: cluster}.items())
+    return {name: value for name, value in merged if value or name != _CLUSTER_TAG}
 
 
 def build_of(tags: Mapping[str, str]) -> tuple[int, int, int]:

@@ -28,8 +28,6 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """Each field is a UUID, or "" while there is none."""
 
     id: str = ""
-    #: The other cluster whose snapshot was restored here.
-    restored_from: str = ""
     #: The cluster in which this data began.
     origin: str = ""
     #: The `origin` of the primary datacenter whose tokens and policies count here.
@@ -48,8 +46,7 @@ def restored_identity(before: ClusterIdentity, backup: ClusterIdentity) -> Clust
     """The identity of a cluster after it has restored a backup."""
     if not backup.origin:
         return before  # a snapshot of Consul has no identity
-    former = backup.restored_from if backup.id == before.id else backup.id
-    return replace(backup, id=before.id, restored_from=former)
+    return replace(backup, id=before.id)
 
 
 def _save(tx: Transaction, identity: ClusterIdentity) -> None:

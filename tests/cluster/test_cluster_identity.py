@@ -103,6 +103,20 @@ def test_two_clusters_stay_apart(start: Start) -> None:
     wait_until(lambda: cluster_id(client) == before, client.log_tail)
 
 
+def test_a_client_follows_its_retry_join_when_its_servers_are_gone(start: Start) -> None:
+    real, empty = start("real"), start("empty")
+    client = start("client", real, empty)
+    wait_for_log(client, f"refused a member: Member '{empty.name}'")
+    real.kill()
+    wait_until(lambda: "client" in alive_seen_by(empty), client.log_tail, seconds=90)
+
+    empty.kill()
+    client.kill()
+    real.start()
+    client.start()
+    wait_until(lambda: cluster_id(client) == cluster_id(real), client.log_tail)
+
+
 def test_a_running_client_returns_to_a_server_that_was_rebuilt(start: Start) -> None:
     server = start("server")
     client = start("client", server)

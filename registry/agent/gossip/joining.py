@@ -6,7 +6,8 @@ during the first interval (`retry_pauses`). One address that answers is enough, 
 the other members. Each attempt expands templates, asks discovery providers and resolves host names.
 
 Gossip retries failed members only at their old addresses. So an agent that misses its servers joins
-through `retry_join` again, which finds servers that have moved meanwhile (`stay_joined`).
+through `retry_join` again, which finds servers that have moved meanwhile (`stay_joined`). If
+they belong to another cluster, a client agent follows them once none of its own servers is alive.
 """
 
 from __future__ import annotations
@@ -15,19 +16,21 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Iterator, Sequence
+from typing import Protocol
 
 import msgspec
 
 from registry.agent.gossip.discovery import discover
 from registry.agent.gossip.missing_servers import MissingServers
-from registry.agent.protocols import Membership
 from registry.config.address_templates import HostInterfaces, expand, is_template
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError, Unavailable
 from registry.hooks import DiscoveryProvider
+from registry.membership.serf.clusters import OTHER_CLUSTER
 from registry.runtime.backoff import Backoff
 from registry.values.discovery import is_discovery
 from registry.values.durations import SECOND
+from registry.values.members import Member
 
 logger = logging.getLogger("registry.agent")
 
@@ -43,6 +46,18 @@ REJOIN_PAUSE_S = 30.0
 
 #: Returns the discovery providers. Plugins are asked only if an address names one.
 Providers = Callable[[], Sequence[DiscoveryProvider]]
+
+
+class Joiner(Protocol):
+    """The pools of an agent, as `registry.agent.gossip.pools.Pools` has them."""
+
+    def members(self, *, wan: bool = False) -> Sequence[Member]: ...
+
+    async def join(self, address: str, *, wan: bool = False) -> int: ...
+
+    async def follow(self, addresses: Sequence[str]) -> int:
+        """See `registry.membership.shell.pool.GossipPool.follow`."""
+        ...
 
 
 class JoinFailed(Unavailable):
@@ -86,7 +101,7 @@ def join_plans(config: AgentConfig, providers: Providers = tuple) -> tuple[JoinP
     )
 
 
-async def join_at_start(membership: Membership, plan: JoinPlan) -> JoinPlan:
+async def join_at_start(membership: Joiner, plan: JoinPlan) -> JoinPlan:
     """Join once, and return the plan for the time after the start."""
     if not plan.start:
         return plan
@@ -100,7 +115,7 @@ async def join_at_start(membership: Membership, plan: JoinPlan) -> JoinPlan:
     return plan
 
 
-async def keep_joining(membership: Membership, plan: JoinPlan) -> None:
+async def keep_joining(membership: Joiner, plan: JoinPlan) -> None:
     """Join until another agent answers. Raises `JoinFailed` after the last allowed attempt.
 
     The configured addresses often contain the agent's own address. If only that one answers, the
@@ -127,7 +142,7 @@ async def keep_joining(membership: Membership, plan: JoinPlan) -> None:
         await _pause(pause_s)
 
 
-async def stay_joined(membership: Membership, plan: JoinPlan, missing: MissingServers) -> None:
+async def stay_joined(membership: Joiner, plan: JoinPlan, missing: MissingServers) -> None:
     """Like `keep_joining`. Afterwards, join again at intervals while servers are `missing`.
 
     `retry_max` does not limit those later attempts: the agent's checks must go on.
@@ -162,10 +177,10 @@ def retry_pauses(interval_s: float) -> Iterator[tuple[float, bool]]:
 
 
 async def _join_all(
-    membership: Membership, addresses: Sequence[str], wan: bool, providers: Providers
+    membership: Joiner, addresses: Sequence[str], wan: bool, providers: Providers
 ) -> tuple[int, list[str]]:
     """Return how many agents answered, and the reason for each address that failed."""
-    count, reasons, of_providers = 0, [], []
+    count, reasons, of_providers, foreign = 0, [], [], []
     for given in sorted(addresses, key=is_discovery):  # a slow cloud must not delay the others
         try:
             found = await _find_addresses(given, providers)
@@ -177,6 +192,10 @@ async def _join_all(
                 count += await membership.join(address, wan=wan)
             except RegistryError as error:
                 reasons.append(str(error))
+                if OTHER_CLUSTER in str(error):
+                    foreign.append(address)
+    if foreign and not wan:  # only now: a later address may lead to a server of its own cluster
+        count += await membership.follow(foreign)
     if count and of_providers:  # the caller reports only attempts that fail
         logger.warning("Cannot discover servers: error=%s", "; ".join(of_providers))
     return count, of_providers + reasons

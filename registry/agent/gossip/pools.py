@@ -11,7 +11,7 @@ import asyncio
 import logging
 import os
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -139,11 +139,11 @@ class Pools:
             if pool is not None and _has_others(pool):
                 await pool.leave()
 
-    def enter_cluster(self, cluster: str, former: str = "") -> None:
-        """Announce this agent's cluster in its pools, and the cluster of a restored snapshot."""
+    def enter_cluster(self, cluster: str) -> None:
+        """Announce this agent's cluster in its pools."""
         for pool in (self.lan, self.wan):
             if pool is not None and cluster:
-                pool.enter_cluster(cluster, former)
+                pool.enter_cluster(cluster)
 
     def tell_new_leader(self, node: str) -> None:
         """Announce to every agent of the datacenter that `node` is the new leader."""
@@ -271,6 +271,9 @@ class Pools:
         if pool is None:
             raise Unavailable("only servers are in the WAN pool")
         return await pool.join([address], default_port=pool.settings.bind[1])
+
+    async def follow(self, addresses: Sequence[str]) -> int:
+        return await self.lan.follow(addresses, default_port=self.lan.settings.bind[1])
 
     async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
         """Like `mark_left`, and end the grace of a member that has announced a restart."""

@@ -195,7 +195,7 @@ class ServerRole(AgentRole):
             if cluster.TOPIC in topics or ALL in topics:
                 identity = cluster.cluster_identity(self.server.machine.reader)
                 self.server.network.enter_cluster(identity.id)
-                self.pools.enter_cluster(identity.id, identity.restored_from)
+                self.pools.enter_cluster(identity.id)
 
         enter_cluster(frozenset({ALL}))
         self.server.machine.topics.listen(enter_cluster)

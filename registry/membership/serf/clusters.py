@@ -5,20 +5,20 @@ cluster of a datacenter is this member's own, or else that of the datacenter's l
 WAN pool and a server without data also hold only one cluster of each name.
 
 A server takes its cluster from its state. A client agent enters the first cluster that it meets,
-before it handles anything else, so it never connects two. It changes only to a cluster that has
-replaced its own (`_is_successor`).
+before it handles anything else, so it never connects two. It changes its cluster only when no
+server of its own is alive (`_follows`).
 
 Source: gossip.md, section 12.3.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Container, Sequence
 
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import (
     cluster_of,
-    former_cluster_of,
     is_client,
     is_server,
     with_cluster,
@@ -29,8 +29,12 @@ from registry.membership.serf.messages import encode_tags
 from registry.runtime.log_limiter import LogLimiter
 from registry.values.members import Member, MemberStatus
 
-#: After its start, a client agent has this time to find a live server of its own cluster.
-SEARCH_MS = 5000
+#: A server that has exchanged states counts as alive for this time. If this member had taken it for
+#: dead, the server needs a moment to refute that.
+REFUTATION_MS = 5000
+
+#: Each refusal of a member has these words.
+OTHER_CLUSTER = "is part of another cluster"
 
 #: Each refused member is logged once a minute, and no more than this many members.
 LOGGED_MAX = 32
@@ -41,27 +45,25 @@ _REMEDY = "to move a client agent, stop it and delete the file cluster-id in its
 class ClusterFilter:
     def __init__(self, context: SerfContext, gone: GoneMembers) -> None:
         self._context, self._gone = context, gone
-        self._started_ms = context.now_ms
         self._log_limiter = LogLimiter(LOGGED_MAX, clock=lambda: context.now_ms / 1000)
         #: By datacenter, the name of a server that was alive last time. This saves a search.
         self._witnesses: dict[str, str] = {}
         #: Whether this member has joined a pool, or a pool has shown that it lists this member.
         self._is_invited = False
-        #: The cluster that this member was in before. Old reports about it must not bring it back.
-        self._previous = ""
+        self._has_live_server_until_ms = -math.inf
+        #: True while a client agent joins through `retry_join` in search of new servers.
+        self.accepts_new_servers = False
 
     @property
     def _own(self) -> str:
         return cluster_of(self._context.tags)
 
-    def enter(self, cluster: str, former: str = "") -> None:
+    def enter(self, cluster: str) -> None:
         """Announce this member's cluster, and forget the members of other clusters."""
         context = self._context
-        tags = with_cluster(context.tags, cluster, former)
+        tags = with_cluster(context.tags, cluster)
         if tags == context.tags:
             return
-        if cluster != self._own:
-            self._previous = self._own
         context.lower.update_meta(encode_tags(tags))
         context.tags = tags
         for member in list(context.members):
@@ -73,7 +75,11 @@ class ClusterFilter:
         """Return why a push/pull with these members must be refused, or None."""
         context = self._context
         self._is_invited |= join or any(member.name == context.name for member in members)
-        return self._members_error([each for each in members if each.status is MemberStatus.ALIVE])
+        alive = [each for each in members if each.status is MemberStatus.ALIVE]
+        # The sender comes first. Only its word about itself is certain to be current.
+        if self._own and is_client(context.tags) and members and _is_live_server(members[0]):
+            self._server_met(members[0], alive)
+        return self._members_error(alive)
 
     def alive_error(self, member: Member) -> str | None:
         """Return why an alive message must be ignored, or None."""
@@ -85,8 +91,8 @@ class ClusterFilter:
         if named and not (self._own or self._is_invited or len(context.members) > 1):
             # Gossip for the former owner of this address must not choose this member's cluster.
             return f"Member '{named[0].name}' is part of a cluster that this agent has not joined"
-        if is_client(context.tags):
-            self._choose([each for each in named if self._is_local(each)])
+        if is_client(context.tags) and not self._own:
+            self._enter_first([each for each in named if self._is_local(each)])
         changed = {each.name for each in named if self._has_changed_cluster(each)}
         expected: dict[str, str] = {}
         for member in named:
@@ -119,37 +125,41 @@ class ClusterFilter:
 
     # The cluster of a client agent.
 
-    def _choose(self, members: Sequence[Member]) -> None:
-        own = self._own
-        others = [each for each in members if cluster_of(each.tags) not in (own, self._previous)]
-        servers = [each for each in others if is_server(each.tags)]
-        if others and not own:
-            self.enter(cluster_of((servers or others)[0].tags))
-        elif servers and self._is_successor(servers):
-            new = cluster_of(servers[0].tags)
-            self._context.note(
-                f"the servers were replaced, following them: cluster={new} was={own}"
+    def _enter_first(self, members: Sequence[Member]) -> None:
+        if members:
+            servers = [each for each in members if is_server(each.tags)]
+            self.enter(cluster_of((servers or members)[0].tags))
+
+    def _server_met(self, server: Member, members: Sequence[Member]) -> None:
+        """A server has sent its state, in which `members` are alive."""
+        context, new = self._context, cluster_of(server.tags)
+        if new == self._own:
+            self._has_live_server_until_ms = context.now_ms + REFUTATION_MS
+        elif self._is_local(server) and self._follows(members):
+            context.note(
+                f"no server of this agent's cluster is alive, following {server.name}: "
+                f"cluster={new} was={self._own}"
             )
             self.enter(new)
 
-    def _is_successor(self, servers: Sequence[Member]) -> bool:
-        """Whether these servers of another cluster have replaced the servers of this agent.
+    def _follows(self, members: Sequence[Member]) -> bool:
+        """Whether this agent leaves its cluster for the cluster of these members.
 
-        None of its own may be alive. The new ones must have the name and address of an old one, or
-        have restored a snapshot of the old cluster. A snapshot is also restored to make a copy, so
-        it counts only if this agent has seen its servers go.
+        None of its own servers may be alive. And either `retry_join` has led to the members, or
+        one of them has the name and address of an old server: then the agent need not wait until
+        gossip has missed that server.
         """
         context = self._context
         known = context.settings.known_servers
+        servers = filter(_is_live_server, members)
         replaced = {each.name for each in servers if known.get(each.name) == _address(each)}
-        if not replaced and former_cluster_of(servers[0].tags) != self._own:
-            return False
         if any(_is_live_server(each) and each.name not in replaced for each in context.members):
             return False
-        if any(name in context.members for name in known):
-            return True
-        has_searched = context.now_ms - self._started_ms >= SEARCH_MS
-        return bool(replaced) and (has_searched or len(replaced) == len(known))
+        if self.accepts_new_servers:
+            return context.now_ms >= self._has_live_server_until_ms
+        # An agent that has just started knows nothing yet about its other servers.
+        has_seen_servers = any(name in context.members for name in known)
+        return bool(replaced) and (has_seen_servers or len(replaced) == len(known))
 
     # Helpers.
 
@@ -166,7 +176,7 @@ class ClusterFilter:
     def _refusal(self, member: Member, expected: str) -> str:
         context = self._context
         reason = (
-            f"Member '{member.name}' at {_address(member)} is part of another cluster: its id is "
+            f"Member '{member.name}' at {_address(member)} {OTHER_CLUSTER}: its id is "
             f"{cluster_of(member.tags)}, but datacenter '{_datacenter(member)}' is {expected} here"
         )
         if is_client(member.tags) or is_client(context.tags):

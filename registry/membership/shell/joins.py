@@ -20,6 +20,9 @@ from registry.runtime.tasks import task_group
 #: A server tries the next member after this time, because a host that is gone does not refuse.
 REJOIN_STAGGER_S = 0.2
 
+#: How long a client agent tries its former servers before it follows another cluster.
+SEARCH_S = 5.0
+
 _STOPPED = "this agent has stopped"
 
 
@@ -50,6 +53,29 @@ class Joins:
         elif results:
             raise Unavailable("; ".join(filter(None, results)))
         return reached
+
+    async def follow(self, addresses: Sequence[str], default_port: int) -> int:
+        """See `GossipPool.follow`."""
+        settings = self._live.settings
+        if is_server(settings.tags):
+            return 0
+        # The member list is not enough: this agent may have just started, or have been cut off.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SEARCH_S), task_group() as group:
+                for address in settings.known_servers.values():
+                    group.create_task(self._try_join([address], default_port))
+        clusters = self._live.now().serf.clusters
+        clusters.accepts_new_servers = True
+        try:
+            return await self._try_join(addresses, default_port)
+        finally:
+            clusters.accepts_new_servers = False
+
+    async def _try_join(self, addresses: Sequence[str], default_port: int) -> int:
+        try:
+            return await self.join(addresses, default_port)
+        except Unavailable:
+            return 0
 
     async def _join_host(self, text: str, default_port: int) -> list[str | None]:
         """Join through each address of a host. Returns the result of each."""

@@ -221,13 +221,20 @@ class GossipPool:
         """
         return await self._joins.join(addresses, default_port)
 
+    async def follow(self, addresses: Sequence[str], *, default_port: int) -> int:
+        """Join agents of another cluster, if no server of this client agent's cluster is alive.
+
+        Returns the number of nodes reached.
+        """
+        return await self._joins.follow(addresses, default_port)
+
     def reconnect(self, member: Member) -> None:
         """Exchange states with a member soon. The result is only logged."""
         self._live.now().swim.reconnect(member.name, (member.address, member.port))
 
-    def enter_cluster(self, cluster: str, former: str = "") -> None:
+    def enter_cluster(self, cluster: str) -> None:
         """Announce this agent's cluster, and refuse the members of other clusters from now on."""
-        self._live.now().serf.clusters.enter(cluster, former)
+        self._live.now().serf.clusters.enter(cluster)
 
     async def leave(self) -> None:
         """Leave gracefully. Returns when the news had time to spread; `run` then ends too."""

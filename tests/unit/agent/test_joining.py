@@ -49,6 +49,9 @@ class Pool:
     def members(self, *, wan: bool = False) -> list[Member]:
         return [self.local_member(), *self.others]
 
+    async def follow(self, addresses: object) -> int:
+        raise AssertionError("these tests have only one cluster")
+
     async def join(self, address: str, *, wan: bool = False) -> int:
         self.asked.append((address, wan))
         if address in self.own:
@@ -240,7 +243,7 @@ def test_a_blank_server_searches_until_it_has_state() -> None:
     missing.member_changed(own)
     missing.member_changed(member("s1:alive"))
     assert missing.must_search()
-    missing.member_changed(Member("s0", "::1", 8301, with_cluster(own.tags, "1" * 36, "")))
+    missing.member_changed(Member("s0", "::1", 8301, with_cluster(own.tags, "1" * 36)))
     assert not missing.must_search()
 
 

@@ -7,7 +7,7 @@ import pytest
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import AgentTags, cluster_of, with_cluster
 from registry.membership.interfaces import JoinFinished, LogNotice
-from registry.membership.serf.clusters import SEARCH_MS
+from registry.membership.serf.clusters import REFUTATION_MS
 from registry.membership.serf.messages import encode_tags
 from registry.membership.swim.wire import META_BYTES_MAX
 from registry.state.regexp import compile_pattern
@@ -33,10 +33,8 @@ class World(GossipNetwork):
         for name, through in {"a2": "a1", "ac": "a1", "bc": "b1"}.items():
             assert self.joined(name, through) is None
 
-    def server(
-        self, name: str, cluster: str = "", former: str = "", dc: str = "dc1", replaces: str = ""
-    ) -> None:
-        tags = with_cluster({"role": "consul", "dc": dc}, cluster, former)
+    def server(self, name: str, cluster: str = "", dc: str = "dc1", replaces: str = "") -> None:
+        tags = with_cluster({"role": "consul", "dc": dc}, cluster)
         self.start(name, tags=tags, replaces=replaces)
 
     def client(self, name: str, cluster: str = "", **settings: object) -> None:
@@ -50,6 +48,14 @@ class World(GossipNetwork):
         return [out for out in self.members[name].outputs if isinstance(out, JoinFinished)][
             -1
         ].error
+
+    def followed(self, name: str, through: str) -> str | None:
+        """Return the error of a join through `retry_join`."""
+        clusters = self.members[name].core.serf.clusters
+        clusters.accepts_new_servers = True
+        error = self.joined(name, through)
+        clusters.accepts_new_servers = False
+        return error
 
     def alive(self, name: str) -> set[str]:
         view = self.members[name].view()
@@ -136,32 +142,31 @@ def test_a_client_follows_servers_that_were_rebuilt_in_place(world: World) -> No
 
 
 def test_a_client_follows_no_rebuilt_server_while_another_is_alive(world: World) -> None:
-    world.server("a2", C, former=A)
+    world.server("a2", C)
     assert world.joined("ac", "a2")
+    world.run(REFUTATION_MS)
+    assert "Member 'a2'" in (world.followed("ac", "a2") or "")
     world.run(SETTLE_MS)
     assert (world.cluster("ac"), world.alive("ac")) == (A, {"a1", "ac"})
 
 
-def test_a_client_without_servers_follows_only_a_restore_of_its_cluster(world: World) -> None:
+def test_a_client_without_servers_follows_only_its_retry_join(world: World) -> None:
     world.crash("a2")
     world.server("new", C, replaces="a1")
     world.run(SETTLE_MS)
-    assert world.joined("ac", "new")
-    world.ask("new", lambda serf: serf.clusters.enter(C, A))
-    world.joined("ac", "new")
+    assert world.joined("b1", "ac")
+    assert world.cluster("ac") == A
+    assert world.followed("ac", "new") is None
     assert (world.cluster("ac"), world.alive("new")) == (C, {"new", "ac"})
 
 
-def test_a_restarted_client_does_not_follow_a_copy_of_its_cluster(world: World) -> None:
-    world.ask("b1", lambda serf: serf.clusters.enter(B, A))
-    world.crash("ac")
-    world.run(SETTLE_MS)
-    world.client("ac", A, known_servers=world.known)
-    world.crash("a1")
-    world.crash("a2")
-    world.run(SEARCH_MS)
-    assert world.joined("ac", "b1")
-    assert world.alive("b1") == {"b1", "bc"}
+def test_a_client_returns_from_an_empty_cluster_to_the_real_one(world: World) -> None:
+    for cluster in (C, A):
+        world.server("a1", cluster)
+        world.server("a2", cluster)
+        assert world.joined("a2", "a1") is None
+        world.run(SETTLE_MS)
+        assert (world.cluster("ac"), world.alive("a1")) == (cluster, {"a1", "a2", "ac"})
 
 
 def test_the_wan_pool_has_one_cluster_of_each_name(world: World) -> None:
@@ -199,4 +204,4 @@ def test_the_longest_tags_fit() -> None:
         non_voter=True,
         feature_level=99,
     )
-    assert len(encode_tags(with_cluster(tags.to_tags(), A, B))) <= META_BYTES_MAX
+    assert len(encode_tags(with_cluster(tags.to_tags(), A))) <= META_BYTES_MAX

@@ -61,7 +61,7 @@ def test_a_restore_keeps_the_cluster_id_and_brings_the_origin(replica: Replica) 
     for each in (replica, other):
         each.apply(CreateIdentity())
     own, theirs = (cluster_identity(each.machine.reader).id for each in (replica, other))
-    expected = ClusterIdentity(id=own, restored_from=theirs, origin=theirs)
+    expected = ClusterIdentity(id=own, origin=theirs)
     replica.restore(other.dump())
     for dump in (replica.dump(), without_identity):
         replica.restore(dump)
