@@ -86,8 +86,8 @@ class PeersAnswer(msgspec.Struct, frozen=True, array_like=True):
     #: The log index of the configuration in `peers`, and whether it is known to be committed.
     peers_index: int = 0
     peers_settled: bool = False
-    #: The log engine that this server would create a cluster on; "": Raft.
-    engine: str = ""
+    #: The log engine that this server would create a cluster on; "": Raft, None: not known yet.
+    engine: str | None = ""
 
 
 class ServerFacts(msgspec.Struct, frozen=True, array_like=True):

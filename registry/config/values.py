@@ -754,7 +754,8 @@ class AgentConfig(Struct, frozen=True):
     #: MiB for the read cache of the engine "rocksdict". Below 64, its write buffers shrink too.
     storage_cache_mb: int = 64
     #: Where the servers of a new cluster keep their log: "raft", or the engine of a plugin. An
-    #: existing cluster follows its own log.
+    #: existing cluster follows its own log, and blank servers first look for it in each engine
+    #: that has settings.
     log_engine: str = "raft"
     #: The cluster's name in its log engine: up to 64 of `a-z`, `0-9`, `-` and `_`. Default:
     #: `datacenter`.

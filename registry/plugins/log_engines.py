@@ -51,7 +51,7 @@ def log_mismatch(plugins: Plugins, configured: str, in_use: str) -> None:
         text = "the cluster keeps its log on %s, which this server cannot follow: %s"
         logger.error(text, in_use, missing)
         return
-    if configured != in_use:
+    if configured not in ("raft", in_use):
         logger.warning(
             "the cluster keeps its log on %s, and log_engine applies only to a new cluster: set "
             'log_engine to "%s", or move the log with: registry operator migrate -to=%s',

@@ -46,6 +46,7 @@ from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.cluster.autopilot import Autopilot
 from registry.server.cluster.bootstrap import Bootstrap
 from registry.server.cluster.departure import Departure
+from registry.server.cluster.first_engine import find_first_engine
 from registry.server.cluster.liveness import Liveness
 from registry.server.cluster.peer_verifier import PeerVerifier
 from registry.server.cluster.readiness import ReadinessProbe
@@ -63,7 +64,7 @@ from registry.server.host import CallTable, Host, ReplicatedState, ServerPlugins
 from registry.server.leader import Housekeeping, LeaderTasks, PluginLeaderTasks, Task
 from registry.server.migration import Migrations
 from registry.server.peers.forwarding import Forwarding
-from registry.server.peers.members import Members
+from registry.server.peers.members import Members, ServerMember
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peers import Peers
 from registry.server.reading.cache_validator import CacheValidator
@@ -583,11 +584,17 @@ class _Cluster:
             ask=lambda address: core.peers.ask_at(address, PeersCall(confirmed=True)),
             remove=core.departure.remove_former_entry,
         )
+
+        def only_this_server() -> list[ServerMember]:
+            return [each for each in members.servers() if each.id == facts.node_id]
+
         self.bootstrap = Bootstrap(
-            expect=settings.bootstrap_expect,
-            engine=settings.first_engine,
+            expect=1 if settings.bootstrap else settings.bootstrap_expect,
+            find_engine=lambda: find_first_engine(
+                settings.first_engine, core.host.other_engines, driver.has_cluster_in
+            ),
             consensus=driver,
-            servers=members.servers,
+            servers=only_this_server if settings.bootstrap else members.servers,
             ask=lambda address: core.peers.ask_at(address, PeersCall()),
             replace_former=self.rejoin.replace_former,
         )

@@ -71,6 +71,8 @@ class Host:
     show_record: RowView
     #: Opens a log by the name of its engine and its own name.
     open_log: Callable[[str, str], Awaitable[ExternalLog]]
+    #: Returns the log engines that have settings, except the one of `log_engine`.
+    other_engines: Callable[[], Sequence[str]]
     #: Called with each new Raft configuration.
     on_configuration: Callable[[Configuration], None]
     #: Called with the cause when consensus or the store has failed: the process must end.

@@ -44,7 +44,7 @@ class ServerSettings:
     bootstrap_expect: int = 0
     #: Whether this server creates a new cluster alone.
     bootstrap: bool = False
-    #: The log engine of a cluster that this server creates with others; "": Raft.
+    #: The log engine of a cluster that this server creates, if no engine has one; "": Raft.
     first_engine: str = ""
     #: The name of the cluster in a log engine; "": that of the datacenter.
     cluster_name: str = ""

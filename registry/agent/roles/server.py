@@ -106,7 +106,10 @@ class ServerRole(AgentRole):
         self._metrics = metrics
         self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
         try:
-            machine, is_recovered = _open_state(config, node_id, data_dir, store)
+            engines = _LogEngines(plugins, config.first_engine)
+            # A server that has to look into its log engines first founds later, in `Bootstrap`.
+            founds_now = config.dev_mode or (config.bootstrap and not engines.others())
+            machine, is_recovered = _open_state(config, node_id, data_dir, store, founds_now)
             self.pools = _server_pools(config, node_id, data_dir, metrics)
             self._issuer = None
             if config.auto_encrypt.allow_tls:
@@ -124,7 +127,6 @@ class ServerRole(AgentRole):
             )
             settings = server_settings(config, node_id, data_dir, self.security, plugins)
             settings = replace(settings, is_recovered=is_recovered)
-            engines = _LogEngines(plugins, config.first_engine)
             host = Host(
                 gossip=ServerGossip(settings.facts.as_member(), self.pools),
                 plugins=_server_plugins(config, plugins),
@@ -132,6 +134,7 @@ class ServerRole(AgentRole):
                 limit=self._limits.admit,
                 show_record=show_record,
                 open_log=engines.open_log,
+                other_engines=engines.others,
                 on_configuration=engines.report_mismatch,
                 on_failure=on_failure,
                 has_own_checks=has_own_checks,
@@ -291,14 +294,14 @@ def open_store(config: AgentConfig, data_dir: Path | None, plugins: Plugins) -> 
 
 
 def _open_state(
-    config: AgentConfig, node_id: str, data_dir: Path | None, store: Store
+    config: AgentConfig, node_id: str, data_dir: Path | None, store: Store, founds_now: bool
 ) -> tuple[StateMachine, bool]:
     """Bootstrap or recover if that is due. Return the state, and whether it was recovered."""
     address = f"{config.advertise_addr}:{config.ports.server}"
     if data_dir is not None and stored_identity(store) is None:
         # If only the store was deleted, snapshots remain, perhaps from another cluster.
         remove_tree(data_dir / "raft" / "snapshots")
-    if (config.bootstrap or config.dev_mode) and not holds_raft_state(store):
+    if founds_now and not holds_raft_state(store):
         first = Configuration(
             (RaftServer(node_id, address),), segment=Segment(engine=config.first_engine)
         )
@@ -350,6 +353,9 @@ class _LogEngines:
         self._plugins = plugins
         self._configured = self._in_use = configured
         plugins.log_engines()  # asks the plugins now, not while the server runs
+
+    def others(self) -> list[str]:
+        return [each.name for each in self._plugins.log_engines() if each.name != self._configured]
 
     async def open_log(self, engine: str, name: str) -> ExternalLog:
         return await log_opener(self._plugins, engine)(name)

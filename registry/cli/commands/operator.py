@@ -170,11 +170,6 @@ def migrate(call: Invocation) -> int:
     if former["Name"] not in ("", done["Name"]):
         when = "Once they have, you may" if behind else "You may now"
         print(f'{when} delete the old log "{former["Name"]}" from {former["Engine"]}.')
-    if done["Name"]:
-        print(
-            f'Make sure that log_engine is "{to}" in the configuration of all servers. Otherwise, '
-            "after the loss of their disks, they would start an empty cluster."
-        )
     return 2 if behind else 0
 
 

@@ -23,6 +23,7 @@ from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction
 from registry.raft.shell.cross_segment import CrossSegmentMessages
 from registry.raft.shell.disk import DiskLog
+from registry.raft.shell.engine.ownership.founding import has_cluster
 from registry.raft.shell.freshness import Freshness
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.inbox import Inbox, Ticks
@@ -296,6 +297,10 @@ class RaftDriver:
             future.set_result(None)
 
         await self._request(begin)
+
+    async def has_cluster_in(self, engine: str) -> bool:
+        """Whether a cluster with this name keeps its log there. Raises `EngineUnavailable`."""
+        return await has_cluster(self._parts, engine)
 
     async def take_over(self, *, force: bool) -> None:
         """Take the log in an engine from its former servers, as an operator has ordered.

@@ -19,6 +19,9 @@ A server that has found a cluster goes on asking until it has state, also with `
 that is recovered by hand gets a new id, and a server must adopt that id before the leader can add
 it (R-60). If the servers of that cluster stop, it waits for them. Only on a log engine do the blank
 servers create a cluster then, and take over.
+
+Meanwhile a blank server looks for its cluster in the log engines (`first_engine.py`). No cluster is
+created before every server has the result, but joining does not wait for it.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ import msgspec
 from registry.calls.cluster import PeersAnswer
 from registry.errors import RegistryError, Rejected, Unavailable
 from registry.raft.messages import Configuration, Peer, Segment, VotingRole
-from registry.runtime.tasks import is_set_within
+from registry.runtime.tasks import is_set_within, task_group
 from registry.server.cluster.seeding import SEED_TERM, is_seeded
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import ServerMember
@@ -120,9 +123,12 @@ def decide(
     expect: int,
     servers: Sequence[ServerMember],
     answers: Mapping[str, PeersAnswer],
-    engine: str = "",
+    engine: str | None = "",
 ) -> BootstrapDecision:
-    """What a blank server does next, given the `servers` it knows and their answers by id."""
+    """What a blank server does next, given the `servers` it knows and their answers by id.
+
+    `engine` is where this server would create a cluster, as in `PeersAnswer`.
+    """
     clusters = sorted({answer.cluster_id for answer in answers.values() if answer.peers})
     if len(clusters) > 1:
         return Conflict(
@@ -133,14 +139,20 @@ def decide(
         return Join(clusters[0])
     if not expect:
         return Wait("no server that was found belongs to a cluster")
+    if engine is None:
+        return Wait("this server is looking for its cluster in the log engines")
     alive = [server for server in servers if server.status is MemberStatus.ALIVE]
     for server in alive:
         if server.id != own_id and (reason := _flags_error(server, expect)):
             return Conflict(reason)
         # A server without `expect` counts too: the first configuration would list it.
         if (answer := answers.get(server.id)) and answer.engine != engine:
-            theirs, ours = answer.engine or "raft", engine or "raft"
-            return Conflict(f"{server.name} has the log_engine {theirs}, and this server {ours}")
+            if answer.engine is None:
+                return Wait(f"{server.name} is looking for its cluster in the log engines")
+            return Conflict(
+                f"{server.name} would keep the log on {answer.engine or 'raft'}, and this server "
+                f"on {engine or 'raft'}; give both the same log_engine and plugin settings"
+            )
     return _decide_alone(own_id, expect, alive, answers, engine)
 
 
@@ -251,7 +263,10 @@ class Bootstrap(Inquiry):
     """Brings a blank server into a cluster. Does nothing on a server that already has data."""
 
     expect: int
-    engine: str = ""  # of a new cluster
+    #: Returns the engine of a new cluster; "" is Raft.
+    find_engine: Callable[[], Awaitable[str]]
+    #: The result of `find_engine`, once there is one.
+    engine: str | None = field(default=None, init=False)
     #: Makes a cluster remove the earlier server with this id, whose disk was lost. It is called
     #: only if ids are configured.
     replace_former: Callable[[Collection[PeersAnswer]], Awaitable[None]]
@@ -268,12 +283,20 @@ class Bootstrap(Inquiry):
                 "expect=%d",
                 self.expect,
             )
-        await self._repeat_rounds(until=lambda: not self.consensus.is_blank)
+        if self.consensus.is_blank:
+            async with task_group() as group:
+                search = group.create_task(self._find_engine())
+                await self._repeat_rounds(until=lambda: not self.consensus.is_blank)
+                search.cancel()
         for _ in range(SEEDED_CAMPAIGNS if is_seeded(self.consensus.cluster_id) else 0):
             if self.consensus.term != SEED_TERM:
                 return  # it is not the founder, or an election has begun
             self.consensus.campaign()
             await asyncio.sleep(STAGGER_S)
+
+    async def _find_engine(self) -> None:
+        self.engine = await self.find_engine()
+        self._news.set()
 
     async def round(self) -> bool:
         others = self._live_others()

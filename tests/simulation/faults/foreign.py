@@ -62,6 +62,7 @@ _SERVER = {
     "retry_join": [],
     "server": True,
     "bootstrap": True,
+    "log_engine_name": "foreign",
     "storage_engine": "simulated",
     "ports": {"serf_wan": -1},
 }

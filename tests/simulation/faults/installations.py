@@ -65,7 +65,6 @@ async def blank_servers(cluster: Cluster) -> None:
     session = next(each["ID"] for each in sessions if each["Name"] == "survivor")
     await cluster.put(f"/v1/kv/survivor?acquire={session}")
     await ledger.fill(cluster.servers, rng.choice((1, 20)))
-    engine = cluster.servers[0].driver.configuration.segment.engine
     moves, has_new_names = rng.random() < 0.7, rng.random() < 0.5
     async with staying_alive(cluster, [client]):
         async with ledger.in_use():
@@ -75,7 +74,6 @@ async def blank_servers(cluster: Cluster) -> None:
             change_addresses(cluster, cluster.servers, ips)
             for server in cluster.servers:
                 wipe(server)
-                server.keys["log_engine"] = engine
                 server.keys["retry_join"] = [each.name for each in cluster.servers]
                 server.keys["node_name"] = f"new-{server.name}" if has_new_names else server.name
             for server in cluster.servers:

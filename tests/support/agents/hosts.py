@@ -118,6 +118,7 @@ def server_without_agent(
         limit=lambda request, consistency, is_leader: None,
         show_record=msgspec.to_builtins,
         open_log=_open_no_log,
+        other_engines=tuple,
         on_configuration=lambda configuration: None,
         on_failure=lambda cause: None,
         has_own_checks=has_own_checks,

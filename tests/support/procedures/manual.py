@@ -23,12 +23,14 @@ def _flags(hosts: Iterable[Host]) -> str:
 
 def _edit(file: Path, key: str, change: Callable[[Any], object]) -> None:
     content = json.loads(file.read_text())
-    file.write_text(json.dumps(content | {key: change(content[key])}, indent=2))
+    file.write_text(json.dumps(content | {key: change(content.get(key))}, indent=2))
 
 
 def install(site: Site) -> None:
     site.hosts += [site.new_host(is_server=each) for each in (True, True, True, False)]
     site.run(f"init {_flags(site.hosts)}")
+    settings = {"backup": {"directory": str(site.backups), "keep": 2}}
+    _edit(site.directory / "server.json", "plugins", lambda _: {"settings": settings})
     site.start(*site.hosts)
     site.run("init -create-tokens")
     for host in site.hosts:
@@ -151,7 +153,7 @@ def restore(site: Site) -> None:
 
 
 def lose_all_servers(site: Site) -> None:
-    """New hosts get the names and addresses of the lost ones, and their files from `admin/`."""
+    """New hosts get the names and addresses of the lost ones, and their files from `init -add`."""
     site.mend()
     site.destroy(*site.servers)
     for server in site.servers:

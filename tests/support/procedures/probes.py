@@ -138,6 +138,7 @@ def _restore_elsewhere(site: Site, backup: bytes) -> None:
         "data_dir": str(site.root / host.name),
         "acl": {"enabled": True, "tokens": {"initial_management": site.token}},
         "secrets": {"key_file": str(site.admin / "secrets.keys")},
+        "log_engine_name": "spare",  # all machines have the settings of the cluster's engine
     }
     (file := site.root / f"{host.name}.json").write_text(json.dumps(config))
     site.machines.start(host, ["-server", "-bootstrap", f"-config-file={file}"])

@@ -92,12 +92,7 @@ class Site:
     # -- agents ------------------------------------------------------------------------------
 
     def start(self, *hosts: Host) -> None:
-        """Start agents with the files of `init`, and servers also with backups and their engine."""
-        backup = {"directory": str(self.backups), "keep": 2}
-        settings = {"log_engine": self.engine, "plugins": {"settings": {"backup": backup}}}
         for host in hosts:
-            if host.is_server:
-                (self.files(host) / "site.json").write_text(json.dumps(settings))
             self.machines.start(host, [f"-config-dir={self.files(host)}"])
             self.stopped.discard(host)
 

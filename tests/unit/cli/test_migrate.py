@@ -88,12 +88,6 @@ def test_the_old_log_stays_while_a_server_is_behind(cli: RunCommand, stub: Stub)
     )
 
 
-def test_migrate_asks_to_set_log_engine(cli: RunCommand, stub: Stub) -> None:
-    stub.answer("GET /v1/operator/log", {"Engine": "raft", "Name": ""})
-    stub.answer("PUT /v1/operator/migrate", {"Name": "new", "ServersBehind": []})
-    assert 'log_engine is "etcd"' in cli("operator", "migrate", "-to=etcd").out
-
-
 @pytest.mark.parametrize(
     ("status", "text", "expected"),
     [

@@ -114,7 +114,48 @@ async def test_a_development_agent_migrates_after_a_reload(
             await put(agent, "kv/a")
         _, _, claim_s = claim.call_args.args
     assert claim_s >= 1
-    assert caplog.text.count("registry operator migrate -to=raft") == 1
+    assert "the cluster keeps its log" not in caplog.text
+
+
+def blank_server(db: Database, data_dir: Path) -> Any:
+    """It has the settings of the engine, but no `log_engine`."""
+    arguments = ("-server", "-bootstrap-expect=1")
+    config = with_password("old") | {
+        "performance": {"raft_multiplier": 1, "rpc_hold_timeout": "60s"}
+    }
+    return agent_in_process({"db": db}, config=config, arguments=arguments, data_dir=data_dir)
+
+
+@pytest.mark.parametrize("moves", [[], ["db", "raft"]], ids=["empty", "migrated away"])
+async def test_a_blank_server_starts_on_raft_if_its_engine_has_no_cluster(
+    tmp_path: Path, moves: list[str]
+) -> None:
+    async with blank_server(db := Database(), tmp_path / "lost") as agent:
+        await put(agent, "kv/a")
+        for each in moves:
+            await put(agent, f"operator/migrate?to={each}")
+    async with blank_server(db, tmp_path / "new") as agent:
+        assert (await agent.http.get("/v1/kv/a")).status_code == 404
+        assert (await agent.http.get("/v1/operator/log")).json()["Engine"] == "raft"
+
+
+@pytest.mark.slow  # a takeover waits 6 s
+async def test_a_blank_server_waits_for_its_engine_and_takes_over(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with blank_server(db := Database(), tmp_path / "lost") as agent:
+        await put(agent, "kv/a")
+        await put(agent, "operator/migrate?to=db")
+
+    def refuse_until_reported(name: str) -> Any:
+        if "db.example refuses" not in caplog.text:
+            raise ConnectionError("db.example refuses")
+        return MemoryEngine.open(db.engine, name)
+
+    with patch.object(db.engine, "open", refuse_until_reported):
+        async with blank_server(db, tmp_path / "new") as agent:
+            assert (await agent.http.get("/v1/kv/a", timeout=60)).status_code == 200
+    assert "remove the engine's settings" in caplog.text
 
 
 async def test_the_recovery_token_sees_the_problem_of_its_server() -> None:

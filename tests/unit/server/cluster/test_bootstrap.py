@@ -7,6 +7,7 @@ import random
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -164,8 +165,19 @@ def test_a_server_with_expect_0_only_joins() -> None:
 def test_founders_must_agree_on_the_log_engine() -> None:
     given = answers(blank("b", ABC, engine="etcd"), blank("c", ABC))
     assert decide(server_id("a"), 3, seen(ABC), given, "etcd") == Conflict(
-        "c has the log_engine raft, and this server etcd"
+        "c would keep the log on raft, and this server on etcd; give both the same log_engine "
+        "and plugin settings"
     )
+
+
+def test_a_search_in_the_log_engines_delays_a_new_cluster_but_no_join() -> None:
+    own, ready = server_id("a"), answers(blank("b", ABC), blank("c", ABC))
+    searching = answers(blank("b", ABC), blank("c", ABC, engine=None))
+    running = answers(blank("b", ABC, peers=PEER, cluster_id="x"))
+    assert isinstance(decide(own, 3, seen(ABC), ready), Create)
+    assert isinstance(decide(own, 3, seen(ABC), ready, None), Wait)
+    assert isinstance(decide(own, 3, seen(ABC), searching), Wait)
+    assert decide(own, 3, seen(ABC), running, None) == Join("x")
 
 
 def test_all_servers_write_the_same_first_configuration() -> None:
@@ -248,7 +260,7 @@ class Race:
             pool,
             Bootstrap(
                 expect=expect,
-                engine=self.engine,
+                find_engine=AsyncMock(return_value=self.engine),
                 consensus=driver,
                 servers=lambda: servers_of(pool.members(), "dc1"),
                 ask=ask,
@@ -485,6 +497,7 @@ async def test_a_member_change_ends_a_pause() -> None:
     race = Race()
     machine = race.add("a", 3, *expecting("a"))
     machine.bootstrap = Bootstrap(
+        find_engine=AsyncMock(return_value=""),
         expect=3,
         consensus=machine.driver,
         servers=lambda: servers_of(machine.pool.members(), "dc1"),

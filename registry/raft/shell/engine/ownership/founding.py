@@ -1,4 +1,4 @@
-"""What blank servers do with `log_engine`, after they have elected a leader on Raft.
+"""What blank servers do with a log engine, after they have elected a leader on Raft.
 
     the name leads to    no log             create one, take the name, and append the seal
                          living servers     wait, and say so
@@ -25,7 +25,12 @@ from registry.raft.shell.engine.connection import LogConnection
 from registry.raft.shell.engine.liveness.presence import SILENT_LEASES, living_servers
 from registry.raft.shell.engine.migration import LIMIT_S, create_log
 from registry.raft.shell.engine.ownership.bindings import OWNER_KEY
-from registry.raft.shell.engine.ownership.names import ClusterName, NameRecord, length_up_to_two
+from registry.raft.shell.engine.ownership.names import (
+    ClusterName,
+    NameRecord,
+    is_in_use,
+    length_up_to_two,
+)
 from registry.raft.shell.engine.ownership.takeover import Takeover, listed
 from registry.raft.shell.engine.snapshots.loading import SnapshotLoader
 from registry.raft.shell.parts import ShellParts
@@ -48,6 +53,16 @@ class TakeoverWaits(EngineUnavailable):
 
     def __str__(self) -> str:
         return f"this new server does not take over the log in {self.engine}: {self.reason}"
+
+
+async def has_cluster(parts: ShellParts, engine: str) -> bool:
+    """Whether the name leads to a log that its cluster has not left. Raises `EngineUnavailable`."""
+    async with aclosing(ClusterName(parts, engine, LIMIT_S)) as name:
+        if (record := await name.read()) is None:
+            return False
+        async with name.connect(record.log) as log:
+            owner, _ = await log.get_json(OWNER_KEY, Owner)
+            return not (owner and owner.is_abandoned) and await is_in_use(log)
 
 
 class Founding:

@@ -79,7 +79,7 @@ async def length_up_to_two(engine: LogConnection) -> int:
     return 2
 
 
-async def _is_in_use(engine: LogConnection) -> bool:
+async def is_in_use(engine: LogConnection) -> bool:
     """Whether the log has entries, and no seal has ended it."""
     if await length_up_to_two(engine) < 2:
         return False
@@ -119,7 +119,7 @@ class ClusterName:
         if record is None or record.cluster_id == cluster_id:
             return ""
         async with self.connect(record.log) as engine:
-            if not await _is_in_use(engine):
+            if not await is_in_use(engine):
                 return ""
         return (
             f'the name "{self.text}" belongs to the log {record.log}; give this cluster its own '

@@ -1,0 +1,51 @@
+"""Finds the engine on which blank servers start: the one that holds their cluster, if any does.
+
+A cluster may have migrated since its configuration was written, so `log_engine` alone would let its
+servers start empty beside their data.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+
+from registry.errors import EngineUnavailable
+
+logger = logging.getLogger("registry.server.bootstrap")
+
+#: The pause before an engine that has failed is asked again.
+RETRY_S = 1.0
+
+
+async def find_first_engine(
+    configured: str,
+    other_engines: Callable[[], Sequence[str]],
+    has_cluster: Callable[[str], Awaitable[bool]],
+) -> str:
+    """Return the engine that holds the cluster, or else `configured`; "" is Raft.
+
+    Waits while an engine that may hold the cluster is unavailable. `other_engines` returns those
+    that have settings, without `configured`; a reload may change them.
+    """
+    logged = ""
+    while others := other_engines():
+        failure = ""
+        for engine in filter(None, (configured, *others)):
+            try:
+                if await has_cluster(engine):
+                    logger.info("found this cluster's log: engine=%s", engine)
+                    return engine
+            except EngineUnavailable as error:
+                failure = str(error)
+        if not failure:
+            break
+        if failure != logged:
+            logged = failure
+            logger.warning(
+                "this blank server starts no cluster until it has looked for one in its log "
+                "engine; repair the engine, or remove the engine's settings: error=%s",
+                failure,
+            )
+        await asyncio.sleep(RETRY_S)
+    return configured
