@@ -154,6 +154,11 @@ DISCOVERY_RULES = {
         [(_wait_for_agents, "syncs.unsynced_agents()", "[]")],
         f"{_WARM_UP}::test_a_restore_holds_discovery_until_each_live_agent_has_synced",
     ),
+    "warm-up-lull": Rule(
+        "a warm-up ends while agents still arrive",
+        [(_wait_for_agents, "lull_s = RECONNECT_S", "pass")],
+        f"{_WARM_UP}::test_only_servers_that_have_just_started_wait_for_further_agents",
+    ),
     "warm-up-reads": Rule(
         "reads do not wait for the end of a warm-up",
         [(Reads._answer, "self.may_lack_records(query)", "False")],

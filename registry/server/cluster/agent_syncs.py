@@ -11,6 +11,7 @@ less: all programs of a host share them.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 import uuid
 from collections.abc import Callable
@@ -102,6 +103,8 @@ class AgentSyncs:
         self._term, self._term_began_s = -1, 0.0
         #: By node, the id of the last epoch in which its agent has synced.
         self._synced_in: dict[str, str] = {}
+        #: The last monotonic time at which an agent has reported its first sync in an epoch.
+        self.last_arrival_s = -math.inf
         #: Set when `unsynced_agents` may have changed.
         self.changed = asyncio.Event()
 
@@ -134,8 +137,8 @@ class AgentSyncs:
         self._refusals[name] = call.refusal[:TEXT_MAX]
         await self._former_indexes.note(call.former_index)
         epoch = self._epoch(name)
-        if not epoch.needs_sync_after(call.synced):
-            self._synced_in[name] = epoch.id
+        if not epoch.needs_sync_after(call.synced) and self._synced_in.get(name) != epoch.id:
+            self._synced_in[name], self.last_arrival_s = epoch.id, time.monotonic()
             self.changed.set()
         if epoch == call.synced:
             try:

@@ -1,7 +1,7 @@
 """The leader's wait for the agents while the catalog is cold (`registry.state.data_loss`).
 
-It ends when all live agents have reported a sync, also one that the servers have refused, or at
-the time limit. A new leader begins it again, because the reports are only in memory.
+It ends when all live agents have reported a sync, also one that the servers have refused, and no
+more arrive, or at the time limit. A new leader begins it again: the reports are only in memory.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from registry.calls.syncs import spread_s
 from registry.membership.agent_tags import is_client, is_consul
 from registry.runtime.tasks import is_set_within
 from registry.server.cluster.agent_syncs import AgentSyncs
+from registry.server.cluster.liveness import RECONNECT_S
 from registry.server.host import Gossip, ReplicatedState
 from registry.state.cluster import RaiseIndexes
 from registry.state.data_loss import DataLoss, MarkWarm, last_loss
@@ -50,18 +51,23 @@ async def warm_up(state: ReplicatedState, gossip: Gossip, syncs: AgentSyncs) -> 
 async def _wait_for_agents(
     state: ReplicatedState, gossip: Gossip, syncs: AgentSyncs, loss: DataLoss
 ) -> None:
-    began_s = time.monotonic()
+    began_s, lull_s = time.monotonic(), 0.0
     if loss.cause != "restore" or any(map(_is_agent_of_consul, gossip.members())):
         gossip.announce_leader()  # agents of Consul sync at this event
         await asyncio.sleep(ARRIVAL_S)
+        # A server that enters the cluster late sends its agents over, and gossip has yet to tell.
+        lull_s = RECONNECT_S
     ends_s = began_s + WAIT_S + spread_s(len(gossip.members()))
-    while last_loss(state.machine.reader) == loss and (names := syncs.unsynced_agents()):
-        if time.monotonic() >= ends_s:
-            text = "discovery answers although some agents have not synced: agents=%d first=%s"
-            logger.warning(text, len(names), min(names))
+    while last_loss(state.machine.reader) == loss:
+        names = syncs.unsynced_agents()
+        until_s = ends_s if names else min(ends_s, syncs.last_arrival_s + lull_s)
+        if time.monotonic() >= until_s:
+            if names:
+                text = "discovery answers although some agents have not synced: agents=%d first=%s"
+                logger.warning(text, len(names), min(names))
             return
         syncs.changed.clear()
-        await is_set_within(syncs.changed, ends_s - time.monotonic())
+        await is_set_within(syncs.changed, until_s - time.monotonic())
         await asyncio.sleep(_GATHER_S)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import time
 from collections.abc import AsyncIterator
 from contextlib import closing
 from unittest.mock import Mock
@@ -35,6 +36,7 @@ FORMER_AGENT = Hello(DATACENTER, "n1", former_cluster="former")
 @pytest.fixture(autouse=True)
 def _only_agents_end_a_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(warm_up, "ARRIVAL_S", 0)
+    monkeypatch.setattr(warm_up, "RECONNECT_S", 0)
     monkeypatch.setattr(warm_up, "WAIT_S", 3600)
 
 
@@ -95,6 +97,23 @@ async def test_a_silent_agent_holds_discovery_only_until_the_limit(
     await restore(server)
     await server.read(WEB, STALE)
     assert "have not synced: agents=1 first=silent" in caplog.text
+
+
+async def test_only_servers_that_have_just_started_wait_for_further_agents(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(warm_up, "RECONNECT_S", 0.5)
+    server.member_changed(agent("n1"))
+    await server.write(MarkCold(cause="rebuild"))
+    arrived_s = time.monotonic()
+    await report_sync(server, "n1")
+    await server.read(WEB, STALE)
+    assert time.monotonic() >= arrived_s + 0.5
+
+    monkeypatch.setattr(warm_up, "RECONNECT_S", 3600)
+    await restore(server)
+    await report_sync(server, "n1")
+    assert (await server.read(WEB, STALE)).value == []
 
 
 async def test_all_servers_wait_after_a_former_agent_has_called_a_follower() -> None:
