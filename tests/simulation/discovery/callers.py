@@ -175,7 +175,8 @@ class Caller:
 
     def _keep(self, question: str, answer: set[int]) -> None:
         self._site.note("answers changed", f"{self._agent.name} {question} {sorted(answer)}")
-        added, self._answers[question] = answer - self._answers.get(question, set()), answer
+        # A first answer shows no start: it may list a program whose death is still unreported.
+        added, self._answers[question] = answer - self._answers.get(question, answer), answer
         for program, duty in self._duties():
             if program.number in added and duty.state is State.WORKS and not duty.is_return:
                 duty.binds_early.add((self._agent, question))

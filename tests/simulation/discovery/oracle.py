@@ -143,6 +143,8 @@ class Oracle:
         self._connected_s: dict[Agent, float] = {}
         self._processes: dict[Agent, object] = {}
         self._settled: set[object] = set()  # processes and disks that had a leader for a while
+        #: When each server last got a new process, other than in an announced restart.
+        self._memory_lost_s: dict[Agent, float] = {}
         #: When each leased program last sent a renewal that no fault of its agent has stopped.
         self._heard_s = dict.fromkeys(site.leased, -math.inf)
         self._leadership: object = None
@@ -161,6 +163,7 @@ class Oracle:
             for each in agents
             if not is_up(each) or self._processes.get(each) is not each.process
         }
+        self._follow_announcements()
         self._processes = {each: each.process for each in agents}
         self._follow_connections(down)
         self._follow_renewals(down)
@@ -272,6 +275,16 @@ class Oracle:
     def _is_restarting(self, agent: Agent, grace_s: float) -> bool:
         announced_s = self._site.announced_s.get(agent, -math.inf)
         return self._site.scheduler.now_s < announced_s + grace_s
+
+    def _follow_announcements(self) -> None:
+        """An announcement is only in memory, so it ends under a leader that has lost its own."""
+        site = self._site
+        for server in site.servers:
+            if self._processes.get(server) is not server.process and server not in site.announced_s:
+                self._memory_lost_s[server] = site.scheduler.now_s
+        if leader := site.leader():
+            lost_s = self._memory_lost_s.get(leader, -math.inf)
+            site.announced_s = {each: at for each, at in site.announced_s.items() if at > lost_s}
 
     def _is_unseen(self, program: Program) -> bool:
         if isinstance(program, Leased):
