@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from registry.errors import NotFound
 from registry.hooks import (
     CallHandler,
     CliCommand,
@@ -22,7 +21,6 @@ from registry.hooks import (
 )
 from registry.plugin_api import Rule
 
-from .checks import warning
 from .commands import COMMANDS, PATH, VERIFY_PATH, rows
 from .schedule import Schedule
 from .settings import Settings
@@ -73,18 +71,8 @@ async def _ask_leader(handler: CallHandler, request: Request, body: object = Non
 
 
 async def _findings(context: PluginContext) -> list[Finding]:
-    """The leader checks the backups. The other servers check that it makes any."""
     schedule: Schedule = context.state
-    if schedule.is_leading:
-        return await schedule.findings()
-    try:
-        await context.call(REPORT, None)
-    except NotFound:
-        remedy = "Give every server the backup plugin and its settings."
-        return [
-            warning(f"The leader makes no backups, although {context.node_name} would.", remedy)
-        ]
-    return []
+    return await schedule.findings() if schedule.is_leading else []
 
 
 async def _panel(request: PanelRequest) -> str:
@@ -125,7 +113,7 @@ def registry_calls() -> list[CallHandler]:
 
 @hookimpl
 def registry_self_checks() -> list[SelfCheck]:
-    return [SelfCheck(name="backup", run=_findings)]
+    return [SelfCheck(name="backup", run=_findings, where="leader")]
 
 
 @hookimpl

@@ -333,8 +333,14 @@ async def test_verify_and_the_findings_notice_a_missing_key_and_a_damaged_file(
 
 
 @pytest.mark.slow
-async def test_a_follower_reports_a_leader_without_the_settings(tmp_path: Path) -> None:
-    def server(name: str, flag: str, **config: Any) -> Any:
+@pytest.mark.parametrize(
+    ("configured", "difference"), [("a", "backup on a; none on b"), ("b", "none on a; backup on b")]
+)
+async def test_a_server_without_the_settings_is_named_whether_it_leads_or_not(
+    tmp_path: Path, configured: str, difference: str
+) -> None:
+    def server(name: str, flag: str) -> Any:
+        config = section(tmp_path) if name == configured else {}
         return agent_in_process(
             {"backup": registry_backup},
             config={"node_name": name, **config},
@@ -343,11 +349,11 @@ async def test_a_follower_reports_a_leader_without_the_settings(tmp_path: Path) 
         )
 
     async def is_reported() -> bool:
-        return "The leader makes no backups, although b would" in await findings(leader)
+        return difference in (await leader.http.get("/v1/operator/findings")).text
 
     async with server("a", "-bootstrap") as leader:
         port = (await leader.http.get("/v1/agent/self")).json()["Member"]["Port"]
-        async with server("b", f"-retry-join=127.0.0.1:{port}", **section(tmp_path)):
+        async with server("b", f"-retry-join=127.0.0.1:{port}"):
             await until(is_reported)
 
 

@@ -14,11 +14,7 @@ from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.core import core_checks
-from registry.agent.self_checks.settings import (
-    differences,
-    shared_settings,
-    validator_settings,
-)
+from registry.agent.self_checks.settings import differences, plugin_settings, shared_settings
 from registry.calls.base import Call
 from registry.calls.findings import (
     AllFindingsCall,
@@ -118,7 +114,7 @@ class SelfChecks:
         results = await asyncio.gather(*(_run(each, agent) for each in due))
         found = [each for result in results for each in result]
         settings = shared_settings(agent.config, server.network.rpc.security)
-        settings |= validator_settings(agent.plugins.kv_validators())
+        settings |= plugin_settings(agent.plugins)
         return OwnFindings(found, settings, leads)
 
 

@@ -1,4 +1,4 @@
-"""The settings, keys and validators on which all servers must agree: each may lead."""
+"""The settings, keys and plugins on which all servers must agree: each may lead."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from operator import attrgetter
 
 from registry.config.values import AgentConfig
-from registry.hooks import KvValidator
+from registry.plugins.collection import Plugins
 from registry.rpc.security import RpcSecurity
 from registry.values.durations import format_duration
 from registry.values.findings import Finding
@@ -34,7 +34,7 @@ _SHOWN = (
 )
 
 _AUTHORITIES, _KEYS, _PRIMARY = "their authorities", "their gossip keys", "the primary gossip key"
-_VALIDATORS = "their validators"
+_VALIDATORS, _LEADER_PLUGINS = "their validators", "the plugins that work on the leader"
 
 _GOSSIP_REMEDY = "Finish the key rotation. `registry keyring -list` shows its progress."
 _REMEDIES = {
@@ -43,6 +43,8 @@ _REMEDIES = {
     _PRIMARY: _GOSSIP_REMEDY,
     _VALIDATORS: "Only the leader's validators check writes. Install their plugins on every "
     "server, and list them in `plugins.require`.",
+    _LEADER_PLUGINS: "A plugin stops working when a server without it becomes the leader. Give "
+    "every server the plugin and its settings.",
 }
 _REMEDY = "Give all servers the same value, and restart those that change, one at a time."
 
@@ -60,10 +62,14 @@ def shared_settings(config: AgentConfig, security: RpcSecurity) -> dict[str, str
     }
 
 
-def validator_settings(validators: Iterable[KvValidator]) -> dict[str, str]:
-    """Return the validators of a server in the form of `shared_settings`."""
-    described = sorted(f"{each.name} (prefix {quote(each.prefix)})" for each in validators)
-    return {_VALIDATORS: ", ".join(described) or "none"}
+def plugin_settings(plugins: Plugins) -> dict[str, str]:
+    """Return what plugins would do if this server led, in the form of `shared_settings`."""
+    validators = (f"{each.name} (prefix {quote(each.prefix)})" for each in plugins.kv_validators())
+    working = filter(plugins.is_configured, plugins.records("registry_leader_tasks"))
+    return {
+        _VALIDATORS: ", ".join(sorted(validators)) or "none",
+        _LEADER_PLUGINS: ", ".join(sorted(each.name for each in working)) or "none",
+    }
 
 
 def _versions_text(given: KvVersions) -> str:
