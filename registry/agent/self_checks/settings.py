@@ -36,7 +36,7 @@ _SHOWN = (
 _AUTHORITIES, _KEYS, _PRIMARY = "their authorities", "their gossip keys", "the primary gossip key"
 _VALIDATORS, _LEADER_PLUGINS = "their validators", "the plugins that work on the leader"
 
-_GOSSIP_REMEDY = "Finish the key rotation. `registry keyring -list` shows its progress."
+_GOSSIP_REMEDY = "All servers need the same keys. `registry keyring -list` shows the keyrings."
 _REMEDIES = {
     _AUTHORITIES: "Give all servers the same `ca_file`, and run `registry reload` on each.",
     _KEYS: _GOSSIP_REMEDY,

@@ -28,10 +28,7 @@ _EFFECTS = {
     "default": "requests without a token fail",
     "dns": "its DNS answers SERVFAIL",
 }
-_REMEDY = (
-    "Create it again, as `registry init -create-tokens` does, "
-    "or run `registry acl set-agent-token` there."
-)
+_REMEDY = "Give that agent a valid token: run `registry acl set-agent-token` there."
 _TOO_MANY = Finding(
     severity="unknown",
     text="Too many agent tokens are missing in this datacenter to look each one up in the primary.",

@@ -39,7 +39,7 @@ async def unshared_keys(trials: KeyTrials) -> list[Finding]:
             severity="warning",
             node=server.node,
             text=f"{server.node} lacks the secrets key {key}, with which {writer} encrypts.",
-            remedy="Give all servers the same secrets.key_file, and run `registry reload` on each.",
+            remedy=f"Add that key to the secrets.key_file of {server.node}, and reload it.",
         )
         for server in servers
         for key, writer in writers.items()
