@@ -52,7 +52,8 @@ class Findings(msgspec.Struct, frozen=True):
                 and (not it.service or permissions.would_allow("service", it.service, "read"))
             )
 
-        hides = any(not (each.is_public or is_shown(each)) for each in self.found)
+        problems = (each for each in self.found if each.severity != "note")
+        hides = any(not (each.is_public or is_shown(each)) for each in problems)
         return [*filter(is_shown, self.found), *([HIDDEN] if hides else [])]
 
 

@@ -6,7 +6,7 @@ from typing import Literal, get_args
 
 import msgspec
 
-Severity = Literal["critical", "warning", "unknown"]
+Severity = Literal["critical", "warning", "unknown", "note"]
 
 #: The worst first.
 SEVERITIES: tuple[Severity, ...] = get_args(Severity)
@@ -25,8 +25,9 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     The remedy advises no step that loses data, such as a restore: the check cannot know the cost.
 
     It is "critical" if something fails now, a "warning" if a person must act before it does, and
-    "unknown" if the check could not tell. `node` and `service` are what it is about, if anything.
-    The agent sets `check`.
+    "unknown" if the check could not tell. A "note" is a fact that may be intended. It is printed by
+    `registry status`, but changes no exit status and fires no alert. `node` and `service` are what
+    the finding is about, if anything. The agent sets `check`.
 
     A token needs `operator:read` to see it, unless it `is_public`. It also needs read access to
     the service, and to the node; `operator:read` is enough for the node of a server.

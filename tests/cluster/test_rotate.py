@@ -338,20 +338,26 @@ def test_an_agent_that_refuses_its_reload_is_named(site: Site, capsys: Output) -
     assert "a refuses to reload" in capsys.readouterr().err
 
 
-def test_an_abandoned_rotation_is_a_finding(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    def unfinished() -> list[str]:
-        text = site.admin().get("/v1/operator/findings").text
-        return [kind for kind in KINDS if f"registry rotate {kind}" in text]
+def test_an_old_key_that_is_still_valid_is_a_note(
+    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Output
+) -> None:
+    def status() -> str:
+        capsys.readouterr()
+        token = f"-token-file={site.files.admin / 'management.token'}"
+        assert main(["status", f"-http-addr={site.address('a')}:8500", token]) == 0
+        return capsys.readouterr().out
 
+    abandoned = Mock(side_effect=CommandError("abandoned"))
     with monkeypatch.context() as patch:
-        patch.setattr(Rotation, "deploy_until", Mock(side_effect=CommandError("abandoned")))
-        assert [site.rotate(kind) for kind in KINDS] == [1, 1, 1]
-    assert unfinished() == list(KINDS)
-    assert site.rotate("gossip") == site.rotate("secrets") == site.rotate("ca", "-keep-old") == 0
-    assert unfinished() == []
-    monkeypatch.setattr("registry.agent.self_checks.core.now_ms", lambda: 1 << 50)
-    assert unfinished() == ["ca"]
-    assert (site.rotate("ca"), unfinished()) == (0, [])
+        patch.setattr("registry.cli.rotate.gossip._Keyrings.remove_others", abandoned)
+        patch.setattr("registry.cli.rotate.secrets._reencrypt", abandoned)
+        assert site.rotate("gossip") == site.rotate("secrets") == 1
+    assert site.rotate("ca", "-keep-old") == 0
+    assert "note  a accepts 2 gossip keys, 2 secrets keys, 2 certificate authorities." in status()
+    anonymous = Client(Settings(f"{site.address('a')}:8500"))
+    assert anonymous.get("/v1/operator/findings").json() == []  # no hidden problem
+    assert [site.rotate(kind) for kind in KINDS] == [0, 0, 0]
+    assert "accepts" not in status()
 
 
 def test_two_copies_of_the_directory_do_not_rotate_at_once(

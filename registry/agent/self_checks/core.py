@@ -31,6 +31,7 @@ def core_checks(server: Server) -> list[SelfCheck]:
         SelfCheck(name="datacenters", run=partial(datacenters, server)),
         SelfCheck(name="disk", run=disk),
         SelfCheck(name="freeze", run=partial(frozen, server)),
+        SelfCheck(name="keys", run=partial(several_keys, server)),
         SelfCheck(name=LOG_ENGINE, run=log_engine),
         SelfCheck(name=RESTART, run=restart),
         SelfCheck(name="secrets", run=lambda it: undecryptable(server.key_trials, it.node_name)),
@@ -89,6 +90,25 @@ async def frozen(server: Server, agent: AgentFacade) -> list[Finding]:
         is_public=True,
     )
     return [finding] if freeze.is_on else []
+
+
+async def several_keys(server: Server, agent: AgentFacade) -> list[Finding]:
+    """An interrupted rotation leaves the old key valid, but a second key may also be intended."""
+    security = server.network.rpc.security
+    tls = security.rules.dialling
+    counts = {
+        "gossip keys": len(security.lan_keys()),
+        "secrets keys": len((await server.key_trials.own_keys([])).loaded),
+        "certificate authorities": len(tls.get_ca_certs()) if tls else 0,
+    }
+    several = ", ".join(f"{count} {name}" for name, count in counts.items() if count > 1)
+    finding = Finding(
+        severity="note",
+        text=f"{agent.node_name} accepts {several}.",
+        remedy="That may be intended. If a `registry rotate` was interrupted, the old key stays "
+        "valid until you repeat that command.",
+    )
+    return [finding] if several else []
 
 
 async def restart(agent: AgentFacade) -> list[Finding]:

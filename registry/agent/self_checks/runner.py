@@ -72,7 +72,7 @@ class SelfChecks:
     async def set_gauges(self) -> None:
         found = (await self.of_all(AllFindingsCall())).found
         counts = Counter({(SERVERS, "unknown"): 0})  # a healthy cluster has the gauge too
-        counts.update((each.check, each.severity) for each in found)
+        counts.update((each.check, each.severity) for each in found if each.severity != "note")
         metrics = self._agent().metrics
         metrics.drop_gauge("findings")
         for (check, severity), count in counts.items():

@@ -28,6 +28,8 @@ ROWS_MAX = 10
 
 _Row = tuple[str, Sequence[str]]
 
+_STYLES = {"critical": screen.RED, "warning": screen.YELLOW, "unknown": screen.YELLOW, "note": ""}
+
 _NOT_RUN = Finding(
     check=SERVERS,
     severity="unknown",
@@ -55,7 +57,7 @@ class Report(Diagnosis, frozen=True):
 
     def exit_status(self) -> int:
         """Return the status if there is a leader. The last read may still have lost it."""
-        severities = {each.severity for each in self.findings}
+        severities = {each.severity for each in self.findings} - {"note"}
         if "critical" in severities:
             return OUTAGE
         if "warning" in severities or self._needs_repair():
@@ -218,18 +220,13 @@ def _print_report(report: Report, rows_max: int | None) -> None:
 
 def _print_findings(findings: Sequence[Finding], rows_max: int | None) -> None:
     """Each check has a section, so that one with many findings hides no other."""
-    screen.say(f"Self-checks: {screen.counted(len(findings), 'finding') if findings else 'pass'}")
+    problems = sum(each.severity != "note" for each in findings)
+    screen.say(f"Self-checks: {screen.counted(problems, 'finding') if problems else 'pass'}")
     by_check = defaultdict(list)
     for each in findings:
         by_check[each.check].append(each)
     for check, found in by_check.items():
-        rows = [
-            (
-                screen.RED if each.severity == "critical" else screen.YELLOW,
-                [each.severity, each.text],
-            )
-            for each in found
-        ]
+        rows = [(_STYLES[each.severity], [each.severity, each.text]) for each in found]
         screen.say_section(f"Self-check {check}", rows, rows_max)
         for remedy in dict.fromkeys(each.remedy for each in found[:rows_max]):
             screen.say(f"  {remedy}", screen.BOLD)

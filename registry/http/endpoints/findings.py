@@ -25,8 +25,9 @@ class FindingObject(ApiObject, frozen=True):
 async def findings(request: ApiRequest) -> list[FindingObject]:
     """Make all servers check themselves, and list the problems, the worst first.
 
-    It needs no leader. What could not be checked has the severity `unknown`. Without
-    `operator:read`, the list may be 5 seconds old, and one finding stands for the hidden ones.
+    It needs no leader. What could not be checked has the severity `unknown`, and a `note` is no
+    problem. Without `operator:read`, the list may be 5 seconds old, and one finding stands for the
+    hidden problems.
     """
     validate_datacenter(request)
     return list(map(FindingObject.of, await read_findings(request.agent)))

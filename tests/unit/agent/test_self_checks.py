@@ -312,9 +312,10 @@ async def test_servers_that_differ_fail_and_stop(
         a = Guarded(first)
         b = Guarded(await stack.enter_async_context(member(tmp_path / "b", keys, first)))
         c = Guarded(await stack.enter_async_context(member(tmp_path / "c", keys | odd, first)))
-        policy, authorities = await b.until(
-            PATH, lambda it: len(it) == 2 and "differ" in str(it[1])
+        policy, authorities, note = await b.until(
+            PATH, lambda it: len(it) == 3 and "differ" in str(it[1])
         )
+        assert note["Text"] == "c accepts 2 certificate authorities."
         assert policy["Text"].endswith("acl.default_policy: deny on a, b; allow on c.")
         assert "their authorities" in authorities["Text"]
 

@@ -196,7 +196,8 @@ const OF_SERVERS = ["servers", "log-engine"];
 
 /** One problem for each check and remedy, because many agents may share it. */
 function fromFindings({ findings }: Now, namesServers: boolean): Trouble[] {
-  const shown = (findings.value ?? []).filter((each) => !(namesServers && OF_SERVERS.includes(each.Check)));
+  const problems = (findings.value ?? []).filter((each) => each.Severity !== "note");
+  const shown = problems.filter((each) => !(namesServers && OF_SERVERS.includes(each.Check)));
   return [...grouped(shown, (each) => `finding:${each.Check}:${each.Severity}:${each.Remedy}`)].map(([id, group]) => {
     const { Check, Severity, Node, Service, Remedy } = group[0]!;
     return {
@@ -204,7 +205,7 @@ function fromFindings({ findings }: Now, namesServers: boolean): Trouble[] {
       tone: Severity === "critical" ? "critical" : "warning",
       icon: "warning",
       title: Check,
-      about: t(`${Severity}Finding`),
+      about: t(`${Severity as Exclude<typeof Severity, "note">}Finding`),
       address: Service ? router.to("services", Service) : Node ? router.to("nodes", Node) : router.to("cluster"),
       lines: [...new Set(group.map((each) => each.Text))].map(plainLine),
       remedy: Remedy,
