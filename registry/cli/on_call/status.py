@@ -10,7 +10,7 @@ import msgspec
 
 from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.on_call import absences, blocked, capacity, out_of_service, screen
-from registry.cli.on_call.capacity import Histories, check_text, check_title, service_row
+from registry.cli.on_call.capacity import Histories, check_text, service_row
 from registry.cli.on_call.comparison import has_difference, print_comparison, read_comparison
 from registry.cli.on_call.failures import print_failures, read_diagnosis
 from registry.cli.on_call.health import no_instances_text
@@ -204,16 +204,10 @@ def _print_report(report: Report, rows_max: int | None) -> None:
             "Failing services", list(map(service_row, report.failing_services)), rows_max
         )
         screen.say_section("Failing nodes", list(map(_node_row, report.failing_nodes)), rows_max)
-    recovered = [
-        _recovery_row(f"service {each.name}", each.recovery)
-        for each in report.recovered_services
-        if each.recovery
-    ] + [_recovery_row(f"node {each.node}", each) for each in report.recovered_nodes]
     for title, rows in (
         (absences.TITLE, [(screen.YELLOW, each.cells()) for each in report.absent_nodes]),
         (blocked.TITLE, [(screen.YELLOW, each.cells()) for each in report.not_synced]),
         (out_of_service.TITLE, list(map(out_of_service.row, report.out_of_service))),
-        ("Recently recovered", recovered),
     ):
         screen.say_section(title, rows, rows_max)
 
@@ -251,8 +245,3 @@ def _print_servers(servers: Sequence[ServerState]) -> None:
 def _node_row(check: CheckState) -> _Row:
     cells = [check.node, check.status, screen.since(check.since), check_text(check)]
     return capacity.STYLES[check.status], cells
-
-
-def _recovery_row(name: str, check: CheckState) -> _Row:
-    downtime = f"passes again (24-hour downtime: {screen.span(check.downtime_s)})"
-    return "", [name, screen.since(check.since), f"{check.node}: {check_title(check)} {downtime}"]
