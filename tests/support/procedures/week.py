@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import os
+from unittest.mock import patch
+
 from registry.cli.init.cluster import Host
 from support.procedures import manual
 from support.procedures.site import Site
+from support.upgrades.versions import next_version
 
 
 def _client(site: Site) -> Host:
@@ -70,6 +74,15 @@ def rotate_ca(site: Site) -> None:
     site.run("rotate ca")
 
 
+def upgrade(site: Site) -> None:
+    """Each agent restarts with the pretended next version."""
+    version = next_version(site.root / "next")
+    with patch.dict(os.environ, PYTHONPATH=str(version.site)):
+        manual.upgrade(site)
+    for host in site.hosts:
+        assert f"sources: {version.site.resolve()}" in (site.root / f"{host.name}.log").read_text()
+
+
 def lose_spot_instance(site: Site) -> None:
     site.destroy(host := _client(site))
     site.hosts.remove(host)
@@ -78,6 +91,6 @@ def lose_spot_instance(site: Site) -> None:
 
 WEEK = (
     *(start_slowly, begin_maintenance, scale_out, deploy_twice, scale_in),
-    *(rotate_gossip, rotate_secrets, rotate_ca, manual.upgrade),
-    *(manual.replace_server, lose_spot_instance),
+    *(rotate_gossip, rotate_secrets, rotate_ca, manual.replace_server),
+    *(upgrade, lose_spot_instance),
 )
