@@ -71,7 +71,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
         return {"acl": keys | {"tokens": dict.fromkeys(tokens, MASTER_TOKEN)}}
 
     ours = acl("master", "agent") | {
-        "plugins": {"settings": {"consul-bridge": {"enabled": True}}},
+        "plugins": {"settings": {"consul-move": {"bridge": True}}},
         "http_config": {"block_endpoints": ["/v1/txn", "/v1/coordinate"]},
     }
     with AgentProcess(root / "server", name="server", config=ours) as server:

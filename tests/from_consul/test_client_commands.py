@@ -36,7 +36,7 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agents]:
     the_consul()
     root = tmp_path_factory.mktemp("commands")
     security = FleetSecurity(root)
-    bridge = {"plugins": {"settings": {"consul-bridge": {"enabled": True}}}}
+    bridge = {"plugins": {"settings": {"consul-move": {"bridge": True}}}}
     with AgentProcess(root / "server", name="server", config=security.server() | bridge) as server:
         use_token(server, MASTER_TOKEN)
         config = security.client() | joining(server) | {"disable_remote_exec": False}

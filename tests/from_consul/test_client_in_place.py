@@ -33,7 +33,7 @@ def security(tmp_path: Path) -> FleetSecurity:
 
 @pytest.fixture
 def server(tmp_path: Path, security: FleetSecurity) -> Iterator[AgentProcess]:
-    bridge = {"plugins": {"settings": {"consul-bridge": {"enabled": True}}}}
+    bridge = {"plugins": {"settings": {"consul-move": {"bridge": True}}}}
     keys = security.server() | PATIENT | bridge | {"auto_encrypt": {"allow_tls": True}}
     agent = AgentProcess(tmp_path / "server", name="server", config=keys)
     use_token(agent, MASTER_TOKEN)

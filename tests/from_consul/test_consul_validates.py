@@ -10,7 +10,7 @@ from registry.cli.to_consul.client_back import PATH
 from registry.testing.in_process import agent_in_process
 from support.from_consul.consul import consul_version
 
-BRIDGE = "plugins { settings { consul-bridge { enabled = false } } }"
+BRIDGE = "plugins { settings { consul-move { bridge = false } } }"
 NEW_UI = "ui_config { enabled = true }"
 SECRET = "not-for-callers"
 

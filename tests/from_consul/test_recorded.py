@@ -33,7 +33,7 @@ KIT = Path(replay.__file__).parent
 #: Cases at once on one fleet. Most of them wait.
 JOBS = 8
 
-BRIDGE = {"plugins": {"settings": {"consul-bridge": {"enabled": True}}}}
+BRIDGE = {"plugins": {"settings": {"consul-move": {"bridge": True}}}}
 ALLOWED = {"enable_script_checks": True, "disable_remote_exec": False}
 #: The cases were recorded on a server, where a change of rights applies at once.
 UNCACHED = {"acl": {"token_ttl": "0s", "policy_ttl": "0s", "role_ttl": "0s"}}

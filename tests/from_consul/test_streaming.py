@@ -34,7 +34,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
         pytest.skip("clients use streaming from Consul 1.10 on")
     root = tmp_path_factory.mktemp("streaming")
     security = FleetSecurity(root / "tls")
-    ours = security.server() | {"plugins": {"settings": {"consul-bridge": {"enabled": True}}}}
+    ours = security.server() | {"plugins": {"settings": {"consul-move": {"bridge": True}}}}
     with AgentProcess(root / "server", name="server", config=ours) as server:
         use_token(server, MASTER_TOKEN)
         theirs = security.client() | joining(server) | {"dns_config": {"use_cache": True}}

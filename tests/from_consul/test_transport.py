@@ -100,8 +100,8 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
             ports=old.ports,
             prefix=("env", f"REGISTRY_CONSUL_PROGRAM={the_consul().command[0]}"),
         )
-        bridge = {"enabled": True, "client_ca_file": str(old_roots)}
-        ours: dict[str, Any] = {"plugins": {"settings": {"consul-bridge": bridge}}}
+        bridge = {"bridge": True, "client_ca_file": str(old_roots)}
+        ours: dict[str, Any] = {"plugins": {"settings": {"consul-move": bridge}}}
         server.write_config("ours.json", ours | {"telemetry": {"prometheus_retention_time": "1h"}})
         stack.enter_context(server)
         wait_until(writes(client), lambda: server.log_tail(), seconds=60)
@@ -118,7 +118,7 @@ def test_values_beyond_the_window_pass_in_both_directions(fleet: Fleet) -> None:
 
 def calls(server: AgentProcess, method: str) -> float:
     text = server.client.get("/v1/agent/metrics", {"format": "prometheus"}).text
-    lines = [each for each in text.splitlines() if "consul_bridge_calls" in each]
+    lines = [each for each in text.splitlines() if "consul_move_calls" in each]
     return sum(float(each.split()[-1]) for each in lines if f'method="{method}"' in each)
 
 

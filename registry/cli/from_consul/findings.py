@@ -30,7 +30,7 @@ START_S = 5.0
 
 NAMES_SHOWN = 5
 
-_TURN_ON_BRIDGE = "Start the servers with plugins.settings.consul-bridge.enabled = true."
+_TURN_ON_BRIDGE = "Start the servers with plugins.settings.consul-move.bridge = true."
 _AGREE = "If you agree, create the file move-despite-losses in the data_dir of each server."
 
 
@@ -132,7 +132,7 @@ def _clients(source: SourceSurvey) -> Iterator[Finding]:
             "auto-encrypt",
             "With auto_encrypt, the bridge must trust the certificates that Consul has issued.",
             "While Consul runs, save each RootCert of its /v1/connect/ca/roots in a file, and name "
-            "that file in plugins.settings.consul-bridge.client_ca_file.",
+            "that file in plugins.settings.consul-move.client_ca_file.",
         )
     if old := [name for name in clients if versions[name] < OLDEST]:
         yield Finding(

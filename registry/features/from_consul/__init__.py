@@ -8,6 +8,6 @@
     snapshot/  the `state.bin` of a Consul snapshot
 
 The move from Consul has two more parts: the commands in `registry.cli.from_consul`, and the plugin
-`registry-consul-bridge`. The rule about Consul's servers in a gossip pool protects a cluster, so it
+`registry-consul-move`. The rule about Consul's servers in a gossip pool protects a cluster, so it
 belongs to the core (`registry.agent.gossip.consul_servers`).
 """

@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from registry_consul_bridge import codec, methods
-from registry_consul_bridge.caller import Caller
-from registry_consul_bridge.memory import Memory
+from registry_consul_move.bridge import codec, methods
+from registry_consul_move.bridge.caller import Caller
+from registry_consul_move.bridge.memory import Memory
 
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.plugins.plugin_context import ContextKeeper

@@ -35,9 +35,9 @@ agent_prefix "" { policy = "read" }
 """
 _DNS_RULES = 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }'
 
-BRIDGE = {"plugins": {"settings": {"consul-bridge": {"enabled": True}}}}
+BRIDGE = {"plugins": {"settings": {"consul-move": {"bridge": True}}}}
 #: For a server whose files Consul reads too.
-BRIDGE_FLAG = "-hcl=plugins { settings { consul-bridge { enabled = true } } }"
+BRIDGE_FLAG = "-hcl=plugins { settings { consul-move { bridge = true } } }"
 
 NODE_META = {"rack": "r1"}
 

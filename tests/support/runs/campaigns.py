@@ -206,7 +206,7 @@ CAMPAIGNS = {
     ),
     "leak-bridge": Campaign(
         "the calls of Consul's clients with 300 weak tokens must not leak or change anything",
-        _tests("plugins/registry-consul-bridge/tests/test_method_permissions.py --timeout=1800"),
+        _tests("plugins/registry-consul-move/tests/test_method_permissions.py --timeout=1800"),
     ),
     "lock": Campaign(
         "a lock, 20 processes and servers that are killed, for a minute",

@@ -65,7 +65,7 @@ def private_imports(code: ast.Module) -> Iterator[str]:
 
 
 def test_our_plugins_import_only_the_public_api() -> None:
-    assert "plugins/registry-consul-bridge/registry_consul_bridge/methods/kv.py" in shipped()
+    assert "plugins/registry-consul-move/registry_consul_move/bridge/methods/kv.py" in shipped()
     sources = (*shipped().items(), *to_copy())
     found = [f"{where}: {name}" for where, code in sources for name in private_imports(code)]
     assert found == [], "use a name of 'The public API' in plugins.md, or publish this one there"

@@ -108,13 +108,13 @@ def preview_move(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
 
 
 def _validated_program(loaded: LoadedConfig, plugins: Plugins) -> str:
-    config, bridge = loaded.config, loaded.plugin_settings.get("consul-bridge")
-    lacks_roots = getattr(bridge, "enabled", False) and not getattr(bridge, "client_ca_file", "")
+    config, bridge = loaded.config, loaded.plugin_settings.get("consul-move")
+    lacks_roots = getattr(bridge, "bridge", False) and not getattr(bridge, "client_ca_file", "")
     if lacks_roots and config.auto_encrypt.allow_tls and not is_fenced(Path(config.data_dir)):
         raise StorageError(
             "the clients' certificates from auto_encrypt would not be trusted. Nothing was "
             "changed. While Consul runs, save each RootCert of its /v1/connect/ca/roots in a file, "
-            "and name that in plugins.settings.consul-bridge.client_ca_file"
+            "and name that in plugins.settings.consul-move.client_ca_file"
         )
     if not plugins.storage_engine(config.engine_name).durable:
         raise StorageError(f"the storage engine {config.engine_name} would lose Consul's state")
@@ -130,8 +130,8 @@ def _warnings(config: AgentConfig, plugins: Plugins) -> Iterator[Finding]:
         yield Finding(Verdict.WARNING, "other datacenters", reason)
     if not _has_bridge(plugins):
         reason = (
-            "if any client agent still runs Consul, it needs the plugin registry-consul-bridge "
-            "here, with plugins.settings.consul-bridge.enabled = true"
+            "if any client agent still runs Consul, it needs the plugin registry-consul-move "
+            "here, with plugins.settings.consul-move.bridge = true"
         )
         yield Finding(Verdict.WARNING, "Consul's client agents", reason)
 
@@ -322,7 +322,7 @@ class _Move:
         if not is_settled and (clients := _live_clients(dump)):
             raise StorageError(
                 f"Consul's client agents, such as {min(clients)}, would be cut off. Install "
-                "registry-consul-bridge, and start each server with "
-                "-hcl='plugins { settings { consul-bridge { enabled = true } } }'. If no client "
+                "registry-consul-move, and start each server with "
+                "-hcl='plugins { settings { consul-move { bridge = true } } }'. If no client "
                 f"runs Consul any more, run `touch {self._source / _NO_BRIDGE}` instead"
             )

@@ -106,9 +106,9 @@ def test_a_log_without_ids_is_refused(directory: Directory) -> None:
 
 
 def test_the_bridge_must_trust_the_clients_of_auto_encrypt(directory: Directory) -> None:
-    config, bridge = directory.loaded.config, Mock(enabled=True, client_ca_file="")
+    config, bridge = directory.loaded.config, Mock(bridge=True, client_ca_file="")
     config = replace(config, auto_encrypt=replace(config.auto_encrypt, allow_tls=True))
-    loaded = replace(directory.loaded, config=config, plugin_settings={"consul-bridge": bridge})
+    loaded = replace(directory.loaded, config=config, plugin_settings={"consul-move": bridge})
     with pytest.raises(StorageError, match="client_ca_file"):
         move.move_server(loaded, directory.plugins)
     bridge.client_ca_file = "roots.pem"
@@ -130,7 +130,7 @@ def test_live_clients_need_the_bridge(directory: Directory, cure: str) -> None:
         check = {"Node": "c", "CheckID": "serfHealth", "Name": "serf", "Status": status}
         return [node("c"), node("c", Check=check)]
 
-    with pytest.raises(StorageError, match=r"such as c, .*consul-bridge"):
+    with pytest.raises(StorageError, match=r"such as c, .*consul-move"):
         directory.move(*member("passing"))
     assert not is_fenced(directory.path)
     records = member("critical" if cure == "failed" else "passing")

@@ -11,10 +11,10 @@ import json
 from typing import Any
 
 import pytest
-from registry_consul_bridge import codec
-from registry_consul_bridge.methods import CallError
-from registry_consul_bridge.methods.call import Call, validated
-from registry_consul_bridge.methods.rows import rows_of
+from registry_consul_move.bridge import codec
+from registry_consul_move.bridge.methods import CallError
+from registry_consul_move.bridge.methods.call import Call, validated
+from registry_consul_move.bridge.methods.rows import rows_of
 
 from registry.errors import LeaderRateLimited, NoLeader, Overloaded, RateLimited, TokenNotFound
 from registry.http.api import HttpError

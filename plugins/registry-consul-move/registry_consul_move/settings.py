@@ -1,4 +1,4 @@
-"""The settings below `plugins.settings.consul-bridge`."""
+"""The settings below `plugins.settings.consul-move`."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import msgspec
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    #: It has no default, so that installing the package opens nothing.
-    enabled: bool
+    #: Whether Consul's clients are served. Without a default, installing the package opens nothing.
+    bridge: bool
     #: Further authorities of client certificates: the roots of the old servers' `auto_encrypt`.
     client_ca_file: str = ""
 

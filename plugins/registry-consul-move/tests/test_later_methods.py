@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from registry_consul_bridge import codec
+from registry_consul_move.bridge import codec
 
 from support.from_consul.bridge_calls import bridged
 from support.leaks.cluster import GOSSIP_KEY, new_key

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
-from registry_consul_bridge.methods import METHODS, CallError, absent
+from registry_consul_move.bridge.methods import METHODS, CallError, absent
 
 from support.from_consul.bridge_calls import bridged
 

@@ -16,11 +16,11 @@ from typing import Any
 
 import grpc  # type: ignore[import-untyped]
 import pytest
-import registry_consul_bridge
+import registry_consul_move
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.unknown_fields import UnknownFieldSet
-from registry_consul_bridge.grpc import subscription, transport
-from registry_consul_bridge.port import Kind
+from registry_consul_move.bridge.grpc import subscription, transport
+from registry_consul_move.bridge.port import Kind
 
 from support.access.authorities import VERIFY, FileAuthority
 from support.access.guarded import AS_ROOT, ROOT, Guarded, guarded_agent, rules
@@ -145,8 +145,8 @@ async def scene(
     tls.load_cert_chain(keys["cert_file"], keys["key_file"])
     async with (
         guarded_agent(
-            {"consul-bridge": registry_consul_bridge},
-            selection={"settings": {"consul-bridge": {"enabled": True}}},
+            {"consul-move": registry_consul_move},
+            selection={"settings": {"consul-move": {"bridge": True}}},
             tls={"internal_rpc": VERIFY | keys},
             performance={"rpc_hold_timeout": "2s"},
         ) as server,

@@ -16,13 +16,13 @@ from unittest.mock import Mock
 
 import msgpack
 import pytest
-import registry_consul_bridge
+import registry_consul_move
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
-from registry_consul_bridge import codec, snapshots
-from registry_consul_bridge.port import Kind
-from registry_consul_bridge.settings import Settings
+from registry_consul_move.bridge import codec, snapshots
+from registry_consul_move.bridge.port import Kind
+from registry_consul_move.settings import Settings
 
 from registry.errors import ConfigError
 from registry.plugins.settings import read_settings
@@ -32,12 +32,12 @@ from support.access.authorities import ENCRYPT, VERIFY, FileAuthority
 from support.access.guarded import guarded_agent
 from support.timing.waiting import until
 
-BRIDGE = {"consul-bridge": registry_consul_bridge}
+BRIDGE = {"consul-move": registry_consul_move}
 UNPROTECTED = "the gossip key does not protect"
 
 
 def turned_on(**settings: Any) -> dict[str, Any]:
-    plugins = {"settings": {"consul-bridge": {"enabled": True, **settings}}}
+    plugins = {"settings": {"consul-move": {"bridge": True, **settings}}}
     return {"plugins": plugins, "limits": {"rpc_handshake_timeout": "5m"}}
 
 
@@ -98,7 +98,7 @@ async def test_first_bytes(caplog: pytest.LogCaptureFixture) -> None:
             assert await call(agent, first, None, "KVS.Get", Key="a") is None
         await until(lambda: "allow_tls" in caplog.text and "usable cert_file" in caplog.text)
         await until(lambda: "Consul server" in caplog.text)
-        assert agent.report("consul-bridge")["Errors"] == []
+        assert agent.report("consul-move")["Errors"] == []
     (line,) = [each for each in caplog.messages if "Consul server" in each]
     assert line.endswith("peer=127.0.0.1")
     assert UNPROTECTED in caplog.text
@@ -148,7 +148,7 @@ async def test_late_bytes_of_the_client_do_not_cut_a_snapshot() -> None:
 
 
 async def test_a_bridge_that_is_not_enabled_serves_nothing() -> None:
-    async with agent_in_process(BRIDGE, config=turned_on(enabled=False)) as agent:
+    async with agent_in_process(BRIDGE, config=turned_on(bridge=False)) as agent:
         assert await call(agent, Kind.PLAIN, None, "KVS.Get", Key="a") is None
 
 
@@ -200,7 +200,7 @@ async def test_certificates(tmp_path: Path, caplog: pytest.LogCaptureFixture) ->
         leaf = x509.load_pem_x509_certificate(second["CertPEM"].encode())
         signer = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
         assert signer.key_identifier.hex(":") == roots["Roots"][0]["SigningKeyID"]
-        assert agent.report("consul-bridge")["Errors"] == []
+        assert agent.report("consul-move")["Errors"] == []
     assert UNPROTECTED not in caplog.text
 
 
@@ -210,4 +210,4 @@ def test_an_unusable_client_ca_file_is_refused(tmp_path: Path, text: str, error:
     if text:
         file.write_text(text)
     with pytest.raises(ConfigError, match=f"client_ca_file: {error}"):
-        read_settings("consul-bridge", Settings, {"enabled": True, "client_ca_file": str(file)})
+        read_settings("consul-move", Settings, {"bridge": True, "client_ca_file": str(file)})

@@ -6,8 +6,8 @@ import random
 from collections.abc import Iterator
 
 import pytest
-from registry_consul_bridge import yamux
-from registry_consul_bridge.yamux import (
+from registry_consul_move.bridge import yamux
+from registry_consul_move.bridge.yamux import (
     ACK,
     DATA,
     FIN,

@@ -11,11 +11,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from h2 import events
 from h2.connection import H2Connection
-from registry_consul_bridge.caller import Caller
-from registry_consul_bridge.grpc import subscription, transport
-from registry_consul_bridge.grpc.schema import Event, Subscribe
-from registry_consul_bridge.memory import Memory
-from registry_consul_bridge.methods.call import Call, CallError
+from registry_consul_move.bridge.caller import Caller
+from registry_consul_move.bridge.grpc import subscription, transport
+from registry_consul_move.bridge.grpc.schema import Event, Subscribe
+from registry_consul_move.bridge.memory import Memory
+from registry_consul_move.bridge.methods.call import Call, CallError
 
 from registry.errors import RemoteProtocolError
 from registry.http.schemas import catalog_objects

@@ -7,8 +7,8 @@ from itertools import product
 from typing import Any
 
 import pytest
-from registry_consul_bridge import codec
-from registry_consul_bridge.methods import CallError
+from registry_consul_move.bridge import codec
+from registry_consul_move.bridge.methods import CallError
 
 from registry.acl.permissions import Permissions
 from registry.acl.rules import AclRule, parse_rules

@@ -30,14 +30,14 @@ def registry_permissions() -> list[Rule]:
 
 @hookimpl
 def registry_server_protocols() -> list[ServerProtocol]:
-    from .port import Kind, serve  # late: only a server that has the settings needs it
+    from .bridge.port import Kind, serve  # late: only a server that has the settings needs it
 
     return [ServerProtocol(first_byte=kind.value, serve=partial(serve, kind)) for kind in Kind]
 
 
 @hookimpl
 async def registry_start(context: PluginContext) -> None:
-    if context.is_server and context.settings.enabled and (gap := _missing(context.config)):
+    if context.is_server and context.settings.bridge and (gap := _missing(context.config)):
         context.logger.warning(
             "any host that reaches the server port can read and change the cluster, because the"
             " gossip key does not protect Consul's protocol; %s",

@@ -17,11 +17,11 @@ from typing import Final
 from registry.errors import Rejected
 from registry.hooks import PluginContext, ServerConnection
 
+from ..settings import read_authorities
 from .caller import Caller
 from .memory import Memory
 from .messages import Request
 from .methods import METHODS, CallError, answer, counted
-from .settings import read_authorities
 from .single_stream import SingleStream
 from .snapshots import serve_snapshot
 from .streams import Streams
@@ -47,8 +47,8 @@ _open = Counter[PluginContext]()
 
 async def serve(kind: int, context: PluginContext, connection: ServerConnection) -> None:
     """Serve a connection whose first byte was `kind`."""
-    if not context.settings.enabled:
-        raise Rejected("it is a Consul agent, and plugins.settings.consul-bridge.enabled is false")
+    if not context.settings.bridge:
+        raise Rejected("it is a Consul agent, and plugins.settings.consul-move.bridge is false")
     received = b""
     if kind == Kind.APPLICANT:
         await connection.start_tls(is_applicant=True)

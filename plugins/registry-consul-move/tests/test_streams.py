@@ -9,11 +9,11 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
-from registry_consul_bridge import codec, streams
-from registry_consul_bridge.memory import CONVERSIONS_MAX, Memory
-from registry_consul_bridge.messages import Request
-from registry_consul_bridge.single_stream import SingleStream
-from registry_consul_bridge.yamux import ACK, DATA, FIN, GO_AWAY, HEAD, PING, RST, SYN, Yamux
+from registry_consul_move.bridge import codec, streams
+from registry_consul_move.bridge.memory import CONVERSIONS_MAX, Memory
+from registry_consul_move.bridge.messages import Request
+from registry_consul_move.bridge.single_stream import SingleStream
+from registry_consul_move.bridge.yamux import ACK, DATA, FIN, GO_AWAY, HEAD, PING, RST, SYN, Yamux
 
 from registry.errors import Overloaded
 from registry.plugin_api import RelayedResponse

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from registry_consul_bridge import codec
-from registry_consul_bridge.methods import METHODS, CallError, absent, answer
+from registry_consul_move.bridge import codec
+from registry_consul_move.bridge.methods import METHODS, CallError, absent, answer
 
 from support.access.guarded import ACL, ROOT, guarded_thread
 from support.from_consul.bridge_calls import caller
