@@ -18,7 +18,7 @@ from registry.cli.command import (
     usage_line,
 )
 from registry.cli.output import drop_output, warn, write_utf8
-from registry.cli.table import COMMANDS, GROUPS, load, longest_name
+from registry.cli.table import COMMANDS, GROUPS, PACKAGES, load, longest_name
 from registry.errors import RegistryError, closest_name, did_you_mean
 from registry.values.goflags import FlagError, HelpWanted, parse_flags
 
@@ -155,7 +155,10 @@ def _run_from_plugin(words: list[str]) -> int:
         return run_command(commands[name], words[len(name.split()) :])
     names = [*COMMANDS, *GROUPS, *commands]
     if not any(name.startswith(f"{words[0]} ") for name in commands):
-        _report_unknown("", words[0], names)
+        if package := PACKAGES.get(words[0]):
+            warn(f"{PROGRAM} {words[0]} needs the package {package}. Install it first.")
+        else:
+            _report_unknown("", words[0], names)
     elif words[1:] and words[1] not in HELP_WORDS:
         _report_unknown(words[0], words[1], names)
     else:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from contextlib import contextmanager
 from types import FrameType
-from typing import Any, TextIO, cast
+from typing import Any
 
 
 @contextmanager
@@ -66,44 +65,6 @@ def ended_by_signals() -> Iterator[None]:
                 signal.setitimer(signal.ITIMER_REAL, 0)
     finally:
         sys.unraisablehook = report
-
-
-@contextmanager
-def outliving_the_terminal() -> Iterator[None]:
-    """Ignore SIGHUP, and drop output that cannot be written: for work that must not end halfway.
-
-    Enter it before `ended_by_signals`, and before the first `Program`, which then ignores it too.
-    """
-    out, errors = (cast("TextIO", _Droppable(each)) for each in (sys.stdout, sys.stderr))
-    with handled_by(signal.SIG_IGN, signal.SIGHUP), redirect_stdout(out), redirect_stderr(errors):
-        try:
-            yield
-        finally:
-            out.flush()
-
-
-class _Droppable:
-    """A stream that leads to the null device after its first error."""
-
-    def __init__(self, stream: TextIO) -> None:
-        self._stream = stream
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._stream, name)
-
-    def write(self, text: str) -> int:
-        self._try(self._stream.write, text)
-        return len(text)
-
-    def flush(self) -> None:
-        self._try(self._stream.flush)
-
-    def _try(self, method: Callable[..., object], *arguments: str) -> None:
-        try:
-            method(*arguments)
-        except OSError:
-            with open(os.devnull, "wb") as null:
-                os.dup2(null.fileno(), self._stream.fileno())
 
 
 def exit_text(status: int) -> str:

@@ -69,10 +69,6 @@ COMMANDS = {
     "event": ("event", "Send a user event"),
     "exec": ("remote_exec", "Run a command on many nodes"),
     "force-leave": ("cluster", "Mark a failed member as left"),
-    "from-consul check": ("from_consul.commands", "Report what a move from Consul would lose"),
-    "to-consul abort": ("to_consul.commands", "Abort an unfinished switch to Consul"),
-    "to-consul check": ("to_consul.commands", "Report what a move to Consul would lose"),
-    "to-consul client": ("to_consul.client_back", "Replace a client agent with Consul"),
     "health": ("on_call.health", "Show the health of all services, or of one"),
     "info": ("cluster", "Show agent statistics"),
     "init": ("init.command", "Write a secure configuration for a new cluster"),
@@ -143,7 +139,6 @@ COMMANDS = {
     "timeline": ("on_call.timeline", "Show what changed, when and by whom"),
     "tls ca create": ("tls.create", "Create a certificate authority"),
     "tls cert create": ("tls.create", "Create a certificate for an agent or a client"),
-    "to-consul run": ("to_consul.commands", "Switch from these servers to Consul's"),
     "undrain": ("on_call.steering", "End a drain"),
     "validate": ("validate", "Check configuration files"),
     "version": ("local", "Show the version"),
@@ -163,8 +158,6 @@ GROUPS = {
     "appconfig": "Use the merged configuration of an application",
     "catalog": "Query the catalog",
     "config": "Work with Consul's configuration entries (for applications, see release)",
-    "from-consul": "Move a running Consul datacenter to this program",
-    "to-consul": "Go back to Consul",
     "kv": "Work with the key-value store",
     "operator": "Manage the servers of a cluster",
     "operator autopilot": "Show or change the autopilot settings",
@@ -184,16 +177,17 @@ GROUPS = {
 NOT_ON_WINDOWS = (
     "agent",
     "appconfig exec",
-    "from-consul",
     "init",
     "lock",
     "plugins check",
     "rotate",
     "snapshot decode",
     "snapshot inspect",
-    "to-consul",
     "validate",
 )
+
+#: Groups of commands that come with another package.
+PACKAGES = {"from-consul": "registry-consul-move", "to-consul": "registry-consul-move"}
 
 #: The largest number of words in the name of a command or group.
 NAME_WORDS_MAX = 3

@@ -15,7 +15,7 @@ from operator import itemgetter
 from typing import Any, BinaryIO
 from urllib.parse import urlencode
 
-from registry.client.connector import AgentUnreachable, Connector, Settings, environment
+from registry.client.connector import AgentUnreachable, Connector, Settings, environment, token_of
 from registry.client.event_stream import StreamEvent, read_events
 from registry.errors import RegistryError, Rejected, RemoteProtocolError
 from registry.runtime.backoff import retry_pause_s
@@ -29,6 +29,7 @@ __all__ = [
     "Settings",
     "environment",
     "key_path",
+    "token_of",
 ]
 
 #: How long `follow` waits for a change before it asks again, and the extra time that it allows for

@@ -34,6 +34,7 @@ def unpack_ip(raw: bytes) -> str:
 
 
 def format_address(address: Address) -> str:
+    """Return `host:port`, with brackets around an IPv6 address."""
     host, port = address
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

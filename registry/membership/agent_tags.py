@@ -188,10 +188,12 @@ def proof_tag(secret: str) -> str:
 
 
 def is_client(tags: Mapping[str, str]) -> bool:
+    """Whether the member is a client agent, of this program or of Consul."""
     return tags.get("role") == CLIENT_ROLE
 
 
 def is_server(tags: Mapping[str, str]) -> bool:
+    """Whether the member is a server, of this program or of Consul."""
     return tags.get("role") == SERVER_ROLE
 
 

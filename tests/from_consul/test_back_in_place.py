@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from registry_consul_move.to_consul.client_back import PATH
 
-from registry.cli.to_consul.client_back import PATH
 from registry.testing.agent_cluster import AgentCluster, alive_seen_by
 from registry.testing.process import AgentProcess, wait_until
 from support.from_consul.consul import ConsulAgent, consul_version, the_consul

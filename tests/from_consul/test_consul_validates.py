@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from registry_consul_move.to_consul.client_back import PATH
 
-from registry.cli.to_consul.client_back import PATH
 from registry.testing.in_process import agent_in_process
 from support.from_consul.consul import consul_version
 

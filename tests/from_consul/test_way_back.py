@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from registry_consul_move.to_consul.arrival import Arrivals, finish
+from registry_consul_move.to_consul.handover import Plan
 
-from registry.cli.to_consul.arrival import Arrivals, finish
-from registry.cli.to_consul.handover import Plan
 from registry.client import ApiError
 from registry.testing.agent_cluster import loopback_address
 from registry.testing.process import AgentProcess, wait_until
@@ -21,8 +21,10 @@ from support.from_consul.consul import (
     ConsulAgent,
     FleetSecurity,
     consul_version,
+    joining,
     use_token,
 )
+from support.from_consul.consul_fleet import BRIDGE_FLAG
 from support.from_consul.ways import (
     BACK_IN_PLACE_STEPS,
     run_with_kills,
@@ -124,6 +126,33 @@ def test_a_server_goes_back_in_place_although_each_step_is_killed(site: Site) ->
     with shell_command(lambda _: swap(ours, consul)) as line:
         run_with_kills(ours, ["to-consul", "run", f"-swap-command={line}"], BACK_IN_PLACE_STEPS)
     assert consul.is_running
+    check()
+
+
+def test_a_client_with_our_certificate_follows_the_server_back(site: Site) -> None:
+    signing = site.security.server() | {"auto_encrypt": {"allow_tls": True}}
+    consul = site.consul("ours", {})
+    ours = site.ours = AgentProcess(
+        consul.root,
+        arguments=("-server", "-bootstrap", BRIDGE_FLAG),
+        name=consul.name,
+        address=consul.address,
+        ports=consul.ports,
+    )
+    ours.write_config("given.json", signing)
+    use_token(ours, MASTER_TOKEN)
+    keys = {k: v for k, v in site.security.client().items() if k not in ("cert_file", "key_file")}
+    keys |= {"verify_incoming": False, "auto_encrypt": {"tls": True}} | joining(ours)
+    with ours:
+        check = make_history(site.consul("client", keys, ()).start())
+        assert "RootCert" in site.to_consul("check")
+        roots = ours.client.get("/v1/connect/ca/roots").json()["Roots"]
+        trusted = ours.root / "both.pem"
+        authority = Path(signing["ca_file"]).read_text()
+        trusted.write_text("".join([authority, *(each["RootCert"] for each in roots)]))
+        ours.write_config("given.json", signing | {"ca_file": str(trusted)})
+        with shell_command(lambda _: swap(ours, consul)) as line:
+            run_with_kills(ours, ["to-consul", "run", f"-swap-command={line}"])
     check()
 
 

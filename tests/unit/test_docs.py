@@ -9,6 +9,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+import registry_consul_move
 
 from registry.cli.manual import text_of
 from registry.cli.table import COMMANDS, longest_name
@@ -147,7 +148,8 @@ def test_commands_and_make_targets_exist(document: Path) -> None:
     text = document.read_text()
     words = re.findall(r"(?m)^ *\$ registry ([a-z].*)", text)
     words += re.findall(r"`registry ([a-z][^`]*)`", text)
-    unknown = [each for each in words if not longest_name(each.split(), COMMANDS)]
+    known = {*COMMANDS, *(each.name for each in registry_consul_move.registry_cli_commands())}
+    unknown = [each for each in words if not longest_name(each.split(), known)]
     targets = set(re.findall(r"(?m)^([a-z-]+):", (REPOSITORY / "Makefile").read_text()))
     unknown += set(re.findall(r"(?:^ *\$ |`)make ([a-z-]+)", text, re.MULTILINE)) - targets
     assert not unknown

@@ -1,7 +1,11 @@
-"""Serves Consul's client agents on the server port.
+"""The move from Consul and back, as far as it needs only the public API.
 
-Start at `port`, which accepts a connection. `streams` reads its calls, and `methods` answers them.
-`grpc` does both for the streams of health.
+    bridge/       serves Consul's client agents on the server port
+    from_consul/  the command `from-consul check`
+    to_consul/    the commands `to-consul …`
+    command_line  their flags and errors      terminal   their output
+
+The README says which parts of the move are in the agent, and why.
 """
 
 from __future__ import annotations
@@ -10,7 +14,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from registry.hooks import PluginContext, ServerProtocol, hookimpl
+from registry.hooks import CliCommand, PluginContext, ServerProtocol, hookimpl
 from registry.plugin_api import Rule
 
 from .settings import Settings
@@ -21,6 +25,16 @@ __version__ = "0.9.0"
 @hookimpl
 def registry_settings() -> type[Settings]:
     return Settings
+
+
+@hookimpl
+def registry_cli_commands() -> list[CliCommand]:
+    # Late: an agent needs none of them.
+    from .from_consul import commands as over
+    from .to_consul import commands as back
+    from .to_consul.client_back import client
+
+    return [over.check, back.check, back.run, back.abort, client]
 
 
 @hookimpl

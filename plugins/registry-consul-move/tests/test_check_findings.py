@@ -6,10 +6,15 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from registry_consul_move.from_consul.clusters import OldServer
+from registry_consul_move.from_consul.findings import (
+    AgentSettings,
+    SourceSurvey,
+    Trial,
+    findings_of,
+)
+from registry_consul_move.from_consul.survey import settings_of
 
-from registry.cli.from_consul.clusters import OldServer
-from registry.cli.from_consul.findings import AgentSettings, SourceSurvey, Trial, findings_of
-from registry.cli.from_consul.survey import settings_of
 from registry.values.consul_report import ConsulReport
 from registry.values.consul_report import Finding as Records
 from registry.values.members import Member, MemberStatus

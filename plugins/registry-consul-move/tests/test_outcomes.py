@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from registry_consul_move.command_line import CommandError
+from registry_consul_move.to_consul import client_back, commands
+from registry_consul_move.to_consul.observation import next_step
+from registry_consul_move.to_consul.server_port import greet
 
-from registry.cli.command import CommandError
-from registry.cli.from_consul.server_port import greet
-from registry.cli.to_consul import client_back, commands
-from registry.cli.to_consul.observation import next_step
 from registry.client import ApiError
 from registry.testing.process import AgentProcess
 
@@ -64,8 +65,8 @@ def test_a_server_that_has_restarted_alone_gets_advice(text: str) -> None:
     assert ("start Consul on all" in str(raised.value)) == ("leader" in text)
 
 
-@pytest.mark.parametrize("has_tls", [False, True])
-def test_a_server_without_the_bridge_refuses_the_greeting(
-    agent: AgentProcess, has_tls: bool
-) -> None:
-    assert greet(agent.address, agent.ports["server"], has_tls=has_tls) is False
+@pytest.mark.slow
+def test_a_server_without_the_bridge_refuses_the_greeting(tmp_path: Path) -> None:
+    with AgentProcess(tmp_path) as agent:
+        for has_tls in False, True:
+            assert greet(agent.address, agent.ports["server"], has_tls=has_tls) is False

@@ -10,13 +10,13 @@ from unittest.mock import Mock
 
 import msgspec
 import pytest
+from registry_consul_move.command_line import CommandError
+from registry_consul_move.from_consul.clusters import OldServer
+from registry_consul_move.from_consul.findings import AgentSettings, Level, Trial
+from registry_consul_move.to_consul import arrival, handover, in_place
+from registry_consul_move.to_consul.findings import Cluster, of_copy, of_our_side
+from registry_consul_move.to_consul.in_place import command_line
 
-from registry.cli.command import CommandError
-from registry.cli.from_consul.clusters import OldServer
-from registry.cli.from_consul.findings import AgentSettings, Level, Trial
-from registry.cli.to_consul import arrival, handover, in_place
-from registry.cli.to_consul.findings import Cluster, of_copy, of_our_side
-from registry.cli.to_consul.in_place import command_line
 from registry.client import Client, Settings
 from registry.values.consul_report import ConsulReport, Finding
 from registry.values.members import Member, MemberStatus

@@ -7,7 +7,7 @@
     replaced   sets outdated files aside
     snapshot/  the `state.bin` of a Consul snapshot
 
-The move from Consul has two more parts: the commands in `registry.cli.from_consul`, and the plugin
+The move from Consul has one more part: the commands and the bridge, in the package
 `registry-consul-move`. The rule about Consul's servers in a gossip pool protects a cluster, so it
 belongs to the core (`registry.agent.gossip.consul_servers`).
 """

@@ -158,7 +158,6 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "event": ("name node service tag", CLIENT_FLAGS),
     "exec": ("node prefix service shell tag verbose wait wait-repl", SERVER_FLAGS),
     "force-leave": ("partition prune wan", CLIENT_FLAGS),
-    "from-consul check": ("format", CLIENT_FLAGS),
     "health": ("format", SERVER_FLAGS),
     "info": ("format", CLIENT_FLAGS),
     "init": ("add client create-tokens datacenter dir revive server wait", set()),
@@ -244,10 +243,6 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
               SERVER_FLAGS),
     "why": ("format tag", SERVER_FLAGS),
     "drain": ("id node zone reason ttl force format", SERVER_FLAGS),
-    "to-consul client": ("accept start-command", CLIENT_FLAGS),
-    "to-consul abort": ("force", CLIENT_FLAGS),
-    "to-consul check": ("accept format", CLIENT_FLAGS),
-    "to-consul run": ("accept swap-command wait", CLIENT_FLAGS),
     "undrain": ("id node zone reason", SERVER_FLAGS),
     "weight": ("id node zone reason set reset format", SERVER_FLAGS),
 }  # fmt: skip
@@ -502,6 +497,13 @@ def test_a_mistake_gets_one_line_with_a_suggestion(
     done = cli(*words.split())
     [line] = done.err.splitlines()
     assert (bool(done.status), done.out, line.rpartition("; ")[2]) == (True, "", suggestion)
+
+
+@pytest.mark.parametrize("words", ["from-consul check", "to-consul run -h", "help to-consul"])
+def test_a_command_of_another_package_names_that_package(cli: RunCommand, words: str) -> None:
+    done = cli(*words.split())
+    [line] = done.err.splitlines()
+    assert (done.status, "registry-consul-move" in line) == (127, True)
 
 
 def test_flags_after_arguments_are_arguments(registry: RunCommand) -> None:

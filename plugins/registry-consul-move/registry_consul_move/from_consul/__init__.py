@@ -4,7 +4,6 @@
     survey       reads what `check` needs      findings   what it means
     report       prints and accepts findings
     clusters     requests to the agents of both programs
-    server_port  tries a server's port as Consul's clients do
 
 The agent moves a server itself (`registry.features.from_consul`). The manual is
 `registry/docs/from-consul.md`.

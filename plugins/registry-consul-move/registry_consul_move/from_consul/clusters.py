@@ -12,12 +12,13 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from registry.cli.command import CommandError
 from registry.client import ApiError, Client, key_path
 from registry.errors import RegistryError, RemoteProtocolError
 from registry.membership.addresses import format_address, parse_address
 from registry.membership.agent_tags import is_consul
 from registry.values.members import Member
+
+from ..command_line import CommandError
 
 T = TypeVar("T")
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from registry.cli.command import FORMAT, Invocation, command, fails_as
-from registry.cli.from_consul.findings import findings_of
-from registry.cli.from_consul.report import print_findings
-from registry.cli.from_consul.survey import survey_source
+from ..command_line import FORMAT, Invocation, command, fails_as
+from .findings import findings_of
+from .report import print_findings
+from .survey import survey_source
 
 
-@command("from-consul check [options]", FORMAT, http="client")
+@command("from-consul check", "Report what a move from Consul would lose", FORMAT)
 def check(call: Invocation) -> int:
     """Reads the Consul server at -http-addr, and reports what a move would lose, and what would
     make it fail. It takes a snapshot and converts it, but changes nothing. With ACLs, the token
@@ -19,7 +19,6 @@ def check(call: Invocation) -> int:
 
     $ registry from-consul check -http-addr=consul1:8500
     """
-    call.validate_argument_count(0)
     with fails_as("Error reading Consul"):
         survey = survey_source(call.client)
     return print_findings(call, findings_of(survey))

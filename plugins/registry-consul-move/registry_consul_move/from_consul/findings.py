@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 
-from registry.cli.from_consul.clusters import OldServer
 from registry.membership.agent_tags import build_of, is_client, is_server
 from registry.values.consul_report import ConsulReport
 from registry.values.members import Member, MemberStatus
-from registry.values.quote import first_few
+
+from .clusters import OldServer
 
 #: The oldest clients whose calls the bridge was tried with, and the first that may be Consul
 #: Dataplane instead of an agent.
@@ -249,4 +249,5 @@ def _version(member: Member) -> tuple[int, ...]:
 
 
 def some(names: Collection[str]) -> str:
-    return first_few(sorted(names), NAMES_SHOWN)
+    shown, rest = ", ".join(sorted(names)[:NAMES_SHOWN]), len(names) - NAMES_SHOWN
+    return f"{shown} and {rest} more" if rest > 0 else shown

@@ -7,25 +7,27 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from registry.cli.command import CommandError, Invocation
-from registry.cli.from_consul.findings import Finding, Level
-from registry.cli.output import print_json, say_now, say_styled
-from registry.values.goflags import Flag
+from registry.cli.output import print_json
+
+from ..command_line import CommandError, Flag, Invocation
+from ..terminal import say_now
+from .findings import Finding, Level
 
 ACCEPT = Flag(
     "accept",
     "Accept the warnings with these names, separated by commas. The check shows each name in "
     "brackets. Can be repeated.",
-    repeat=True,
+    action="append",
+    default=[],
     metavar="names",
 )
 
 WIDTH = 100
 
 _SECTIONS = {
-    Level.NOTE: ("Notes", "1;36"),
-    Level.WARNING: ("Warnings", "1;33"),
-    Level.BLOCKER: ("Blockers", "1;31"),
+    Level.NOTE: "Notes",
+    Level.WARNING: "Warnings",
+    Level.BLOCKER: "Blockers",
 }
 
 
@@ -36,7 +38,7 @@ def report_findings(call: Invocation, findings: Sequence[Finding]) -> int:
 
 def print_findings(call: Invocation, findings: Sequence[Finding]) -> int:
     """Like `report_findings`, for a command without -accept."""
-    if call.wants_json:
+    if call["format"] == "json":
         print_json({"Findings": msgspec.to_builtins(findings)})
     else:
         _print(findings)
@@ -69,9 +71,9 @@ def with_accepted(findings: Iterable[Finding], values: Iterable[str]) -> list[Fi
 
 def _print(findings: Sequence[Finding]) -> None:
     wrapper = textwrap.TextWrapper(WIDTH, "  * ", "    ", break_on_hyphens=False)
-    for level, (title, style) in _SECTIONS.items():
+    for level, title in _SECTIONS.items():
         if section := [finding for finding in findings if finding.level is level]:
-            say_styled(f"{title}:", style)
+            print(f"{title}:")
             for finding in section:
                 name = f"[{finding.topic}] " if level is Level.WARNING else ""
                 print(wrapper.fill(f"{name}{finding.text} {finding.remedy}"))

@@ -6,8 +6,10 @@ import tempfile
 from collections.abc import Mapping
 from typing import Any
 
-from registry.cli.command import CommandError
-from registry.cli.from_consul.clusters import (
+from registry.client import ApiError, Client
+
+from ..command_line import CommandError
+from .clusters import (
     SNAPSHOT_TIMEOUT_S,
     facts_of,
     members_of,
@@ -15,8 +17,7 @@ from registry.cli.from_consul.clusters import (
     read,
     runs_consul,
 )
-from registry.cli.from_consul.findings import AgentSettings, SourceSurvey, Trial, is_management
-from registry.client import ApiError, Client
+from .findings import AgentSettings, SourceSurvey, Trial, is_management
 
 
 def survey_source(server: Client) -> SourceSurvey:

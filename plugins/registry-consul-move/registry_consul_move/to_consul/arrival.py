@@ -6,7 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
-from registry.cli.from_consul.clusters import (
+from registry.cli.output import warn
+from registry.client import Client
+from registry.errors import RegistryError
+from registry.membership.addresses import parse_address
+
+from ..from_consul.clusters import (
     NO_CREDENTIALS,
     PROBE_TIMEOUT_S,
     TIMEOUT_S,
@@ -16,12 +21,9 @@ from registry.cli.from_consul.clusters import (
     read,
     sample,
 )
-from registry.cli.from_consul.findings import some
-from registry.cli.output import say_outline, warn
-from registry.cli.to_consul.handover import PLAN_PATH, Advised, Plan, program_at
-from registry.client import Client
-from registry.errors import RegistryError
-from registry.membership.addresses import parse_address
+from ..from_consul.findings import some
+from ..terminal import say_outline
+from .handover import PLAN_PATH, Advised, Plan, program_at
 
 #: So many client agents are asked at their own HTTP API.
 ASKED_MAX = 32

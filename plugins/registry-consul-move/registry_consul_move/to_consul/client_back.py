@@ -9,18 +9,19 @@ from typing import Any
 
 import msgspec
 
-from registry.cli.command import CommandError, Invocation, command, fails_as
-from registry.cli.from_consul.clusters import STOP_TIMEOUT_S, facts_of, polls, read, runs_consul
-from registry.cli.from_consul.findings import Finding, bridge_finding, some
-from registry.cli.from_consul.report import ACCEPT, validate_findings
-from registry.cli.from_consul.server_port import is_open, servers_without_bridge
-from registry.cli.output import say_now, say_outline, warn
-from registry.cli.processes import exit_text, outliving_the_terminal
-from registry.cli.to_consul.handover import program_at
+from registry.cli.output import warn
+from registry.cli.processes import exit_text
 from registry.client import Client
 from registry.errors import RegistryError
-from registry.values.goflags import Flag
 from registry.values.members import Member
+
+from ..command_line import CommandError, Flag, Invocation, command, fails_as
+from ..from_consul.clusters import STOP_TIMEOUT_S, facts_of, polls, read, runs_consul
+from ..from_consul.findings import Finding, bridge_finding, some
+from ..from_consul.report import ACCEPT, validate_findings
+from ..terminal import outliving_the_terminal, say_now, say_outline
+from .handover import program_at
+from .server_port import is_open, servers_without_bridge
 
 PATH = "/v1/agent/consul-files"
 _SERVICES = "/v1/agent/services"
@@ -55,7 +56,8 @@ class Examination(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 @command(
-    "to-consul client [options]",
+    "to-consul client",
+    "Replace a client agent with Consul",
     Flag(
         "start-command",
         "Shell command that starts Consul in the background. Default: ask you to start it.",
@@ -63,7 +65,6 @@ class Examination(msgspec.Struct, frozen=True, rename="pascal"):
         metavar="command",
     ),
     ACCEPT,
-    http="client",
 )
 def client(call: Invocation) -> int:
     """Replaces the client agent at -http-addr with Consul. The agent writes its services, checks,
@@ -72,9 +73,8 @@ def client(call: Invocation) -> int:
     It first runs the checks of `to-consul check`.
 
     $ registry to-consul client \\
-    $     -start-command='systemctl disable --now registry && systemctl enable --now consul'
+          -start-command='systemctl disable --now registry && systemctl enable --now consul'
     """
-    call.validate_argument_count(0)
     agent = call.client
     with fails_as("Error querying the agent"):
         facts = facts_of(agent)

@@ -5,32 +5,32 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
-from registry.cli.command import (
-    FORMAT,
-    CommandError,
-    Invocation,
-    command,
-    duration_flag,
-    fails_as,
-)
-from registry.cli.from_consul.clusters import facts_of, runs_consul
-from registry.cli.from_consul.report import ACCEPT, report_findings, validate_findings
-from registry.cli.output import say_now, say_outline
-from registry.cli.processes import ended_by_signals, outliving_the_terminal
-from registry.cli.to_consul.client_back import PATH, examine_client
-from registry.cli.to_consul.handover import THAWED, Handover, Plan, program_at
-from registry.cli.to_consul.in_place import InPlace, settled_programs, undo
-from registry.cli.to_consul.survey import Survey
+from registry.cli.processes import ended_by_signals
 from registry.client import AgentUnreachable, ApiError, Client
 from registry.errors import NoLeader, RegistryError
-from registry.values.durations import SECOND
-from registry.values.goflags import Flag, switch
+from registry.values.durations import parse_duration
+
+from ..command_line import (
+    FORMAT,
+    CommandError,
+    Flag,
+    Invocation,
+    command,
+    fails_as,
+)
+from ..from_consul.clusters import facts_of, runs_consul
+from ..from_consul.report import ACCEPT, report_findings, validate_findings
+from ..terminal import outliving_the_terminal, say_now, say_outline
+from .client_back import PATH, examine_client
+from .handover import THAWED, Handover, Plan, program_at
+from .in_place import InPlace, settled_programs, undo
+from .survey import Survey
 
 #: A client sends its coordinate at least every 30 s, and Consul's leader stores them every 5 s.
 WAIT_S = 70
 
 
-@command("to-consul check [options]", FORMAT, ACCEPT, http="client")
+@command("to-consul check", "Report what a move to Consul would lose", FORMAT, ACCEPT)
 def check(call: Invocation) -> int:
     """Reports what Consul would refuse or lose in the place of the agent at -http-addr. For a
     server, it covers all servers and their data. Each agent runs the installed `consul validate`
@@ -41,7 +41,6 @@ def check(call: Invocation) -> int:
 
     $ registry to-consul check -http-addr=server1:8500
     """
-    call.validate_argument_count(0)
     if _is_our_client(call.client):
         with fails_as("Error checking the agent"):
             return report_findings(call, examine_client(call.client).findings)
@@ -50,7 +49,8 @@ def check(call: Invocation) -> int:
 
 
 @command(
-    "to-consul run [options]",
+    "to-consul run",
+    "Switch from these servers to Consul's",
     Flag(
         "swap-command",
         "Shell command that kills one of our servers and starts Consul in the background. {name} "
@@ -59,9 +59,14 @@ def check(call: Invocation) -> int:
         default="",
         metavar="command",
     ),
-    duration_flag("wait", "How long to wait for each client to call; 0 skips the wait.", WAIT_S),
+    Flag(
+        "wait",
+        "How long to wait for each client to call; 0 skips the wait.",
+        type=parse_duration,
+        default=f"{WAIT_S}s",
+        metavar="duration",
+    ),
     ACCEPT,
-    http="client",
 )
 def run(call: Invocation) -> int:
     """Replaces the servers at -http-addr with Consul, on the same machines and data directories.
@@ -72,14 +77,13 @@ def run(call: Invocation) -> int:
     an error or an interruption, it says which program answers at each server, and what to do.
 
     $ registry to-consul run -http-addr=server1:8500 \\
-    $     -swap-command='ssh {address} sudo ./swap-to-consul.sh'
+          -swap-command='ssh {address} sudo ./swap-to-consul.sh'
     """
-    call.validate_argument_count(0)
     switching = InPlace(
         entry=call.client,
         check=partial(_checked_plan, call),
         swap_command=call["swap-command"],
-        wait_s=call["wait"] / SECOND,
+        wait_s=call["wait"] / 1e9,
     )
     with outliving_the_terminal(), ended_by_signals():
         is_replaced = settled_programs({"": call.client})[""] == "consul"
@@ -89,15 +93,18 @@ def run(call: Invocation) -> int:
 
 
 @command(
-    "to-consul abort [options]",
-    switch("force", "Accept the loss of all writes made to Consul, and skip dead servers."),
-    http="client",
+    "to-consul abort",
+    "Abort an unfinished switch to Consul",
+    Flag(
+        "force",
+        "Accept the loss of all writes made to Consul, and skip dead servers.",
+        action="store_true",
+    ),
 )
 def abort(call: Invocation) -> None:
     """Ends a switch that is not complete. The servers at -http-addr take writes again, or the
     client agent at -http-addr accepts registrations again.
     """
-    call.validate_argument_count(0)
     if _is_our_client(call.client):
         with fails_as("Error withdrawing Consul's files"):
             call.client.delete(PATH)
@@ -145,7 +152,6 @@ def _handover(call: Invocation) -> Handover:
 
 
 def _survey(call: Invocation, *, tries_copy: bool) -> Survey:
-    call.warns_of_filter = False  # some requests have no token on purpose
     with fails_as("Error reading the registry's servers"):
         survey = Survey(call.client)
         if tries_copy and survey.plan.version:

@@ -9,7 +9,10 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from registry.cli.from_consul.findings import (
+from registry.membership.agent_tags import is_client, is_consul, is_server
+from registry.values.members import Member, MemberStatus
+
+from ..from_consul.findings import (
     BYTES_PER_S,
     RECORDS_PER_S,
     AgentSettings,
@@ -19,8 +22,6 @@ from registry.cli.from_consul.findings import (
     is_management,
     some,
 )
-from registry.membership.agent_tags import is_client, is_consul, is_consul_server
-from registry.values.members import Member, MemberStatus
 
 #: From the end of the copy: the start of Consul.
 TAKE_OVER_S = 3.0
@@ -46,7 +47,7 @@ def of_our_side(ours: Cluster) -> Iterator[Finding]:
     if not is_management(ours.token) or (ours.token or {}).get("ExpirationTime"):
         text = "The token expires, or lacks the policy global-management."
         yield Finding(Level.BLOCKER, "token", text, "Give -token another one.")
-    if old := [each.name for each in ours.alive if is_consul_server(each.tags)]:
+    if old := [each.name for each in ours.alive if is_server(each.tags) and is_consul(each.tags)]:
         text = f"Consul's servers are in the pool already: {some(old)}."
         yield Finding(Level.BLOCKER, "pool", text, "Stop them first.")
     for status, level in (MemberStatus.ALIVE, Level.BLOCKER), (MemberStatus.FAILED, Level.NOTE):

@@ -13,6 +13,8 @@ hand-over and an abort are check-and-sets, so only the latest claim counts.
 from __future__ import annotations
 
 import base64
+import json
+import tarfile
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -20,9 +22,12 @@ from typing import BinaryIO, NamedTuple
 
 import msgspec
 
-from registry.cli.command import CommandError
-from registry.cli.commands.snapshot import verify_file
-from registry.cli.from_consul.clusters import (
+from registry.client import AgentUnreachable, ApiError, Client, Response, Settings
+from registry.errors import RegistryError
+from registry.values.consul_report import HANDOVER_KEY, ConsulReport
+
+from ..command_line import CommandError
+from ..from_consul.clusters import (
     NO_TOKEN,
     PROBE_TIMEOUT_S,
     SNAPSHOT_TIMEOUT_S,
@@ -30,11 +35,8 @@ from registry.cli.from_consul.clusters import (
     OldServer,
     read,
 )
-from registry.cli.output import say_now, say_outline
-from registry.cli.to_consul.signing import ForeignPlan, is_signed, signed
-from registry.client import AgentUnreachable, ApiError, Client, Response, Settings
-from registry.errors import RegistryError
-from registry.values.consul_report import HANDOVER_KEY, ConsulReport
+from ..terminal import say_now, say_outline
+from .signing import ForeignPlan, is_signed, signed
 
 PLAN_PATH = f"/v1/kv/{HANDOVER_KEY}"
 FREEZE_PATH = "/v1/operator/freeze"
@@ -114,7 +116,13 @@ def save_copy(ours: Client, version: str, file: BinaryIO) -> None:
 
 def report_in(copy: BinaryIO) -> ConsulReport:
     copy.seek(0)
-    return msgspec.convert(verify_file(copy)["Report"], ConsulReport)
+    try:
+        with tarfile.open(fileobj=copy) as archive:
+            meta = archive.extractfile("meta.json")
+            assert meta is not None
+            return msgspec.convert(json.load(meta)["Report"], ConsulReport)
+    except (tarfile.TarError, EOFError) as error:
+        raise CommandError(f"The servers have sent an incomplete snapshot: {error}") from error
 
 
 class Handover:

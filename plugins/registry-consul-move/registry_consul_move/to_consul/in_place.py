@@ -13,8 +13,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 
-from registry.cli.command import CommandError
-from registry.cli.from_consul.clusters import (
+from registry.cli.processes import exit_text
+from registry.client import Client
+from registry.errors import RegistryError
+
+from ..command_line import CommandError
+from ..from_consul.clusters import (
     SNAPSHOT_TIMEOUT_S,
     STOP_TIMEOUT_S,
     TIMEOUT_S,
@@ -28,12 +32,11 @@ from registry.cli.from_consul.clusters import (
     read,
     sample,
 )
-from registry.cli.from_consul.findings import some
-from registry.cli.output import say_now, say_outline
-from registry.cli.processes import exit_text
-from registry.cli.to_consul.arrival import Arrivals, finish
-from registry.cli.to_consul.client_back import PATH
-from registry.cli.to_consul.handover import (
+from ..from_consul.findings import some
+from ..terminal import say_now, say_outline
+from .arrival import Arrivals, finish
+from .client_back import PATH
+from .handover import (
     PLAN_PATH,
     THAWED,
     Advised,
@@ -42,10 +45,8 @@ from registry.cli.to_consul.handover import (
     plan_in,
     program_at,
 )
-from registry.cli.to_consul.observation import ANSWERS, next_step, observed, running
-from registry.cli.to_consul.signing import ForeignPlan
-from registry.client import Client
-from registry.errors import RegistryError
+from .observation import ANSWERS, next_step, observed, running
+from .signing import ForeignPlan
 
 #: How long a server may be silent while the swap command of an earlier run is at work.
 SWAP_S = 10.0

@@ -6,7 +6,7 @@ import socket
 import ssl
 from collections.abc import Iterable
 
-from registry.membership.agent_tags import read_server
+from registry.membership.agent_tags import is_consul, is_server
 from registry.values.members import Member, MemberStatus
 
 #: The first byte of a connection names its protocol.
@@ -26,8 +26,9 @@ def servers_without_bridge(members: Iterable[Member]) -> list[str]:
     return [
         each.name
         for each in members
-        if each.status is MemberStatus.ALIVE and (server := read_server(each.tags))
-        if greet(each.address, server.port, has_tls="use_tls" in each.tags) is False
+        if each.status is MemberStatus.ALIVE and is_server(each.tags)
+        if not is_consul(each.tags)
+        if greet(each.address, int(each.tags["port"]), has_tls="use_tls" in each.tags) is False
     ]
 
 

@@ -12,9 +12,9 @@ from functools import cache
 
 import msgspec
 
-from registry.cli.command import CommandError
-from registry.client import Settings
-from registry.client.connector import token_of
+from registry.client import Settings, token_of
+
+from ..command_line import CommandError
 
 
 class ForeignPlan(CommandError):

@@ -6,7 +6,12 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
-from registry.cli.from_consul.clusters import (
+from registry.client import Client
+from registry.errors import RegistryError
+from registry.membership.addresses import format_address
+from registry.membership.agent_tags import is_client
+
+from ..from_consul.clusters import (
     PROBE_TIMEOUT_S,
     OldServer,
     facts_of,
@@ -15,15 +20,11 @@ from registry.cli.from_consul.clusters import (
     peers_of,
     read,
 )
-from registry.cli.from_consul.findings import Trial
-from registry.cli.from_consul.survey import settings_of
-from registry.cli.to_consul import findings
-from registry.cli.to_consul.client_back import examine
-from registry.cli.to_consul.handover import Plan, report_in, save_copy
-from registry.client import Client
-from registry.errors import RegistryError
-from registry.membership.addresses import format_address
-from registry.membership.agent_tags import is_client
+from ..from_consul.findings import Trial
+from ..from_consul.survey import settings_of
+from . import findings
+from .client_back import examine
+from .handover import Plan, report_in, save_copy
 
 
 class Survey:
