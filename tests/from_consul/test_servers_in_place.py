@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from registry.features.from_consul.server.consul_log import PROGRAM_FILE, PROGRAM_VARIABLE
+from registry.testing.agent_cluster import alive_seen_by, loopback_address
 from registry.testing.process import AgentProcess, wait_until
 from support.from_consul.consul import (
     MASTER_TOKEN,
@@ -17,6 +18,7 @@ from support.from_consul.consul import (
     ConsulCluster,
     FleetSecurity,
     consul_version,
+    joining,
     the_consul,
     use_token,
 )
@@ -108,6 +110,27 @@ def test_a_single_server(
     with ours:
         assert ours.client.get("/v1/kv/later").json()[0]["ModifyIndex"] > index
         assert holders(ours) == {session}
+
+
+def test_a_client_keeps_its_lock_although_consul_had_not_written_it_down(
+    tmp_path: Path, successor: Successor
+) -> None:
+    with ConsulCluster(tmp_path, servers=1, clients=0, config=PATIENT) as old:
+        (consul,) = old.servers
+        with ConsulAgent(
+            tmp_path / "client",
+            name="client",
+            arguments=(),
+            address=loopback_address(),
+            ports=consul.ports,
+            config=joining(consul) | {"gossip_lan": {"probe_interval": "1h"}},
+        ) as client:
+            session = hold_lock(client)
+            consul.kill()
+            (consul.data_dir / "serf/local.snapshot").write_text("")
+            with successor(consul, "-bootstrap", BRIDGE_FLAG) as ours:
+                wait_until(lambda: "client" in alive_seen_by(ours), ours.log_tail, seconds=10)
+                assert holders(ours) == {session}
 
 
 def test_three_servers_of_which_one_lags_and_comes_first(

@@ -21,7 +21,7 @@ from registry.agent import identity
 from registry.agent.data_directory import prepare_data_directory
 from registry.agent.roles.server import open_store
 from registry.agent.snapshot_file import pieces
-from registry.config.data_dir import MOVED
+from registry.config.data_dir import MEMBERS_FILE, MOVED
 from registry.config.findings import Finding, Verdict
 from registry.config.loading import LoadedConfig
 from registry.config.values import AgentConfig
@@ -44,7 +44,7 @@ from registry.server.cluster.reconcile import SERVER_SERVICE
 from registry.server.cluster.seeding import seed_follower, seed_founder
 from registry.state.backup.consul.importer import Destination
 from registry.state.backup.dump import read_dump
-from registry.state.catalog.records import CHECKS, SERVICES
+from registry.state.catalog.records import CHECKS, NODES, SERVICES
 from registry.state.freeze import freeze_of
 from registry.state.indexes import state_index
 from registry.values.catalog import PASSING, SERF_CHECK_ID
@@ -184,11 +184,14 @@ def _set_store_aside(own: Path) -> None:
     set_aside(own, [own / "store", own / "raft"])
 
 
-def _live_clients(dump: IO[bytes]) -> set[str]:
-    """Rewinds the dump."""
-    alive, servers = set(), set()
+def _live_clients(dump: IO[bytes]) -> dict[str, str]:
+    """Return the address of each, by its name. Rewinds the dump."""
+    addresses, alive, servers = {}, set(), set()
     for key, value in read_dump(pieces(dump)):
-        if key.startswith(CHECKS.prefix):
+        if key.startswith(NODES.prefix):
+            node = NODES.decode(value)
+            addresses[node.node] = node.address
+        elif key.startswith(CHECKS.prefix):
             check = CHECKS.decode(value)
             if (check.check_id, check.status) == (SERF_CHECK_ID, PASSING):
                 alive.add(check.node)
@@ -197,7 +200,25 @@ def _live_clients(dump: IO[bytes]) -> set[str]:
         ):
             servers.add(it.node)
     dump.seek(0)
-    return alive - servers
+    return {name: addresses[name] for name in (alive - servers) & addresses.keys()}
+
+
+def _remember_members(file: Path, addresses: Mapping[str, str], gossip_port: int) -> None:
+    """Add the members that the file lacks. The catalog has no gossip ports, so they get ours.
+
+    Consul buffers its file, so after a kill it may lack the clients that have joined last. A
+    server that finds no client would take them all for gone, and end their sessions.
+    """
+    text = file.read_text(errors="replace") if file.exists() else ""
+    known, _ = replay(text.splitlines(), rejoin_after_leave=False)
+    lines = [
+        f"alive: {name} {format_address((address, gossip_port))}\n"
+        for name, address in sorted(addresses.items())
+        if name not in known.alive and f"{name}{address}".isprintable()
+    ]
+    if lines:
+        file.parent.mkdir(mode=0o700, exist_ok=True)
+        file.write_text(text[: text.rfind("\n") + 1] + "".join(lines))
 
 
 class _Move:
@@ -226,6 +247,8 @@ class _Move:
         _set_store_aside(self._own)
         with closing(open_store(self._config, self._own, self._plugins)) as store:
             if isinstance(step, rules.Found):
+                clients = _live_clients(self._converted())
+                _remember_members(self._own / MEMBERS_FILE, clients, self._config.ports.serf_lan)
                 seed_founder(store, server_id, step.servers, self._converted())
             else:
                 seed_follower(store, ServerIdentity(server_id, step.cluster_id), step.servers)
