@@ -81,8 +81,9 @@ class Applications:
 
     def change(self) -> None:
         """Make the changes that an outdated state would undo."""
+        agents = (*self.fleet.hosts, *self.fleet.old.servers)  # ours have the same addresses
         eventually(  # Consul 1.8 is in that mode after each start, a follower beyond the election
-            lambda: all(each.client.get("/v1/acl/policies").json() for each in self.fleet.hosts),
+            lambda: all(each.client.get("/v1/acl/policies").json() for each in agents),
             "the end of the legacy mode of ACLs",
         )
         self.readers.replace_token()
