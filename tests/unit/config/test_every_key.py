@@ -379,7 +379,7 @@ SHOWN = {key for keys in SHOWN_BY.values() for key in keys.split()}
 
 @pytest.mark.parametrize("key", keys_to_test(), ids=lambda key: key.path)
 def test_a_key_has_an_effect_or_a_message(key: Key) -> None:
-    if key.path in SHOWN or key.use == "ignored":
+    if SHOWN & {key.path, OLD_NAMES.get(key.path)} or key.use == "ignored":
         return  # `test_the_tests_of_effects_exist` and test_key_verdicts.py cover these
     loaded = load(setting(key, SAMPLES.get(key.path, BY_KIND.get(key.kind, True))))
     if not any(key.path in line for line in loaded.warnings):
