@@ -35,7 +35,14 @@ from registry.state.acl.declarations import (
     unfiltered,
 )
 from registry.state.base import Command, Kept, Query, Transaction, max_index
-from registry.state.tables import PlainRows, any_row, prefixes_of, rows_under, u64_row
+from registry.state.tables import (
+    PlainRows,
+    any_row,
+    prefixes_of,
+    rows_under,
+    u64_row,
+    validate_index,
+)
 from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
@@ -120,6 +127,12 @@ def _read_tombstone(key: bytes, value: bytes) -> int:
     return _decode_tombstone(value).index
 
 
+def _read_entry(key: bytes, value: bytes) -> int:
+    entry = decode_entry(value)
+    validate_index(entry.create_index)
+    return entry.modify_index
+
+
 def _read_due(key: bytes, value: bytes) -> int:
     if key[8:9] not in (_TOMBSTONE_DUE, _TREE_DUE, _DELAY_DUE):
         raise ValueError("neither a tombstone nor a lock delay")
@@ -134,7 +147,7 @@ def _read_release(key: bytes, value: bytes) -> int:
 
 PLAIN_ROWS: Final = PlainRows(
     {
-        ENTRIES: lambda key, value: decode_entry(value).modify_index,
+        ENTRIES: _read_entry,
         _TOMBSTONES: _read_tombstone,
         _TREES: _read_tombstone,
         _DELAYS: u64_row,

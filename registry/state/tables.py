@@ -118,6 +118,16 @@ class PlainRows(NamedTuple):
     readers: Mapping[bytes, ReadRow]  # by prefix
 
 
+#: JavaScript clients cannot represent higher numbers exactly.
+INDEX_MAX = 1 << 53
+
+
+def validate_index(index: int) -> None:
+    """Raises `ValueError`."""
+    if not 0 <= index <= INDEX_MAX:
+        raise ValueError(f"{index} is not a valid index")
+
+
 def u64_row(key: bytes, value: bytes) -> int:
     """A row whose value is a number but not an index."""
     index_row(key, value)

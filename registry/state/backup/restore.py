@@ -39,7 +39,7 @@ from registry.state.acl.declarations import (
     needs,
 )
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump
-from registry.state.backup.rows import INDEX_MAX, RowReader
+from registry.state.backup.rows import RowReader
 from registry.state.base import Command, Refused, Transaction
 from registry.state.cluster import (
     IDENTITY_KEY,
@@ -50,7 +50,7 @@ from registry.state.cluster import (
 from registry.state.data_loss import LOSS_KEY, DataLoss
 from registry.state.freeze import FREEZE_KEY
 from registry.state.indexes import APPLIED, INDEXES_KEY, Indexes, last_indexes
-from registry.state.tables import PlainRows, any_row
+from registry.state.tables import INDEX_MAX, PlainRows, any_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch, Reader, Staged, Store

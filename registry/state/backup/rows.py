@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from types import ModuleType
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -17,12 +17,9 @@ from registry.state.backup.dump import Pair
 from registry.state.indexes import APPLIED, INDEXES_KEY, decode_indexes
 from registry.state.level import LEVEL_KEY
 from registry.state.schema import declared_in
-from registry.state.tables import PlainRows, ReadRow, Table
+from registry.state.tables import PlainRows, ReadRow, Table, validate_index
 from registry.storage.keys import STATE, decode_u64
 from registry.values.levels import NO_NEED, Need, need_of
-
-#: JavaScript clients cannot represent higher numbers exactly.
-INDEX_MAX: Final = 1 << 53
 
 _SHOWN_MAX = 200
 
@@ -57,13 +54,11 @@ class RowReader:
             if read is None:
                 raise _bad_row(key, end, "this version has no such table")
             try:
-                indexes = read(key[end:], value), self._state_index(key, value)
+                for index in (read(key[end:], value), self._state_index(key, value)):
+                    validate_index(index)
+                    self.highest_index = max(self.highest_index, index)
             except (ValueError, msgspec.MsgspecError) as error:
                 raise _bad_row(key, end, str(error)) from error
-            for index in indexes:
-                if not 0 <= index <= INDEX_MAX:
-                    raise _bad_row(key, end, f"{index} is not a valid index")
-                self.highest_index = max(self.highest_index, index)
             if key == LEVEL_KEY:
                 self.need = max(self.need, Need(decode_u64(value), "this snapshot"))
             yield key, value
@@ -80,6 +75,7 @@ class RowReader:
         record = table.decode(value)
         if (need := need_of(record)) is not NO_NEED:  # a converted snapshot has no level of its own
             self.need = max(self.need, need)
+        validate_index(getattr(record, "create_index", 0))
         return getattr(record, "modify_index", 0)
 
 

@@ -17,8 +17,8 @@ from registry.state.backup.consul.importer import (
     ImportTransaction,
 )
 from registry.state.backup.consul.stream import BadRecord, RecordStream
-from registry.state.backup.rows import INDEX_MAX
 from registry.state.schema import declared_in
+from registry.state.tables import INDEX_MAX
 from registry.values.consul_report import ConsulReport, add_finding
 
 #: The changes of records with this size are written together. They take many times the memory.

@@ -15,8 +15,8 @@ from registry.runtime.background import Throttle
 from registry.state.backup.consul.exporter import Exporter
 from registry.state.backup.consul.fields import Fields
 from registry.state.backup.consul.stream import BadRecord
-from registry.state.backup.rows import INDEX_MAX
 from registry.state.base import Refused, Transaction
+from registry.state.tables import INDEX_MAX
 from registry.storage.store import Reader
 from registry.values.absent_features import DEFAULT_SCOPE
 from registry.values.consul_report import ConsulReport, add_finding

@@ -19,12 +19,13 @@ from registry.state.backup.restore import (
     SwitchState,
     restore_progress,
 )
-from registry.state.backup.rows import INDEX_MAX, BadRow, RowReader
+from registry.state.backup.rows import BadRow, RowReader
 from registry.state.base import Refused
 from registry.state.cluster import ClusterIdentity, CreateIdentity, cluster_identity
 from registry.state.key_listings import KvList
 from registry.state.kv import KvCas, KvGet, KvSet
 from registry.state.machine import SCHEMA, StateMachine, encode_command
+from registry.state.tables import INDEX_MAX
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore

@@ -28,7 +28,7 @@ from registry.state.acl.replicas import Replicas, StoreReplicas
 from registry.state.acl.setup import SetUpAcl
 from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.backup.dump import Pair
-from registry.state.backup.rows import INDEX_MAX, BadRow, RowReader
+from registry.state.backup.rows import BadRow, RowReader
 from registry.state.base import Command, Query, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.coordinates import ListCoordinates, NodeCoordinate, UpdateCoordinates
@@ -62,7 +62,7 @@ from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilo
 from registry.state.plugin_store import StoreWrite
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionsOfNode
 from registry.state.sinks import AdvanceSink
-from registry.state.tables import Table
+from registry.state.tables import INDEX_MAX, Table
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch
 from registry.values.acl import AclRole, Token
@@ -227,6 +227,11 @@ def test_a_damaged_row_is_rejected_with_its_name() -> None:
             (ENTRIES + b"a", msgspec.msgpack.encode(KvEntry(-1, 1, 0, 0, "", b""))),
             'table "kv", row "a": -1 is not a valid index',
             id="negative-index",
+        ),
+        pytest.param(
+            (ENTRIES + b"a", msgspec.msgpack.encode(KvEntry(1, -1, 0, 0, "", b""))),
+            'table "kv", row "a": -1 is not a valid index',
+            id="negative-create-index",
         ),
         pytest.param(
             (STATE + encode_parts("kv-expiry") + b"short", b""), "neither a tombstone", id="expiry"
