@@ -134,7 +134,9 @@ def _read_text(path: Path) -> str:
     try:
         return path.read_bytes().decode()
     except OSError as error:
-        reason = "broken symbolic link" if path.is_symlink() else _reason(error)
+        reason = _reason(error)
+        if isinstance(error, FileNotFoundError) and path.is_symlink():
+            reason = f"broken symbolic link to {path.readlink()}; put the file itself here"
         raise ConfigError(reason, file=str(path)) from None
     except UnicodeDecodeError as error:
         line = error.object[: error.start].count(b"\n") + 1

@@ -105,19 +105,19 @@ def cli_files(cluster: Cluster, secrets: Secrets) -> Files:
 
 
 def shared_files(secrets: Secrets) -> Files:
-    """Return the first settings of all servers and of all clients. The operator edits them."""
-    acl = {"enabled": True, "default_policy": "deny", "enable_token_persistence": True}
-    verifies = {"verify_incoming": True, "verify_outgoing": True, "verify_server_hostname": True}
-    common = {"retry_interval": "3s", "tls": {"defaults": verifies}, "audit": {"enabled": True}}
+    """Return the first settings of all servers and of all clients. The operator edits them.
+
+    What protects an agent is in its `agent.json`, because a copy may leave out the link to these.
+    """
     server = {
         "server": True,
         "ports": {"https": HTTPS_PORT},
         "auto_encrypt": {"allow_tls": True},
-        "acl": acl | {"tokens": {"initial_management": secrets.management_token.strip()}},
+        "acl": {"tokens": {"initial_management": secrets.management_token.strip()}},
         "ui_config": {"enabled": True},
     }
-    client = {"auto_encrypt": {"tls": True}, "acl": acl}
-    return {SERVER_SETTINGS: _json(server | common), CLIENT_SETTINGS: _json(client | common)}
+    client = {"auto_encrypt": {"tls": True}}
+    return {SERVER_SETTINGS: _json(server), CLIENT_SETTINGS: _json(client)}
 
 
 def host_files(
@@ -157,10 +157,26 @@ def _agent_config(
         # Plain HTTP and DNS are not encrypted, so they stay on loopback.
         "client_addr": host.address if host.is_local else "127.0.0.1",
         "retry_join": [each.url_address for each in cluster.servers if each != host],
+        "retry_interval": "3s",
         "encrypt": cluster.gossip_key,
-        "tls": {"defaults": {"ca_file": str(config_dir / "ca.pem")}},
-        "acl": {"tokens": {"agent": token, "dns": cluster.dns_token}},
-        "audit": {"sink": {"file": {"path": str(data_dir / "audit.json"), **_AUDIT_ROTATION}}},
+        "tls": {
+            "defaults": {
+                "ca_file": str(config_dir / "ca.pem"),
+                "verify_incoming": True,
+                "verify_outgoing": True,
+                "verify_server_hostname": True,
+            }
+        },
+        "acl": {
+            "enabled": True,
+            "default_policy": "deny",
+            "enable_token_persistence": True,
+            "tokens": {"agent": token, "dns": cluster.dns_token},
+        },
+        "audit": {
+            "enabled": True,
+            "sink": {"file": {"path": str(data_dir / "audit.json"), **_AUDIT_ROTATION}},
+        },
     }
     if host.is_local:
         return config | {"pid_file": f"{data_dir}.pid", "performance": {"raft_multiplier": 1}}

@@ -57,6 +57,15 @@ def test_the_configuration_of_a_host_is_valid(cli: RunCommand, host: str) -> Non
     assert (config(host)["client_addr"], config(host)["datacenter"]) == ("127.0.0.1", "west")
 
 
+@pytest.mark.parametrize("host", ["a", "web"])
+def test_a_copy_that_leaves_out_the_link_is_still_protected(cli: RunCommand, host: str) -> None:
+    cli("init", *SERVERS, "-client=web=10.0.0.4")
+    own = config(host)  # `rsync -r` skips links
+    assert (own["acl"]["enabled"], own["acl"]["default_policy"]) == (True, "deny")
+    assert own["tls"]["defaults"]["verify_outgoing"]
+    assert own["audit"]["enabled"]
+
+
 def test_nothing_is_replaced(cli: RunCommand) -> None:
     cli("init", *SERVERS)
     before = contents()

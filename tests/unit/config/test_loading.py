@@ -1137,7 +1137,7 @@ def test_which_files_of_a_directory_are_read(tmp_path: Path) -> None:
     (tmp_path / ".#a.json").symlink_to("me@host.1")  # an editor's lock file
     assert load("-dev", f"-config-dir={tmp_path}").config.node_name == "box"
     (tmp_path / "c.json").symlink_to("/nowhere/c.json")
-    with pytest.raises(ConfigError, match=r"c\.json: broken symbolic link"):
+    with pytest.raises(ConfigError, match=r"c\.json: broken symbolic link to /nowhere/c\.json"):
         load("-dev", f"-config-dir={tmp_path}")
 
 
