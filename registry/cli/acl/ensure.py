@@ -20,7 +20,7 @@ import msgspec
 from registry.cli.acl.objects import Fields, read_text
 from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
 from registry.cli.output import say_now, warn
-from registry.client import AgentUnreachable, ApiError, Client
+from registry.client import AgentUnreachable, ApiError, Client, token_of
 from registry.errors import RegistryError
 from registry.values.durations import SECOND
 from registry.values.goflags import switch
@@ -99,6 +99,10 @@ def _ensure_all(
     """Raises `CommandError` before any change if a secret cannot be used."""
     wanted = _read_secrets(declared)
     outdated = _outdated_tokens(wanted, existing)
+    if own := outdated.get(token_of(client.settings)):
+        raise CommandError(
+            f'The token "{own["Description"]}" cannot replace itself. Use another token for this'
+        )
     for each in declared:
         ensure_policy(client, each.name, each.rules, "Written by `acl token ensure`")
     for token in outdated.values():

@@ -144,6 +144,17 @@ def test_a_new_secret_ends_the_former_one(cli: RunCommand, admin: Client) -> Non
         admin.put("/v1/snapshot", body=snapshot)
 
 
+def test_the_command_does_not_delete_its_own_token(cli: RunCommand, admin: Client) -> None:
+    own = {"Name": "own", "SecretFile": "secret", "Rules": 'acl = "write"'}
+    Path("tokens.json").write_text(json.dumps([own]))
+    Path("secret").write_text(secret := new_secret())
+    cli(*ENSURE, "tokens.json")
+    Path("secret").write_text(new_secret())
+    done = cli(*ENSURE, f"-token={secret}", "tokens.json")
+    assert (done.status, "cannot replace itself" in done.err) == (1, True)
+    assert secret in tokens_by_secret(admin)
+
+
 def test_other_tokens_stay_however_alike_they_are(cli: RunCommand, admin: Client) -> None:
     declare("unlisted", "a", unlisted := new_secret())
     cli(*ENSURE, "tokens.json")
