@@ -73,6 +73,8 @@ class ClusterConsensus(Consensus, Protocol):
 
     server_id: str
     engine_health: EngineHealth
+    #: By engine, why this blank server cannot look for its cluster there.
+    search_failures: dict[str, str]
     failures: Publisher[Exception]
 
     # The list of servers, and migrations

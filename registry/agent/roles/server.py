@@ -104,6 +104,7 @@ class ServerRole(AgentRole):
         self._config = config
         self._store = store
         self._metrics = metrics
+        self._log_engines = plugins.log_engines
         self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
         try:
             engines = _LogEngines(plugins, config.first_engine)
@@ -265,7 +266,12 @@ class ServerRole(AgentRole):
         await self.server.driver.take_over(force=force)
 
     def own_log_status(self) -> LogStatus:
-        return log_status(self.server.driver)
+        driver = self.server.driver
+        if driver.is_blank:
+            for engine in self._log_engines():
+                if problem := driver.search_failures.get(engine.name):
+                    return LogStatus(engine.name, available=False, problem=problem, waiting=True)
+        return log_status(driver)
 
     async def finish_leave(self) -> None:
         await self.server.removed()

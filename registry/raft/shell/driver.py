@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from registry.errors import NotLeader, Rejected, TimedOut, TooLarge
+from registry.errors import EngineUnavailable, NotLeader, Rejected, TimedOut, TooLarge
 from registry.raft.core import RaftCore
 from registry.raft.membership import ChangeRejected, ConfigChange, Seal
 from registry.raft.messages import AnyMessage, Configuration, Entry, EntryKind, LogPosition, Segment
@@ -160,6 +160,8 @@ class RaftDriver:
         #: error, but a hanging disk can delay that.
         self.failures = transitions.failures
         self.engine_health = segments.health
+        #: By engine, why the last `has_cluster_in` has failed.
+        self.search_failures: dict[str, str] = {}
         #: Set unless this server may be cut off from the others, or has been so lately. Only then
         #: may a leader take silence for failure. Always set under Raft, where it has a majority.
         self.may_judge = parts.may_judge
@@ -300,7 +302,13 @@ class RaftDriver:
 
     async def has_cluster_in(self, engine: str) -> bool:
         """Whether a cluster with this name keeps its log there. Raises `EngineUnavailable`."""
-        return await has_cluster(self._parts, engine)
+        try:
+            found = await has_cluster(self._parts, engine)
+        except EngineUnavailable as error:
+            self.search_failures[engine] = error.reason
+            raise
+        self.search_failures.pop(engine, None)
+        return found
 
     async def take_over(self, *, force: bool) -> None:
         """Take the log in an engine from its former servers, as an operator has ordered.

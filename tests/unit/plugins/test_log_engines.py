@@ -158,6 +158,18 @@ async def test_a_blank_server_waits_for_its_engine_and_takes_over(
     assert "remove the engine's settings" in caplog.text
 
 
+async def test_a_blank_server_reports_that_it_waits_for_its_engine(tmp_path: Path) -> None:
+    db = Database()
+    with patch.object(db.engine, "open", side_effect=ConnectionError("db.example refuses")):
+        async with blank_server(db, tmp_path) as agent:
+
+            async def is_reported() -> bool:
+                text = (await agent.http.get("/v1/operator/findings")).text
+                return "waits for its log in db" in text and "db.example refuses" in text
+
+            await until(is_reported)
+
+
 async def test_the_recovery_token_sees_the_problem_of_its_server() -> None:
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"agent_recovery": "rescue"}}
     config = {**ON_DB, "acl": acl, "performance": {"rpc_hold_timeout": "50ms"}}
