@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Protocol, TypeVar
 
@@ -72,6 +72,13 @@ class Membership(Protocol):
 
     async def join(self, address: str, *, wan: bool = False) -> int:
         """Contact one address and return the number of nodes reached. Raises `Unavailable`."""
+        ...
+
+    async def follow(self, addresses: Sequence[str]) -> int:
+        """Join servers of another cluster, if no server of this client agent's cluster is alive.
+
+        Returns the number of nodes reached.
+        """
         ...
 
     async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:

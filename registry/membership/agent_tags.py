@@ -40,7 +40,7 @@ RESTART_GRACE_S_MAX = 600
 #: A client's `advertise_reconnect_timeout`, as a duration. Consul has the same tag.
 _RECONNECT_TIMEOUT_TAG = "rc_tm"
 
-#: The id of the agent's cluster, and on a server that of the cluster whose snapshot it restored.
+#: The id of the agent's cluster.
 _CLUSTER_TAG = "cluster"
 
 _CLUSTER_ID = re.compile(r"[0-9a-f-]{36}")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from functools import cache
 from typing import Any
@@ -54,6 +54,9 @@ class OneMember:
         if address == "localhost":
             raise Unavailable("Failed to join ::1: refused; Failed to join 127.0.0.1: refused")
         raise Unavailable(f"Failed to join {address}: connection refused")
+
+    async def follow(self, addresses: Sequence[str]) -> int:
+        return 0
 
     async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
         raise NotFound(f"No node found with name '{node}'")

@@ -117,6 +117,18 @@ def test_a_client_follows_its_retry_join_when_its_servers_are_gone(start: Start)
     wait_until(lambda: cluster_id(client) == cluster_id(real), client.log_tail)
 
 
+def test_a_client_without_servers_follows_the_command_join(start: Start) -> None:
+    former, rebuilt = start("former"), start("rebuilt")
+    client = start("client", former)
+    former.kill()
+    client.kill()
+    client.start(wait=False)
+    wait_for_log(client, "Join cluster failed")
+    client.run("join", gossip(rebuilt))
+    assert cluster_id(client) == cluster_id(rebuilt)
+    wait_until(lambda: "client" in alive_seen_by(rebuilt), client.log_tail)
+
+
 def test_a_running_client_returns_to_a_server_that_was_rebuilt(start: Start) -> None:
     server = start("server")
     client = start("client", server)

@@ -16,12 +16,12 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Iterator, Sequence
-from typing import Protocol
 
 import msgspec
 
 from registry.agent.gossip.discovery import discover
 from registry.agent.gossip.missing_servers import MissingServers
+from registry.agent.protocols import Membership
 from registry.config.address_templates import HostInterfaces, expand, is_template
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError, Unavailable
@@ -30,7 +30,6 @@ from registry.membership.serf.clusters import OTHER_CLUSTER
 from registry.runtime.backoff import Backoff
 from registry.values.discovery import is_discovery
 from registry.values.durations import SECOND
-from registry.values.members import Member
 
 logger = logging.getLogger("registry.agent")
 
@@ -46,18 +45,6 @@ REJOIN_PAUSE_S = 30.0
 
 #: Returns the discovery providers. Plugins are asked only if an address names one.
 Providers = Callable[[], Sequence[DiscoveryProvider]]
-
-
-class Joiner(Protocol):
-    """The pools of an agent, as `registry.agent.gossip.pools.Pools` has them."""
-
-    def members(self, *, wan: bool = False) -> Sequence[Member]: ...
-
-    async def join(self, address: str, *, wan: bool = False) -> int: ...
-
-    async def follow(self, addresses: Sequence[str]) -> int:
-        """See `registry.membership.shell.pool.GossipPool.follow`."""
-        ...
 
 
 class JoinFailed(Unavailable):
@@ -101,7 +88,7 @@ def join_plans(config: AgentConfig, providers: Providers = tuple) -> tuple[JoinP
     )
 
 
-async def join_at_start(membership: Joiner, plan: JoinPlan) -> JoinPlan:
+async def join_at_start(membership: Membership, plan: JoinPlan) -> JoinPlan:
     """Join once, and return the plan for the time after the start."""
     if not plan.start:
         return plan
@@ -115,7 +102,7 @@ async def join_at_start(membership: Joiner, plan: JoinPlan) -> JoinPlan:
     return plan
 
 
-async def keep_joining(membership: Joiner, plan: JoinPlan) -> None:
+async def keep_joining(membership: Membership, plan: JoinPlan) -> None:
     """Join until another agent answers. Raises `JoinFailed` after the last allowed attempt.
 
     The configured addresses often contain the agent's own address. If only that one answers, the
@@ -142,7 +129,7 @@ async def keep_joining(membership: Joiner, plan: JoinPlan) -> None:
         await _pause(pause_s)
 
 
-async def stay_joined(membership: Joiner, plan: JoinPlan, missing: MissingServers) -> None:
+async def stay_joined(membership: Membership, plan: JoinPlan, missing: MissingServers) -> None:
     """Like `keep_joining`. Afterwards, join again at intervals while servers are `missing`.
 
     `retry_max` does not limit those later attempts: the agent's checks must go on.
@@ -177,7 +164,7 @@ def retry_pauses(interval_s: float) -> Iterator[tuple[float, bool]]:
 
 
 async def _join_all(
-    membership: Joiner, addresses: Sequence[str], wan: bool, providers: Providers
+    membership: Membership, addresses: Sequence[str], wan: bool, providers: Providers
 ) -> tuple[int, list[str]]:
     """Return how many agents answered, and the reason for each address that failed."""
     count, reasons, of_providers, foreign = 0, [], [], []

@@ -59,6 +59,7 @@ from registry.http.schemas.body_readers import fields, read_body, text
 from registry.http.schemas.debug_config import debug_config, render_config
 from registry.http.schemas.host_facts import host_facts
 from registry.http.schemas.objects import ApiObject, derived_from
+from registry.membership.serf.clusters import OTHER_CLUSTER
 from registry.plugins.redacted_settings import redacted_unread
 from registry.values.members import Member
 from registry.values.quote import listed
@@ -295,9 +296,12 @@ async def join(request: ApiRequest) -> None:
     wan = _JOIN_WAN.of(request)
     if wan and not request.agent.config.server:
         raise _NO_SERVER.error()
+    membership = request.agent.membership
     try:
-        await request.agent.membership.join(request.argument, wan=wan)
+        await membership.join(request.argument, wan=wan)
     except RegistryError as error:
+        if not wan and OTHER_CLUSTER in str(error) and await membership.follow([request.argument]):
+            return
         host = request.argument.rpartition(":")[0] or request.argument
         reasons = _NEXT_REASON.split(str(error))
         if not reasons[0].startswith(("Failed to join", "Failed to resolve")):

@@ -51,7 +51,7 @@ class ClusterFilter:
         #: Whether this member has joined a pool, or a pool has shown that it lists this member.
         self._is_invited = False
         self._has_live_server_until_ms = -math.inf
-        #: True while a client agent joins through `retry_join` in search of new servers.
+        #: True while a client agent joins through `retry_join` or `join` in search of new servers.
         self.accepts_new_servers = False
 
     @property
@@ -145,7 +145,7 @@ class ClusterFilter:
     def _follows(self, members: Sequence[Member]) -> bool:
         """Whether this agent leaves its cluster for the cluster of these members.
 
-        None of its own servers may be alive. And either `retry_join` has led to the members, or
+        None of its own servers may be alive. And either this agent has joined the members, or
         one of them has the name and address of an old server: then the agent need not wait until
         gossip has missed that server.
         """
