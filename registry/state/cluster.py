@@ -82,8 +82,9 @@ class RaiseIndexes(Command, tag="cluster-raise-indexes", frozen=True, kw_only=Tr
 
     def apply(self, tx: Transaction) -> None:
         known = last_indexes(tx)
-        if not known.is_rebuilt and known.restore_index == 1:
-            _save_indexes(tx, replace(known.raised(tx.index, above=0), is_rebuilt=True))
+        if not known.rebuilt_index and known.restore_index == 1:
+            raised = known.raised(tx.index, above=0)
+            _save_indexes(tx, replace(raised, rebuilt_index=raised.floor))
 
 
 #: A higher report is ignored. This leaves a billion writes until indexes outgrow signed 32 bits.

@@ -28,8 +28,8 @@ class Indexes(msgspec.Struct, frozen=True, array_like=True):
     floor: int = 1
     #: The index of the last restore, or 1.
     restore_index: int = 1
-    #: Whether blank servers have replaced a former cluster, and nothing was restored since.
-    is_rebuilt: bool = False
+    #: The index at which blank servers replaced a former cluster; 0 if none did, or after a restore.
+    rebuilt_index: int = 0
 
     def raised(self, index: int, above: int) -> Indexes:
         """The indexes after the command at `index` has given each answer a new, higher index."""
