@@ -28,7 +28,7 @@ class Indexes(msgspec.Struct, frozen=True, array_like=True):
     floor: int = 1
     #: The index of the last restore, or 1.
     restore_index: int = 1
-    #: The index at which blank servers replaced a former cluster; 0 if none did, or after a restore.
+    #: The index at which blank servers replaced a former cluster, or 0. A restore resets it.
     rebuilt_index: int = 0
 
     def raised(self, index: int, above: int) -> Indexes:
