@@ -23,10 +23,10 @@ from registry.agent.gossip.joining import (
     keep_joining,
     stay_joined,
 )
-from registry.agent.gossip.pools import Pools
 from registry.agent.process.logs import LogTap, write_line
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
+from registry.agent.protocols import Membership
 from registry.agent.reloading import Reloader
 from registry.agent.roles.base import AgentRole
 from registry.agent.telemetry.reporting import add_collectors
@@ -241,7 +241,7 @@ class AgentNode:
             await role.remember_servers(grace_s)
         return True
 
-    async def _join_at_start(self, pools: Pools) -> Sequence[JoinPlan]:
+    async def _join_at_start(self, membership: Membership) -> Sequence[JoinPlan]:
         """Join the agents of `start_join`, and return the plans from now on.
 
         A stop signal ends the wait.
@@ -249,7 +249,7 @@ class AgentNode:
         plans = join_plans(self.config, self.resources.plugins.discovery_providers)
         async with asyncio.TaskGroup() as group:
             stopping = group.create_task(self._stopping.wait())
-            joining = [group.create_task(join_at_start(pools, plan)) for plan in plans]
+            joining = [group.create_task(join_at_start(membership, plan)) for plan in plans]
             joined = group.create_task(asyncio.wait(joining))
             await asyncio.wait((stopping, joined), return_when=asyncio.FIRST_COMPLETED)
             for task in (stopping, joined, *joining):
