@@ -73,6 +73,16 @@ async def back_up(agent: InProcessAgent, after: Path) -> Path:
     return await next_backup(agent, after)
 
 
+async def back_up_a_secret(agent: InProcessAgent) -> Path:
+    """Release a secret as root, and return the first backup that holds it."""
+    agent.http.headers.update(AS_ROOT)
+    await until(Guarded(agent).is_ready)
+    first = await next_backup(agent)
+    for body in with_secrets("web", password="text"):
+        await Guarded(agent).ok("PUT release/apply", body=body)
+    return await back_up(agent, first)
+
+
 async def findings(agent: InProcessAgent) -> str:
     found = (await agent.http.get("/v1/operator/findings")).raise_for_status().json()
     return " ".join(each["Text"] for each in found if each["Check"] == "backup")
@@ -223,12 +233,7 @@ async def test_a_rotation_of_secrets_ends_with_a_backup_that_needs_no_old_key(
     old, new = new_key(), new_key()
     secrets = {"key_file": write_keys(tmp_path / "keys", old)}
     async with agent_with({**section(tmp_path), "acl": ACL, "secrets": secrets}) as agent:
-        agent.http.headers.update(AS_ROOT)
-        await until(Guarded(agent).is_ready)
-        first = await next_backup(agent)
-        for body in with_secrets("web", password="text"):
-            await Guarded(agent).ok("PUT release/apply", body=body)
-        await back_up(agent, first)
+        await back_up_a_secret(agent)
         write_keys(tmp_path / "keys", new, old)
         await agent.http.put("/v1/agent/reload")
         assert await Guarded(agent).run_command(ROOT, "rotate secrets", "-reencrypt") == 0
@@ -312,12 +317,7 @@ async def test_verify_and_the_findings_notice_a_missing_key_and_a_damaged_file(
     monkeypatch.setattr(checks, "WAIT_S", 0.001)  # so that a restore takes several calls
     secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
     async with agent_with({**section(tmp_path), "acl": ACL, "secrets": secrets}) as agent:
-        agent.http.headers.update(AS_ROOT)
-        await until(Guarded(agent).is_ready)
-        first = await next_backup(agent)
-        for body in with_secrets("web", password="text"):
-            await Guarded(agent).ok("PUT release/apply", body=body)
-        file = await back_up(agent, first)
+        file = await back_up_a_secret(agent)
         assert (await run("verify", agent, f"-token={ROOT}"), await findings(agent)) == (0, "")
         for harm, reason in (
             (lambda: write_keys(tmp_path / "keys", new_key()), "is missing on test-node"),
