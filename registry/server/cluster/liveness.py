@@ -35,7 +35,8 @@ from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.server.reconcile")
 
-#: A running agent dials the servers once a second, so it has a connection after this time.
+#: A running agent dials the servers once a second, so it has a connection after this time. It may
+#: need 3 s if the server's address has dropped packets, and not refused them, until just now.
 RECONNECT_S = 1.5
 
 #: An agent whose server falls silent notices that, and changes to another, within this time.
@@ -95,6 +96,8 @@ class Liveness:
         self.verdicts = Publisher[Member]()
         self._absent: dict[str, _Absence] = {}
         self._own_restart_ends_s = -math.inf
+        #: No node is judged before this time, because agents may still be connecting.
+        self._judges_from_s = -math.inf
         self._wake = asyncio.Event()
 
     # What gossip, agents and operators say
@@ -199,7 +202,8 @@ class Liveness:
                 await self.review()
                 await asyncio.sleep(REST_S)
                 if ends_s := [each.until_s for each in self._spared()]:
-                    await is_set_within(self._wake, min(REVIEW_S, min(ends_s) - self.monotonic()))
+                    next_s = max(min(ends_s), self._judges_from_s)
+                    await is_set_within(self._wake, min(REVIEW_S, next_s - self.monotonic()))
                 else:
                     await self._wake.wait()
         finally:
@@ -221,7 +225,7 @@ class Liveness:
             if each.member.name in answering:
                 each.answered(self.monotonic())
                 self._decide(each, MemberStatus.ALIVE)
-            elif began_s >= each.until_s:
+            elif began_s >= max(each.until_s, self._judges_from_s):
                 if each.reason == "restarting":
                     each.grace_ended()
                 self._decide(each, each.member.status)
@@ -236,5 +240,4 @@ class Liveness:
 
     def _allow_reconnects(self) -> None:
         """This server could not have heard the agents until now."""
-        for each in self._spared():
-            each.until_s = max(each.until_s, self.monotonic() + RECONNECT_S)
+        self._judges_from_s = self.monotonic() + RECONNECT_S

@@ -103,11 +103,14 @@ async def test_no_orphan_goes_before_gossip_runs(fleet: Fleet) -> None:
     assert await fleet.seconds_until(orphan, REAPED) == 1
 
 
-async def test_a_new_leader_lets_agents_connect(fleet: Fleet) -> None:
-    member = fleet.report("a", FAILED)
+@pytest.mark.parametrize("is_known", [True, False], ids=["lost before", "lost just after"])
+async def test_a_new_leader_lets_agents_connect(fleet: Fleet, is_known: bool) -> None:
+    if is_known:
+        fleet.report("a", FAILED)
     fleet.liveness.ping = ping = AsyncMock(return_value=())
     async with running(fleet.liveness):
         await until(lambda: ping.called)
+        member = fleet.report("a", FAILED)
         assert await fleet.seconds_until(member, FAILED) == 2
 
 
