@@ -21,6 +21,9 @@ SiteFault = Callable[[Site], Coroutine[None, None, None]]
 #: Long enough that a change at the start of a fault must show before its end.
 _LONG_S = CHANGE_S + TROUBLE_S + NEWS_S
 
+#: From the start of a machine's network to the start of its agent.
+_BOOT_S = 3
+
 _NO_GOSSIP = LinkFault(loss=1, port=8301)
 
 
@@ -187,6 +190,8 @@ async def lost_witness(site: Site) -> None:
         await asyncio.sleep(site.rng.uniform(15, 35))
         server.crash(loses_power=True)
         await asyncio.sleep(_LONG_S)
+        server.has_power = True  # while a machine boots, it refuses connections
+        await asyncio.sleep(_BOOT_S)
     server.start()
 
 

@@ -151,6 +151,8 @@ class Oracle:
         self._looked_s = 0.0
         #: The names that the last leader's gossip had as alive.
         self._alive: set[str] = set()
+        #: The agents that it has lacked ever since they last knew where the servers are.
+        self._lost: set[Agent] = set()
         #: When that gossip last had each agent behind a partition as alive.
         self._isolated_alive_s: dict[Agent, float] = {}
 
@@ -307,6 +309,16 @@ class Oracle:
         if leader := self._leader():
             members = leader.server.members.pool.members()
             self._alive = {each.name for each in members if each.status is MemberStatus.ALIVE}
+            self._lost = {
+                each
+                for each in self._site.agents
+                if each.keys["node_name"] not in self._alive
+                if each in self._lost or not self._searches(each)
+            }
+
+    def _searches(self, agent: Agent) -> bool:
+        """Whether all servers have moved, and the agent may know only their former addresses."""
+        return self._site.scheduler.now_s < self._site.searches_until_s.get(agent, 0)
 
     def _follow_partition(self) -> None:
         """When it heals, only an agent that was taken for dead keeps its last answers."""
@@ -352,8 +364,11 @@ class Oracle:
     def _is_cut_off(self, agent: Agent) -> bool:
         """Only links count. That servers are down excuses nothing.
 
-        A leader whose gossip lacks the agent depends on the servers that it can ask.
+        A leader whose gossip lacks the agent depends on the servers that it can ask. Servers that
+        move while gossip has lost the agent cannot be asked, because it has no link to them.
         """
+        if agent in self._lost and self._searches(agent):
+            return True
         servers = self._site.servers
         witnesses = [each for each in servers if self._are_linked(agent, each)]
         if agent.keys["node_name"] not in self._alive and (leader := self._leader()):
@@ -369,7 +384,7 @@ class Oracle:
             each: before.get(each, site.scheduler.now_s)
             for each in site.agents
             if leader and each not in down and self._are_linked(each, leader)
-            if site.scheduler.now_s >= site.searches_until_s.get(each, 0)
+            if not self._searches(each)
         }
         for server in site.servers:
             if site.scheduler.now_s > self._connected_s.get(server, math.inf) + _WARM_UP_S:
