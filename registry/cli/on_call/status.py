@@ -65,13 +65,16 @@ class Report(Diagnosis, frozen=True):
         return 1 if self.services is None or severities else 0
 
     def _needs_repair(self) -> bool:
-        """Whether a server or a running agent has a fault. A client that is gone has none."""
+        """Whether a server or a running agent has a fault. A client that is gone has none.
+
+        A service or check that the servers refuse is its team's fault, not the agent's.
+        """
         return bool(
             self.problems
             or any(each.check == SERVERS and each.node for each in self.findings)
             or (self.comparison and has_difference(self.comparison))
             or any(each.reason == "no-gossip" for each in self.absent_nodes)
-            or any(each.kind != "node" or each.cause == "rejected" for each in self.not_synced)
+            or any(each.kind == "node" for each in self.not_synced)
         )
 
 

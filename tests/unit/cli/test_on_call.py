@@ -17,7 +17,7 @@ import dns.message
 import dns.query
 import pytest
 
-from registry.cli.on_call import absences, blocked, screen, timeline
+from registry.cli.on_call import absences, screen, timeline
 from registry.cli.on_call.servers import read_servers
 from registry.client import Client, Settings
 from registry.errors import ServerTooOld
@@ -131,7 +131,7 @@ def cells(text: str) -> list[list[str]]:
 
 def test_status_ranks_failures_by_harm_and_keeps_maintenance_apart(run: RunCommand) -> None:
     done = run("status")
-    assert (done.status, done.err) == (3, "")  # only because the agent cannot sync a service
+    assert (done.status, done.err) == (0, "")  # all these are faults of services, or of nodes
     rows = cells(done.out)
     assert [row[:2] for row in rows[rows.index(["Failures:"]) :]] == [
         ["Failures:"],
@@ -155,12 +155,15 @@ def test_status_ranks_failures_by_harm_and_keeps_maintenance_apart(run: RunComma
     assert (facts["FailingServices"][0]["Healthy"], facts["Stale"]) == (0, False)
 
 
-def test_failing_services_and_nodes_leave_the_exit_status_of_status_alone(
-    run: RunCommand, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("cause", ["unknown-token", "denied", "rejected"])
+@pytest.mark.parametrize(("kind", "status"), [("service", 0), ("check", 0), ("node", 3)])
+def test_only_an_agent_that_cannot_sync_its_node_needs_repair(
+    cli: RunCommand, calm: Stub, kind: str, status: int, cause: str
 ) -> None:
-    monkeypatch.setattr(blocked, "read_blocked", lambda _: [])
-    done = run("status")
-    assert (done.status, "node dead" in done.out, "0 of 2 healthy" in done.out) == (0, True, True)
+    record = {"Node": "n1", "Kind": kind, "ID": "x", "Service": "", "Cause": cause, "Error": ""}
+    calm.answer("GET /v1/internal/ui/blocked-records", [record])
+    done = cli("status")
+    assert (done.status, f"{kind} x" in done.out) == (status, True)
 
 
 def test_a_server_that_does_not_answer_needs_repair(cli: RunCommand, calm: Stub) -> None:
