@@ -357,6 +357,8 @@ def test_an_old_key_that_is_still_valid_is_a_note(
     anonymous = Client(Settings(f"{site.address('a')}:8500"))
     assert anonymous.get("/v1/operator/findings").json() == []  # no hidden problem
     assert [site.rotate(kind) for kind in KINDS] == [0, 0, 0]
+    needed = site.files.admin / "consul-agent-ca.pem"
+    assert f"such as Prometheus, now need the new {needed}" in capsys.readouterr().out
     assert "accepts" not in status()
 
 

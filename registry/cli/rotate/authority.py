@@ -60,7 +60,13 @@ def rotate_ca(call: Invocation) -> None:
         rotation.advance(3, partial(_trusting, rotation, lambda trusted: trusted | {old: ""}))
         _deploy(rotation, "no agent trusts the old authority")
         rotation.finish()
-    print(f"The authority is replaced. Back up {rotation.directory.admin} again.")
+    admin = rotation.directory.admin
+    print(f"The authority is replaced. Back up {admin} again.")
+    print(
+        f"Other clients of the HTTPS API, such as Prometheus, now need the new "
+        f"{admin / SECRET_FILES.authority}, and a new certificate if they have one. Their open "
+        "connections still work, but the next connection fails, for example after a restart."
+    )
 
 
 def _wrong_clocks(directory: ClusterDirectory) -> Behind:
