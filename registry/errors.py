@@ -284,6 +284,10 @@ class RemoteProtocolError(ProtocolError):
     """A peer sent invalid data."""
 
 
+class OtherCluster(RemoteProtocolError, Unavailable):
+    """The members that a peer has sent belong to another cluster, so a join through it fails."""
+
+
 class StorageError(RegistryError):
     """The data directory cannot be used; the message gives the reason and the remedy."""
 

@@ -163,6 +163,7 @@ class JoinFinished(msgspec.Struct, frozen=True):
     token: int
     address: Address
     error: str | None = None
+    is_other_cluster: bool = False
 
 
 class JoinUnconfirmed(msgspec.Struct, frozen=True):

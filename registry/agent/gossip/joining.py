@@ -24,9 +24,8 @@ from registry.agent.gossip.missing_servers import MissingServers
 from registry.agent.protocols import Membership
 from registry.config.address_templates import HostInterfaces, expand, is_template
 from registry.config.values import AgentConfig
-from registry.errors import RegistryError, Unavailable
+from registry.errors import OtherCluster, RegistryError, Unavailable
 from registry.hooks import DiscoveryProvider
-from registry.membership.serf.clusters import OTHER_CLUSTER
 from registry.runtime.backoff import Backoff
 from registry.values.discovery import is_discovery
 from registry.values.durations import SECOND
@@ -179,7 +178,7 @@ async def _join_all(
                 count += await membership.join(address, wan=wan)
             except RegistryError as error:
                 reasons.append(str(error))
-                if OTHER_CLUSTER in str(error):
+                if isinstance(error, OtherCluster):
                     foreign.append(address)
     if foreign and not wan:  # only now: a later address may lead to a server of its own cluster
         count += await membership.follow(foreign)

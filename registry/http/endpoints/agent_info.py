@@ -24,7 +24,14 @@ from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
 from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport
-from registry.errors import ConfigError, EngineUnavailable, NotFound, RegistryError, Rejected
+from registry.errors import (
+    ConfigError,
+    EngineUnavailable,
+    NotFound,
+    OtherCluster,
+    RegistryError,
+    Rejected,
+)
 from registry.http.api import (
     TEXT_TYPE,
     ApiRequest,
@@ -59,7 +66,6 @@ from registry.http.schemas.body_readers import fields, read_body, text
 from registry.http.schemas.debug_config import debug_config, render_config
 from registry.http.schemas.host_facts import host_facts
 from registry.http.schemas.objects import ApiObject, derived_from
-from registry.membership.serf.clusters import OTHER_CLUSTER
 from registry.plugins.redacted_settings import redacted_unread
 from registry.values.members import Member
 from registry.values.quote import listed
@@ -300,7 +306,8 @@ async def join(request: ApiRequest) -> None:
     try:
         await membership.join(request.argument, wan=wan)
     except RegistryError as error:
-        if not wan and OTHER_CLUSTER in str(error) and await membership.follow([request.argument]):
+        may_follow = isinstance(error, OtherCluster) and not wan
+        if may_follow and await membership.follow([request.argument]):
             return
         host = request.argument.rpartition(":")[0] or request.argument
         reasons = _NEXT_REASON.split(str(error))

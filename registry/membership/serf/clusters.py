@@ -33,9 +33,6 @@ from registry.values.members import Member, MemberStatus
 #: dead, the server needs a moment to refute that.
 REFUTATION_MS = 5000
 
-#: Each refusal of a member has these words.
-OTHER_CLUSTER = "is part of another cluster"
-
 #: Each refused member is logged once a minute, and no more than this many members.
 LOGGED_MAX = 32
 
@@ -176,7 +173,7 @@ class ClusterFilter:
     def _refusal(self, member: Member, expected: str) -> str:
         context = self._context
         reason = (
-            f"Member '{member.name}' at {_address(member)} {OTHER_CLUSTER}: its id is "
+            f"Member '{member.name}' at {_address(member)} is part of another cluster: its id is "
             f"{cluster_of(member.tags)}, but datacenter '{_datacenter(member)}' is {expected} here"
         )
         if is_client(member.tags) or is_client(context.tags):

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
-from registry.errors import RemoteProtocolError, Unavailable
+from registry.errors import OtherCluster, RegistryError, RemoteProtocolError, Unavailable
 from registry.membership.addresses import Address, parse_address
 from registry.membership.agent_tags import is_server
 from registry.membership.interfaces import JoinFinished
@@ -33,7 +33,7 @@ class Joins:
         self._live, self._foreign = live, foreign
         self._joining = 0  # calls of `join` in progress
         self._has_rejoined = False
-        self._waiting: dict[int, asyncio.Future[str | None]] = {}
+        self._waiting: dict[int, asyncio.Future[RemoteProtocolError | None]] = {}
 
     async def join(self, addresses: Sequence[str], default_port: int) -> int:
         """See `GossipPool.join`."""
@@ -41,7 +41,7 @@ class Joins:
         core = self._live.now()
         self._joining += 1
         core.serf.events.ignores_old = True
-        results: list[str | None] = []
+        results: list[RegistryError | None] = []
         try:
             for address in addresses:
                 results += await self._join_host(address, default_port)
@@ -51,7 +51,9 @@ class Joins:
         if reached := results.count(None):
             self._live.now().serf.intents.announce_join()
         elif results:
-            raise Unavailable("; ".join(filter(None, results)))
+            is_other_cluster = any(isinstance(each, OtherCluster) for each in results)
+            kind = OtherCluster if is_other_cluster else Unavailable
+            raise kind("; ".join(map(str, results)))
         return reached
 
     async def follow(self, addresses: Sequence[str], default_port: int) -> int:
@@ -77,21 +79,22 @@ class Joins:
         except Unavailable:
             return 0
 
-    async def _join_host(self, text: str, default_port: int) -> list[str | None]:
+    async def _join_host(self, text: str, default_port: int) -> list[RegistryError | None]:
         """Join through each address of a host. Returns the result of each."""
         try:
             found = await resolve(text, default_port)
         except (OSError, ValueError) as error:
-            return [f"Failed to resolve {text}: {error}"]
+            return [Unavailable(f"Failed to resolve {text}: {error}")]
         return [await self._join_address(address) for address in found]
 
-    async def _join_address(self, address: Address) -> str | None:
+    async def _join_address(self, address: Address) -> RegistryError | None:
         """Join through one address. Returns None, or why it failed."""
         try:
             stopped = await self._foreign.validate_join(address)
             await self._exchange_states(address)
         except RemoteProtocolError as error:
-            return f"Failed to join {address[0]}: {error}"
+            kind = OtherCluster if isinstance(error, OtherCluster) else Unavailable
+            return kind(f"Failed to join {address[0]}: {error}")
         self._foreign.remove(stopped)
         return None
 
@@ -99,11 +102,10 @@ class Joins:
         if self._live.left.is_set():  # meanwhile; no loop would send the request
             raise RemoteProtocolError(_STOPPED)
         token = self._live.now().swim.join(address)
-        waiting: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
-        self._waiting[token] = waiting
+        self._waiting[token] = waiting = asyncio.get_running_loop().create_future()
         try:
             if (error := await waiting) is not None:
-                raise RemoteProtocolError(error)
+                raise error
         finally:
             self._waiting.pop(token, None)
 
@@ -138,13 +140,14 @@ class Joins:
     def finished(self, output: JoinFinished) -> None:
         waiting = self._waiting.pop(output.token, None)
         if waiting is not None and not waiting.done():
-            waiting.set_result(output.error)
+            kind = OtherCluster if output.is_other_cluster else RemoteProtocolError
+            waiting.set_result(None if output.error is None else kind(output.error))
 
     def close(self) -> None:
         """End all waiting joins with an error."""
         for waiting in self._waiting.values():
             if not waiting.done():
-                waiting.set_result(_STOPPED)
+                waiting.set_result(RemoteProtocolError(_STOPPED))
 
 
 async def resolve(text: str, default_port: int) -> list[Address]:

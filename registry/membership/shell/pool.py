@@ -216,8 +216,9 @@ class GossipPool:
         """Join through each address (`host`, `host:port`). Returns the number of nodes reached.
 
         Earlier events are not delivered. Raises `Unavailable`, with the reason for each address, if
-        no node was reached. A pool that refuses this member reports that only in its own log; a
-        warning follows in ours a few seconds later.
+        no node was reached; it is an `OtherCluster` if a node belongs to another cluster. A pool
+        that refuses this member reports that only in its own log; a warning follows in ours a few
+        seconds later.
         """
         return await self._joins.join(addresses, default_port)
 

@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
 from typing import TypeAlias
 
-from registry.errors import RemoteProtocolError
+from registry.errors import OtherCluster, RemoteProtocolError
 from registry.membership.addresses import Address
 from registry.membership.interfaces import JoinFinished, JoinUnconfirmed, StreamContent, StreamSteps
 from registry.membership.swim.context import Measured, SwimContext
@@ -126,7 +126,8 @@ class Exchange:
 
         def finished(result: _Outcome) -> None:
             error = None if isinstance(result, PushPull) else str(result)
-            self._context.outputs.append(JoinFinished(token, address, error))
+            is_other_cluster = isinstance(result, OtherCluster)
+            self._context.outputs.append(JoinFinished(token, address, error, is_other_cluster))
             if error is None:
                 self._confirmations.append((self._context.now_ms + _CONFIRM_AFTER_MS, address))
 
@@ -275,7 +276,7 @@ class Exchange:
         if reason := context.delegate.cluster_error(news, join=join):
             for node in news:
                 self._precedence.suspect_if_foreign(node)
-            raise RemoteProtocolError(reason)
+            raise OtherCluster(reason)
         for number, node in enumerate(changed, 1):
             self._merge_node(node)
             if not number % _NODES_PER_STEP:

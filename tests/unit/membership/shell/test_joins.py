@@ -6,6 +6,9 @@ import asyncio
 from itertools import count
 from typing import Any
 
+import pytest
+
+from registry.errors import OtherCluster, Unavailable
 from registry.membership.addresses import Address
 from registry.membership.interfaces import JoinFinished
 from registry.membership.shell.joins import Joins
@@ -51,3 +54,14 @@ async def test_old_events_are_ignored_until_the_last_join_ends() -> None:
         joins.finished(JoinFinished(2, ("10.0.0.1", 8301), None))
         assert await second == 1
         assert not pool.ignores_old
+
+
+@pytest.mark.parametrize("kind", [OtherCluster, Unavailable])
+async def test_the_type_of_a_failure_does_not_depend_on_its_text(kind: type[Unavailable]) -> None:
+    pool: Any = StubPool()
+    joins, text = Joins(pool, pool), "is part of another cluster"
+    finished = JoinFinished(1, ("10.0.0.1", 8301), text, kind is OtherCluster)
+    asyncio.get_running_loop().call_soon(joins.finished, finished)
+    with pytest.raises(Unavailable, match=f"Failed to resolve .*; Failed to join .*{text}") as end:
+        await joins.join(["10.0.0.1:port", "10.0.0.1"], 8301)
+    assert end.type is kind
