@@ -12,3 +12,8 @@ COMPATIBLE_VERSION = "1.8.4"
 
 #: Names this program wherever Consul names the commit that it was built from.
 REVISION = f"registry-{__version__}"
+
+
+def version_in_build(tag: str) -> str:
+    """Return our version in a gossip tag such as `1.8.4:registry-0.9.0`, or "" for Consul's tag."""
+    return tag.partition(":registry-")[2]

@@ -6,6 +6,7 @@ import re
 import sys
 from typing import Any
 
+from registry import version_in_build
 from registry.cli.command import (
     FORMAT,
     PARTITION_FLAG,
@@ -72,9 +73,7 @@ def members(call: Invocation) -> int:
 
 
 def _version(member: dict[str, Any]) -> str:
-    """Our version in a tag such as `1.8.4:registry-0.9.0`, or "consul" for any other tag."""
-    build: str = member["Tags"].get("build", "")
-    return build.partition(":registry-")[2] or "consul"
+    return version_in_build(member["Tags"].get("build", "")) or "consul"
 
 
 def _segment_label(tags: dict[str, str], asked: str) -> str:

@@ -7,7 +7,7 @@ from typing import Literal, TypedDict, cast
 import msgspec
 from msgspec import UnsetType
 
-from registry import __version__
+from registry import __version__, version_in_build
 from registry.calls.cluster import (
     AbsentNode,
     AbsentNodesCall,
@@ -233,14 +233,13 @@ async def cluster_history(request: ApiRequest) -> list[SampleObject]:
 def _server(server: ServerHealth, report: AutopilotReport, build: str) -> ServerObject:
     committed = min(server.last_index, report.commit_index)
     lag = max(0, report.commit_index - server.last_index)
-    # The tag is `1.8.4:registry-0.9.0`. It is missing while gossip does not list the server.
-    version = build.partition(":")[2].replace("-", " ", 1) or server.version
+    ours = version_in_build(build)  # "" while gossip does not list the server
     # Servers apply committed entries at once.
     return ServerObject.of(
         server,
         applied_index=committed,
         commit_index=committed,
         lag_entries=lag,
-        version=version,
+        version=f"registry {ours}" if ours else server.version,
         log_engine=condition_field(server.condition),
     )
