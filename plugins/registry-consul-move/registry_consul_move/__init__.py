@@ -3,7 +3,7 @@
     bridge/       serves Consul's client agents on the server port
     from_consul/  the command `from-consul check`
     to_consul/    the commands `to-consul …`
-    command_line  their flags and errors      terminal   their output
+    command_line  their flags      terminal   their output
 
 The README says which parts of the move are in the agent, and why.
 """

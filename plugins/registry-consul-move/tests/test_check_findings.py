@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from registry_consul_move.from_consul.clusters import OldServer
+from registry_consul_move.from_consul.clusters import RaftPeer
 from registry_consul_move.from_consul.findings import (
     AgentSettings,
     SourceSurvey,
@@ -34,7 +34,7 @@ TRIAL = Trial(size_bytes=2000, report=ConsulReport(taken={"keys": 3}))
 SINGLE_SERVER = SourceSurvey(
     settings=SETTINGS,
     members=[SERVER],
-    peers=[OldServer("s1", "10.0.0.1", 8300)],
+    peers=[RaftPeer("s1", "10.0.0.1", 8300)],
     trial=TRIAL,
     datacenters=["dc1"],
     namespaces=["default"],

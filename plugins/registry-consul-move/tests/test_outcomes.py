@@ -7,11 +7,11 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from registry_consul_move.command_line import CommandError
 from registry_consul_move.to_consul import client_back, commands
 from registry_consul_move.to_consul.observation import next_step
 from registry_consul_move.to_consul.server_port import greet
 
+from registry.cli.command import CommandError
 from registry.client import ApiError
 from registry.testing.process import AgentProcess
 

@@ -10,13 +10,13 @@ from unittest.mock import Mock
 
 import msgspec
 import pytest
-from registry_consul_move.command_line import CommandError
-from registry_consul_move.from_consul.clusters import OldServer
+from registry_consul_move.from_consul.clusters import RaftPeer
 from registry_consul_move.from_consul.findings import AgentSettings, Level, Trial
 from registry_consul_move.to_consul import arrival, handover, in_place
 from registry_consul_move.to_consul.findings import Cluster, of_copy, of_our_side
 from registry_consul_move.to_consul.in_place import command_line
 
+from registry.cli.command import CommandError
 from registry.client import Client, Settings
 from registry.values.consul_report import ConsulReport, Finding
 from registry.values.members import Member, MemberStatus
@@ -55,7 +55,7 @@ def test_only_lost_data_is_a_warning() -> None:
 PLAN = handover.Plan(
     datacenter="dc1",
     version="1.8",
-    servers=tuple(OldServer(name, "10.0.0.1", 8300) for name in "abc"),
+    servers=tuple(RaftPeer(name, "10.0.0.1", 8300) for name in "abc"),
     apis={name: (f"http://{name}:8500", "") for name in "abc"},
     clients={"dead": "10.0.0.2:8301", "late": "10.0.0.3:8301"},
 )
@@ -85,7 +85,7 @@ def test_a_plan_that_was_replaced_before_the_freeze_thaws(monkeypatch: pytest.Mo
 
 
 def test_a_node_name_cannot_inject_a_command() -> None:
-    server = OldServer("a; reboot {address}", "10.0.0.1", 8300)
+    server = RaftPeer("a; reboot {address}", "10.0.0.1", 8300)
     line = command_line("stop {name} {address} '{print}'", server)
     assert shlex.split(line) == ["stop", server.name, "10.0.0.1", "{print}"]
 
@@ -93,7 +93,7 @@ def test_a_node_name_cannot_inject_a_command() -> None:
 @pytest.mark.parametrize(("name", "host"), [("-oProxyCommand=x", "a"), ("a", "-oProxyCommand=x")])
 def test_a_server_cannot_add_an_option_to_a_command(name: str, host: str) -> None:
     with pytest.raises(CommandError, match="option"):
-        command_line("ssh {name} {address}", OldServer(name, host, 8300))
+        command_line("ssh {name} {address}", RaftPeer(name, host, 8300))
 
 
 @pytest.mark.parametrize(

@@ -12,13 +12,12 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from registry.cli.command import CommandError
 from registry.client import ApiError, Client, key_path
 from registry.errors import RegistryError, RemoteProtocolError
 from registry.membership.addresses import format_address, parse_address
 from registry.membership.agent_tags import is_consul
 from registry.values.members import Member
-
-from ..command_line import CommandError
 
 T = TypeVar("T")
 
@@ -47,7 +46,7 @@ NO_TOKEN = {"X-Consul-Token": ""}
 NO_CREDENTIALS = NO_TOKEN | {"Authorization": ""}
 
 
-class OldServer(msgspec.Struct, frozen=True):
+class RaftPeer(msgspec.Struct, frozen=True):
     """A server in the Raft configuration. `port` is its RPC port.
 
     If gossip does not know the server, its name is its address.
@@ -71,13 +70,13 @@ def members_of(client: Client, **parameters: Any) -> list[Member]:
     return msgspec.convert(members, list[Member])
 
 
-def peers_of(client: Client) -> tuple[OldServer, ...]:
+def peers_of(client: Client) -> tuple[RaftPeer, ...]:
     """Return the Raft configuration as one server knows it."""
     peers = []
     for entry in read(client, "/v1/operator/raft/configuration", stale=True)["Servers"]:
         host, port = parse_address(entry["Address"])
         name = format_address((host, port)) if entry["Node"] == "(unknown)" else entry["Node"]
-        peers.append(OldServer(name, host, port, entry["Voter"]))
+        peers.append(RaftPeer(name, host, port, entry["Voter"]))
     return tuple(sorted(peers, key=lambda peer: peer.name))
 
 
@@ -126,7 +125,7 @@ def guesses(entry: Client, host: str, tls_name: str) -> list[Client]:
     return [client_at(entry, address, name) for name in dict.fromkeys(names)]
 
 
-def has_quorum(peers: Iterable[OldServer], running: frozenset[str]) -> bool:
+def has_quorum(peers: Iterable[RaftPeer], running: frozenset[str]) -> bool:
     voters = [peer.name in running for peer in peers if peer.is_voter]
     return 2 * sum(voters) > len(voters)
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from ..command_line import FORMAT, Invocation, command, fails_as
+from registry.cli.command import fails_as
+
+from ..command_line import FORMAT, Invocation, command
 from .findings import findings_of
 from .report import print_findings
 from .survey import survey_source

@@ -13,7 +13,7 @@ from registry.membership.agent_tags import build_of, is_client, is_server
 from registry.values.consul_report import ConsulReport
 from registry.values.members import Member, MemberStatus
 
-from .clusters import OldServer
+from .clusters import RaftPeer
 
 #: The oldest clients whose calls the bridge was tried with, and the first that may be Consul
 #: Dataplane instead of an agent.
@@ -78,7 +78,7 @@ class SourceSurvey:
 
     settings: AgentSettings
     members: Sequence[Member]
-    peers: Sequence[OldServer]
+    peers: Sequence[RaftPeer]
     trial: Trial
     #: The answer of `/v1/acl/replication`.
     replication: Mapping[str, Any] = field(default_factory=dict)

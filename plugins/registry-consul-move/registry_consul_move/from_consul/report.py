@@ -7,9 +7,10 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from registry.cli.command import CommandError
 from registry.cli.output import print_json
 
-from ..command_line import CommandError, Flag, Invocation
+from ..command_line import Flag, Invocation
 from ..terminal import say_now
 from .findings import Finding, Level
 

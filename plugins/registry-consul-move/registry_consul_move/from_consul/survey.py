@@ -6,9 +6,9 @@ import tempfile
 from collections.abc import Mapping
 from typing import Any
 
+from registry.cli.command import CommandError
 from registry.client import ApiError, Client
 
-from ..command_line import CommandError
 from .clusters import (
     SNAPSHOT_TIMEOUT_S,
     facts_of,

@@ -9,13 +9,14 @@ from typing import Any
 
 import msgspec
 
+from registry.cli.command import CommandError, fails_as
 from registry.cli.output import warn
 from registry.cli.processes import exit_text
 from registry.client import Client
 from registry.errors import RegistryError
 from registry.values.members import Member
 
-from ..command_line import CommandError, Flag, Invocation, command, fails_as
+from ..command_line import Flag, Invocation, command
 from ..from_consul.clusters import STOP_TIMEOUT_S, facts_of, polls, read, runs_consul
 from ..from_consul.findings import Finding, bridge_finding, some
 from ..from_consul.report import ACCEPT, validate_findings

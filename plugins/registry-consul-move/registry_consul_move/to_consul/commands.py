@@ -5,19 +5,13 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
+from registry.cli.command import CommandError, fails_as
 from registry.cli.processes import ended_by_signals
 from registry.client import AgentUnreachable, ApiError, Client
 from registry.errors import NoLeader, RegistryError
 from registry.values.durations import parse_duration
 
-from ..command_line import (
-    FORMAT,
-    CommandError,
-    Flag,
-    Invocation,
-    command,
-    fails_as,
-)
+from ..command_line import FORMAT, Flag, Invocation, command
 from ..from_consul.clusters import facts_of, runs_consul
 from ..from_consul.report import ACCEPT, report_findings, validate_findings
 from ..terminal import outliving_the_terminal, say_now, say_outline

@@ -22,17 +22,17 @@ from typing import BinaryIO, NamedTuple
 
 import msgspec
 
+from registry.cli.command import CommandError
 from registry.client import AgentUnreachable, ApiError, Client, Response, Settings
 from registry.errors import RegistryError
 from registry.values.consul_report import HANDOVER_KEY, ConsulReport
 
-from ..command_line import CommandError
 from ..from_consul.clusters import (
     NO_TOKEN,
     PROBE_TIMEOUT_S,
     SNAPSHOT_TIMEOUT_S,
     TIMEOUT_S,
-    OldServer,
+    RaftPeer,
     read,
 )
 from ..terminal import say_now, say_outline
@@ -60,7 +60,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """What a later run must know when our servers no longer answer."""
 
     datacenter: str
-    servers: tuple[OldServer, ...]
+    servers: tuple[RaftPeer, ...]
     #: The URL and the TLS name of each server's HTTP API.
     apis: dict[str, tuple[str, str]] = {}
     #: The oldest version among the servers' programs of Consul.

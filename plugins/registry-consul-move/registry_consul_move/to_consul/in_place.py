@@ -13,16 +13,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 
+from registry.cli.command import CommandError
 from registry.cli.processes import exit_text
 from registry.client import Client
 from registry.errors import RegistryError
 
-from ..command_line import CommandError
 from ..from_consul.clusters import (
     SNAPSHOT_TIMEOUT_S,
     STOP_TIMEOUT_S,
     TIMEOUT_S,
-    OldServer,
+    RaftPeer,
     client_at,
     facts_of,
     has_quorum,
@@ -166,7 +166,7 @@ class InPlace:
                 raise CommandError(f"The swap command for {failed.name} failed: {reason}")
         raise CommandError(f"Consul has not answered in time on {some([it.name for it in left])}.")
 
-    def _start(self, server: OldServer, output: int) -> subprocess.Popen[bytes] | None:
+    def _start(self, server: RaftPeer, output: int) -> subprocess.Popen[bytes] | None:
         """The command outlives this run: half of it would leave a server without any program."""
         if not self.swap_command:
             say_now(
@@ -268,7 +268,7 @@ def _apis(entry: Client, plan: Plan) -> dict[str, Client]:
     return {name: client_at(entry, url, tls_name) for name, (url, tls_name) in plan.apis.items()}
 
 
-def command_line(template: str, server: OldServer) -> str:
+def command_line(template: str, server: RaftPeer) -> str:
     """Fill in `{name}` and `{address}`. A member chooses its own name, so both are quoted."""
     for field, word in ("{name}", server.name), ("{address}", server.host):
         if field in template and word.startswith("-"):

@@ -12,9 +12,8 @@ from functools import cache
 
 import msgspec
 
+from registry.cli.command import CommandError
 from registry.client import Settings, token_of
-
-from ..command_line import CommandError
 
 
 class ForeignPlan(CommandError):

@@ -13,7 +13,7 @@ from registry.membership.agent_tags import is_client
 
 from ..from_consul.clusters import (
     PROBE_TIMEOUT_S,
-    OldServer,
+    RaftPeer,
     facts_of,
     guesses,
     members_of,
@@ -70,7 +70,7 @@ def _cluster(client: Client) -> findings.Cluster:
     )
 
 
-def _apis(entry: Client, servers: Sequence[OldServer]) -> Iterator[tuple[str, Client]]:
+def _apis(entry: Client, servers: Sequence[RaftPeer]) -> Iterator[tuple[str, Client]]:
     """Yield the name and the HTTP API of each server that can be asked."""
     own = facts_of(entry)["Config"]
     for server in servers:
