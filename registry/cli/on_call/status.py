@@ -67,14 +67,15 @@ class Report(Diagnosis, frozen=True):
     def _needs_repair(self) -> bool:
         """Whether a server or a running agent has a fault. A client that is gone has none.
 
-        A service or check that the servers refuse is its team's fault, not the agent's.
+        A service or check that the servers refuse is its team's fault, not the agent's. And
+        many agents run without a token that may write their node, because the leader registers it.
         """
         return bool(
             self.problems
             or any(each.check == SERVERS and each.node for each in self.findings)
             or (self.comparison and has_difference(self.comparison))
             or any(each.reason == "no-gossip" for each in self.absent_nodes)
-            or any(each.kind == "node" for each in self.not_synced)
+            or any(each.kind == "node" and each.cause != "denied" for each in self.not_synced)
         )
 
 

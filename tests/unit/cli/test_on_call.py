@@ -156,10 +156,11 @@ def test_status_ranks_failures_by_harm_and_keeps_maintenance_apart(run: RunComma
 
 
 @pytest.mark.parametrize("cause", ["unknown-token", "denied", "rejected"])
-@pytest.mark.parametrize(("kind", "status"), [("service", 0), ("check", 0), ("node", 3)])
-def test_only_an_agent_that_cannot_sync_its_node_needs_repair(
-    cli: RunCommand, calm: Stub, kind: str, status: int, cause: str
+@pytest.mark.parametrize("kind", ["service", "check", "node"])
+def test_only_an_agent_with_an_invalid_token_or_node_needs_repair(
+    cli: RunCommand, calm: Stub, kind: str, cause: str
 ) -> None:
+    status = 3 if (kind, cause) in {("node", "unknown-token"), ("node", "rejected")} else 0
     record = {"Node": "n1", "Kind": kind, "ID": "x", "Service": "", "Cause": cause, "Error": ""}
     calm.answer("GET /v1/internal/ui/blocked-records", [record])
     done = cli("status")
