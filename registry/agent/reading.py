@@ -228,8 +228,10 @@ async def fetch_or_kept(
             permissions = await agent.resolver.permissions(agent.token, for_cache_hit=True)
     if permissions is NO_PERMISSIONS:
         return await fetch(), None
-    name, age_max_s = (key, agent.datacenter, options), Demand.of(options).age_s_max
-    return await agent.results.recent(name, fetch, age_max_s, permissions, agent.token)
+    name = agent.token, key, agent.datacenter, options
+    age_max_s = Demand.of(options).age_s_max
+    is_reserved = agent.token in agent.tokens.implicit()
+    return await agent.results.recent(name, fetch, age_max_s, permissions, is_reserved=is_reserved)
 
 
 def with_age(result: ReadResult, age_s: float | None) -> ReadResult:

@@ -17,15 +17,15 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
+from registry.agent.views.eviction import EvictionOrder
 from registry.agent.views.freshness import Demand, may_answer
 from registry.errors import NoPath, Unavailable
-from registry.runtime.shares import CallerPath, FairOrder, current_caller
 from registry.runtime.single_flight import SingleFlight
 from registry.runtime.tasks import task_group
 
 T = TypeVar("T")
 
-#: The encoded size of all results. Tokens and addresses have fair shares of it.
+#: The encoded size of all results.
 BYTES_MAX: Final = 8 << 20
 _ENTRY_BYTES: Final = 512
 
@@ -64,7 +64,7 @@ class ResultCache:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._entries: dict[bytes, _Entry] = {}
-        self._order = FairOrder[bytes]()
+        self._order = EvictionOrder[bytes](BYTES_MAX)
         self._fetches = SingleFlight()
         self._tasks: asyncio.TaskGroup | None = None
         #: For each refresh, the time of the event loop until which readers wait for it.
@@ -84,16 +84,17 @@ class ResultCache:
         fetch: Callable[[], Awaitable[T]],
         age_max_s: float,
         permissions: object = None,
-        token: str = "",
+        *,
+        is_reserved: bool = False,
     ) -> tuple[T, float | None]:
         """Like `get`, for a result of the last second, or an older one if `fetch` is slow or fails.
 
         A slow fetch goes on for later readers. `NoPath` is kept like a result.
         """
-        digest = _digest((token, key))
+        digest = _digest(key)
         limits = AgeLimits(min(RECENT_S, age_max_s), age_max_s)
         fetch_or_none = partial(self._none_without_path, digest, fetch)
-        get = partial(self.get, key, fetch_or_none, limits, permissions, token)
+        get = partial(self.get, key, fetch_or_none, limits, permissions, is_reserved=is_reserved)
         refresh = partial(self._fetches.join, (digest, id(permissions)), get)
         kept = self._find(digest, permissions, age_max_s)
         fresh = None
@@ -140,16 +141,17 @@ class ResultCache:
         fetch: Callable[[], Awaitable[T]],
         limits: AgeLimits,
         permissions: object = None,
-        token: str = "",
+        *,
+        is_reserved: bool = False,
     ) -> tuple[T, float | None]:
         """Return a cached result with its age in seconds, or that of `fetch` with None.
 
-        `token` and the `repr` of `key` name the result. It is only for the same `permissions`
-        object. Callers must not change it. Raises what `fetch` raises.
+        The `repr` of `key` names the result. It is only for the same `permissions` object. Callers
+        must not change it. `is_reserved` is for `EvictionOrder`. Raises what `fetch` raises.
         """
-        digest, caller = _digest((token, key)), (_digest(token).hex(), *current_caller.get())
+        digest = _digest(key)
         if digest in self._entries:
-            self._order.use(digest, caller)
+            self._order.use(digest)
         if found := self._find(digest, permissions, limits.usual_s):
             return found
         began_s = self._clock()
@@ -162,13 +164,13 @@ class ResultCache:
         except Exception:
             self._drop(digest)  # the servers no longer give that result
             raise
-        self._put(digest, caller, _Entry(value, permissions, began_s))
+        self._put(digest, _Entry(value, permissions, began_s), is_reserved)
         return value, None
 
-    def _put(self, digest: bytes, caller: CallerPath, entry: _Entry) -> None:
+    def _put(self, digest: bytes, entry: _Entry, is_reserved: bool) -> None:
         size = _ENTRY_BYTES + len(msgspec.msgpack.encode(entry.value))
         self._entries[digest] = entry
-        self._order.put(digest, caller, size)
+        self._order.put(digest, size, is_reserved=is_reserved)
         while self._order.size > BYTES_MAX:
             self._drop(digest if size > BYTES_MAX else self._order.next_to_drop())
 

@@ -51,7 +51,8 @@ async def fetch_or_cached(
 ) -> tuple[T, Headers]:
     """Return the result of `fetch`, or with `?cached` an earlier one, and the headers that say so.
 
-    It is for a public result that no query gives. The `repr` of `key` names it.
+    It is for a public result that no query gives. The `repr` of `key` names it. It needs no token,
+    so it shares the reserve of the default token.
     """
     agent = request.agent
     if not request.is_cached:
@@ -59,5 +60,5 @@ async def fetch_or_cached(
     if request.home is not None and request.home.datacenter != agent.datacenter:
         return await fetch(), cache_headers(None)
     limits = parse_cache_control(CACHE_CONTROL.of(request))
-    value, age_s = await agent.results.get(key, fetch, limits)
+    value, age_s = await agent.results.get(key, fetch, limits, is_reserved=True)
     return value, cache_headers(age_s)

@@ -3,7 +3,7 @@
 `Budget` is for things that are held for long, such as connections, buffers and blocking reads. Any
 caller may use all of it. When it is full, the caller that holds the most loses a part, so a
 newcomer always gets in. `CallBudget` adds calls that work for a moment: those wait for their turn.
-`FairOrder` applies the rule to the entries of a cache.
+`FairOrder` applies the rule to entries that an agent keeps for its callers, such as leases.
 
 The numbers are in operations.md, "Fair shares".
 """
@@ -251,10 +251,10 @@ def expire(limit: asyncio.Timeout) -> None:
 
 
 class FairOrder(Generic[K]):
-    """Chooses what a full cache drops: the least recently used key of the caller with the most."""
+    """Chooses what a full store drops: the oldest key of the caller with the most."""
 
     def __init__(self) -> None:
-        self._budget = Budget(sys.maxsize, "entries")  # only counts: the cache has the limit
+        self._budget = Budget(sys.maxsize, "entries")  # only counts: the store has the limit
         self._entries: dict[K, tuple[CallerPath, int]] = {}
         self._shares: dict[CallerPath, tuple[Claim, OrderedDict[K, None]]] = {}
 
@@ -263,37 +263,21 @@ class FairOrder(Generic[K]):
         return self._budget.held
 
     def put(self, key: K, caller: CallerPath, size: int) -> None:
-        """Add a key with a size above 0. A known key keeps its caller and its place."""
-        caller, before = self._entries.get(key, (caller, 0))
+        """Add a new key with a size above 0."""
         self._entries[key] = caller, size
         if caller not in self._shares:
             self._shares[caller] = Claim(self._budget, caller, lambda: None), OrderedDict()
         claim, keys = self._shares[caller]
         keys[key] = None
-        claim.resize(claim.held + size - before)
+        claim.resize(claim.held + size)
 
-    def use(self, key: K, caller: CallerPath) -> None:
-        """Make a key the newest. Of the callers that use it, it counts for the one with the least.
-
-        Otherwise a caller could be the first to ask for the key of another, and then push it out.
-        """
-        owner, size = self._entries[key]
-        claim, keys = self._shares[owner]
-        if caller != owner and self._budget.held_by(caller) + size < claim.held:
-            self.remove(key)
-            self.put(key, caller, size)
-        else:
-            keys.move_to_end(key)
-
-    def remove(self, key: K) -> CallerPath:
-        """Remove a key, and return its caller."""
+    def remove(self, key: K) -> None:
         caller, size = self._entries.pop(key)
         claim, keys = self._shares[caller]
         del keys[key]
         claim.resize(claim.held - size)
         if not keys:
             del self._shares[caller]
-        return caller
 
     def next_to_drop(self) -> K:
         return next(iter(self._shares[self._budget.largest().caller][1]))

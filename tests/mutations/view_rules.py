@@ -3,6 +3,7 @@
 from mutations.rule import Rule, Seed
 from registry.agent.reading import _prefers_leader
 from registry.agent.result_cache import ResultCache
+from registry.agent.views.eviction import EvictionOrder
 from registry.agent.views.remote import RemoteViews
 from registry.agent.views.renderings import Renderings
 from registry.http.cache.validity import FromState
@@ -39,6 +40,11 @@ VIEW_RULES = {
             )
         ],
         Seed(0, f"--seconds 30 {_RAFT} guarded_start transfer"),
+    ),
+    "view-reserve": Rule(
+        "other tokens push out the views that DNS needs in an outage",
+        [(EvictionOrder.next_to_drop, "self._reserved_size > self.size_max // 2", "True")],
+        "features/dns/test_reply_cache.py::test_many_tokens_do_not_displace_the_views_of_dns",
     ),
     "kept-rendering": Rule(
         "a DNS reply or a response is sent although its result has changed",

@@ -236,7 +236,7 @@ class TokenResolver:
 
     def implicit_tokens(self) -> list[str]:
         """The tokens of requests that have none: those of DNS and of HTTP."""
-        return list(dict.fromkeys((self._tokens.dns, self._tokens.default)))
+        return self._tokens.implicit()
 
     def forget(self, token: str) -> None:
         """Drop the permissions of a token that has changed, and so all results cached for them.

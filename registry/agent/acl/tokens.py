@@ -80,6 +80,10 @@ class AgentTokens:
         )
         return bool(own) and hmac.compare_digest(given, own)
 
+    def implicit(self) -> list[str]:
+        """The tokens of requests that have none: those of DNS and of HTTP."""
+        return list(dict.fromkeys((self.dns, self.default)))
+
     def reported(self) -> dict[TokenKind, str]:
         """The tokens that the leader checks. One that only repeats the default is left out."""
         own: dict[TokenKind, str] = {"agent": self.agent, "dns": self.dns}

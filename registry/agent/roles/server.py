@@ -172,6 +172,7 @@ class ServerRole(AgentRole):
             config.performance.view_cache_mb << 20,
             metrics,
             RestartAge(machine, self.server.driver),
+            implicit_tokens=lambda: agent().tokens.implicit(),
         )
         metrics.collectors.append(views.set_gauges)
         self.pools.member_changes.subscribe(self.server.member_changed)

@@ -102,6 +102,10 @@ class ViewCache(Views, Generic[V]):
         """Return the view of a key after a read, which concurrent callers share."""
         raise NotImplementedError
 
+    def _own_tokens(self) -> list[str]:
+        """The DNS and default tokens, whose views have a reserve in the table."""
+        return [""]
+
     def _dropped(self, view: V) -> None:
         view.is_dropped = True
 
@@ -125,7 +129,9 @@ class ViewCache(Views, Generic[V]):
         self._refused.put(key, time.monotonic() + REFUSED_S, 256 + sum(map(len, key)))
 
     def _put(self, view: V, size: int) -> None:
-        self.table.put(view.key, view, size, time.monotonic(), is_empty=not view.result.value)
+        is_empty, is_reserved = not view.result.value, view.token in self._own_tokens()
+        now_s = time.monotonic()
+        self.table.put(view.key, view, size, now_s, is_empty=is_empty, is_reserved=is_reserved)
 
     def _drop_idle(self) -> None:
         now_s = time.monotonic()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -88,9 +89,10 @@ class LocalViews(ViewCache[LocalView]):
         bytes_max: int,
         recorder: Recorder,
         restart_age: RestartAge | None = None,
+        implicit_tokens: Callable[[], list[str]] = lambda: [""],
     ) -> None:
         super().__init__(backend, bytes_max, recorder)
-        self.server = server
+        self.server, self._implicit_tokens = server, implicit_tokens
         self._by_topic = TopicIndex(LocalView.outdate)
         server.machine.topics.indexes.append(self._by_topic)
         self._restart_age, self._has_waited_in_vain = restart_age, False
@@ -182,6 +184,9 @@ class LocalViews(ViewCache[LocalView]):
         if isinstance(permissions, ResolvedToken) and isinstance(before, ResolvedToken):
             return permissions.fingerprint() == before.fingerprint()
         return permissions is before
+
+    def _own_tokens(self) -> list[str]:
+        return self._implicit_tokens()
 
     def _dropped(self, view: LocalView) -> None:
         super()._dropped(view)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
-from registry.runtime.shares import CallerPath, FairOrder, current_caller
+from registry.agent.views.eviction import EvictionOrder
 from registry.server.views.messages import VIEWS_MAX
 from registry.server.views.rows import RESULT_BYTES_MAX
 
@@ -27,26 +27,12 @@ _EMPTY_SHARE: Final = 8
 @dataclass(slots=True)
 class _Entry(Generic[V]):
     view: V
-    segment: _Segment
+    segment: EvictionOrder[ViewKey]
     used_at_s: float
 
 
-class _Segment:
-    def __init__(self, cost_max: int) -> None:
-        self.order = FairOrder[ViewKey]()
-        self.cost_max = cost_max
-
-    @property
-    def cost(self) -> int:
-        return self.order.size
-
-
-def _caller_of(key: ViewKey) -> CallerPath:
-    return key[1], *current_caller.get()
-
-
 class ViewTable(Generic[V]):
-    """Views by key. If it is full, the token and address with the most lose a view.
+    """Views by key. If it is full, `EvictionOrder` chooses the view that is dropped.
 
     Any client can ask for endless names that do not exist. So empty results have a segment of their
     own, where they only displace each other.
@@ -57,8 +43,8 @@ class ViewTable(Generic[V]):
         self._on_drop = on_drop
         self._entries: dict[ViewKey, _Entry[V]] = {}
         self._by_use: OrderedDict[ViewKey, None] = OrderedDict()
-        self._empty = _Segment(bytes_max // _EMPTY_SHARE)
-        self._filled = _Segment(bytes_max - self._empty.cost_max)
+        self._empty = EvictionOrder[ViewKey](bytes_max // _EMPTY_SHARE)
+        self._filled = EvictionOrder[ViewKey](bytes_max - self._empty.size_max)
         self._cost_min = -(-bytes_max // VIEWS_MAX)
         #: The largest result, in encoded bytes. One view may take half of the memory.
         self.result_bytes_max = min(RESULT_BYTES_MAX, bytes_max // 2 // _OBJECT_FACTOR)
@@ -72,12 +58,12 @@ class ViewTable(Generic[V]):
     @property
     def bytes(self) -> int:
         """The estimated memory of all views."""
-        return self._empty.cost + self._filled.cost
+        return self._empty.size + self._filled.size
 
     @property
     def is_half_full(self) -> bool:
         """Whether the empty results, or the others, take half of their memory."""
-        return any(2 * each.cost >= each.cost_max for each in (self._empty, self._filled))
+        return any(2 * each.size >= each.size_max for each in (self._empty, self._filled))
 
     def get(self, key: ViewKey) -> V | None:
         entry = self._entries.get(key)
@@ -87,9 +73,11 @@ class ViewTable(Generic[V]):
         entry = self._entries[key]
         entry.used_at_s = now_s
         self._by_use.move_to_end(key)
-        entry.segment.order.use(key, _caller_of(key))
+        entry.segment.use(key)
 
-    def put(self, key: ViewKey, view: V, size: int, now_s: float, *, is_empty: bool) -> None:
+    def put(
+        self, key: ViewKey, view: V, size: int, now_s: float, *, is_empty: bool, is_reserved: bool
+    ) -> None:
         """Add a view, or note the new encoded size of one. That may drop any view, also this one.
 
         A change is no use: otherwise a busy service would never leave.
@@ -98,18 +86,19 @@ class ViewTable(Generic[V]):
         cost = max(self._cost_min, _VIEW_BYTES + _OBJECT_FACTOR * (size + sum(map(len, key))))
         entry = self._entries.setdefault(key, _Entry(view, segment, now_s))
         assert entry.view is view, "a key has one view"
-        caller = _caller_of(key) if entry.segment is segment else entry.segment.order.remove(key)
+        if entry.segment is not segment:
+            entry.segment.remove(key)
         entry.segment, self._by_use[key] = segment, None
-        segment.order.put(key, caller, cost)
-        if size > self.result_bytes_max or cost > segment.cost_max:
+        segment.put(key, cost, is_reserved=is_reserved)
+        if size > self.result_bytes_max or cost > segment.size_max:
             self.drop(key)
-        while segment.cost > segment.cost_max:
-            self.drop(segment.order.next_to_drop())
+        while segment.size > segment.size_max:
+            self.drop(segment.next_to_drop())
 
     def drop(self, key: ViewKey) -> None:
         entry = self._entries.pop(key)
         del self._by_use[key]
-        entry.segment.order.remove(key)
+        entry.segment.remove(key)
         self._on_drop(entry.view)
 
     def oldest_unused(self, since_s: float) -> V | None:

@@ -67,13 +67,12 @@ async def test_new_results_displace_old_ones(source: Source) -> None:
     assert [(await source.get(key=key))[1] for key in (3, "key")] == [0, None]
 
 
-async def test_a_token_displaces_only_its_own_results(source: Source) -> None:
-    async def large() -> str:
-        return "x" * (BYTES_MAX // 8)
-
-    for number in range(10):
-        await source.cache.get(number, large, AgeLimits(), token="loud")
-    assert await source.get() == ("first", 65)
+async def test_other_tokens_do_not_displace_a_reserved_result(source: Source) -> None:
+    await source.cache.recent("dns", source.fetch, 10, is_reserved=True)
+    source.outcome = "x" * (BYTES_MAX // 8)
+    for key in range(10):
+        await source.get(key=key)
+    assert await source.get(key="dns") == ("second", 0)
 
 
 async def test_a_recent_result_is_reused_and_outlasts_an_outage(source: Source) -> None:

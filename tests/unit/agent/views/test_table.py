@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from contextvars import Context
-
 from registry.agent.views.table import ViewTable
-from registry.runtime.shares import caller_at, current_caller
 from registry.server.views.messages import VIEWS_MAX
 
 MEMORY = 1 << 20
 
 
-def put(table: ViewTable[str], name: str, size: int, now_s: float = 0) -> None:
+def put(
+    table: ViewTable[str], name: str, size: int, now_s: float = 0, *, is_reserved: bool = False
+) -> None:
     known = table.get((name.encode(), ""))
-    table.put((name.encode(), ""), known or name, size, now_s, is_empty=not size)
+    table.put(
+        (name.encode(), ""), known or name, size, now_s, is_empty=not size, is_reserved=is_reserved
+    )
 
 
 def test_the_least_recently_used_view_is_dropped_and_a_change_is_no_use() -> None:
@@ -60,24 +61,27 @@ def test_unused_views_are_found() -> None:
     assert (table.oldest_unused(2), table.oldest_unused(5)) == (None, "b")
 
 
-def test_a_token_displaces_only_its_own_views() -> None:
-    table = ViewTable[str](MEMORY, lambda view: None)
-    put(table, "web", 1000)
-    for number in range(500):
-        table.put((b"%d" % number, "loud"), "noise", 100, 0, is_empty=False)
-    assert (table.get((b"web", "")), table.get((b"0", "loud"))) == ("web", None)
+def fill(table: ViewTable[str], prefix: str, *, is_reserved: bool) -> int:
+    """Add more views than fit, and return how many of them stay."""
+    for number in range(100):
+        put(table, f"{prefix}{number}", 5000, is_reserved=is_reserved)
+    return sum(each.startswith(prefix) for each in table)
 
 
-def test_an_address_cannot_displace_a_view_that_another_one_uses() -> None:
+def test_the_reserve_is_half_and_either_side_can_use_all() -> None:
     table = ViewTable[str](MEMORY, lambda view: None)
-    loud, quiet = Context(), Context()
-    loud.run(current_caller.set, caller_at("10.0.0.1"))
-    quiet.run(current_caller.set, caller_at("10.0.0.2"))
-    for name in ("web", "db"):
-        loud.run(put, table, name, 1000)
-    for caller in (quiet, loud):
-        caller.run(table.use, (b"web", ""), 0)
-    put(table, "web", 1001)
-    for number in range(500):
-        loud.run(put, table, str(number), 100)
-    assert (table.get((b"web", "")), table.get((b"0", ""))) == ("web", None)
+    assert fill(table, "app", is_reserved=False) == 28
+    assert fill(table, "dns", is_reserved=True) == 28
+    assert fill(table, "later", is_reserved=False) == 14
+
+
+def test_views_in_use_stay_although_they_exceed_the_reserve() -> None:
+    table = ViewTable[str](MEMORY, lambda view: None)
+    names = [f"dns{number}" for number in range(20)]
+    for name in names:
+        put(table, name, 5000, is_reserved=True)
+    for number in range(50):
+        put(table, f"app{number}", 5000)
+        assert set(names) <= set(table)
+        for name in names:
+            table.use((name.encode(), ""), 0)

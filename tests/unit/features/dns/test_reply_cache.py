@@ -294,3 +294,28 @@ async def test_a_reply_does_not_keep_an_old_result_alive(server: Server) -> None
     await client.ask(WEB, "SRV")
     gc.collect()
     assert old() is None
+
+
+async def fill_views(client: Client) -> None:
+    """Read as many applications do with `?cached`, each with its own token, until views drop."""
+    tokens = [f"app{number}" for number in range(100)]
+    for token in tokens:
+        await client.views.open(ServiceHealth(name="web"), token)
+    assert len(client.views.table) < len(tokens)
+
+
+async def test_views_that_many_tokens_have_left_make_room_for_dns(server: Server) -> None:
+    client = Client(server)
+    await fill_views(client)
+    names = [f"n{number}.node.consul" for number in range(COUNT)]
+    for name in names * 5:
+        assert await client.data(name)
+    assert client.lookups == len(names)
+
+
+async def test_many_tokens_do_not_displace_the_views_of_dns(server: Server) -> None:
+    client = Client(server)
+    await client.ask()
+    await fill_views(client)
+    assert len(await client.data()) == COUNT
+    assert client.lookups == 1
