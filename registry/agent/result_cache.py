@@ -12,22 +12,22 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from registry.agent.views.eviction import EvictionOrder
 from registry.agent.views.freshness import Demand, may_answer
+from registry.agent.views.table import ViewKey, ViewTable
 from registry.errors import NoPath, Unavailable
 from registry.runtime.single_flight import SingleFlight
 from registry.runtime.tasks import task_group
 
 T = TypeVar("T")
 
-#: The encoded size of all results.
-BYTES_MAX: Final = 8 << 20
-_ENTRY_BYTES: Final = 512
+#: The memory of all results, as `ViewTable` estimates it: about 9 MiB of encoded results.
+BYTES_MAX: Final = 64 << 20
 
 #: No older result is returned.
 AGE_S_MAX: Final = 72 * 3600
@@ -48,27 +48,27 @@ class AgeLimits(NamedTuple):
     if_error_s: float = 0  # if no server answers
 
 
-class _Entry(NamedTuple):
+@dataclass(slots=True)
+class _Entry:
     value: Any
     permissions: object
     fetched_at_s: float
     no_path_since_s: float = math.inf
 
 
-def _digest(name: object) -> bytes:
+def _digest(name: object) -> ViewKey:
     """The cache keeps no token, and no long name."""
-    return hashlib.sha256(repr(name).encode()).digest()
+    return hashlib.sha256(repr(name).encode()).digest(), ""
 
 
 class ResultCache:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._entries: dict[bytes, _Entry] = {}
-        self._order = EvictionOrder[bytes](BYTES_MAX)
+        self._entries = ViewTable[_Entry](BYTES_MAX, on_drop=lambda entry: None)
         self._fetches = SingleFlight()
         self._tasks: asyncio.TaskGroup | None = None
         #: For each refresh, the time of the event loop until which readers wait for it.
-        self._deadlines_s: dict[bytes, float] = {}
+        self._deadlines_s: dict[ViewKey, float] = {}
 
     async def run(self) -> None:
         """Own the refreshes of `recent`."""
@@ -107,7 +107,7 @@ class ResultCache:
             raise NoPath
         return value, age_s
 
-    def _start(self, digest: bytes, refresh: Callable[[], Awaitable[object]]) -> float:
+    def _start(self, digest: ViewKey, refresh: Callable[[], Awaitable[object]]) -> float:
         """Keep a refresh going until it ends. Return the deadline of its readers."""
 
         async def finish() -> None:
@@ -123,15 +123,14 @@ class ResultCache:
         return self._deadlines_s.get(digest, deadline_s)
 
     async def _none_without_path(
-        self, digest: bytes, fetch: Callable[[], Awaitable[T]]
+        self, digest: ViewKey, fetch: Callable[[], Awaitable[T]]
     ) -> T | None:
         try:
             return await fetch()
         except NoPath:
             if (entry := self._entries.get(digest)) and entry.value is not None:
-                since_s = min(entry.no_path_since_s, self._clock())
-                self._entries[digest] = entry._replace(no_path_since_s=since_s)
-                if self._clock() - since_s < NO_PATH_S:
+                entry.no_path_since_s = min(entry.no_path_since_s, self._clock())
+                if self._clock() - entry.no_path_since_s < NO_PATH_S:
                     raise
             return None
 
@@ -147,11 +146,11 @@ class ResultCache:
         """Return a cached result with its age in seconds, or that of `fetch` with None.
 
         The `repr` of `key` names the result. It is only for the same `permissions` object. Callers
-        must not change it. `is_reserved` is for `EvictionOrder`. Raises what `fetch` raises.
+        must not change it. `is_reserved` is for `ViewTable`. Raises what `fetch` raises.
         """
         digest = _digest(key)
-        if digest in self._entries:
-            self._order.use(digest)
+        if self._entries.get(digest):
+            self._entries.use(digest, self._clock())
         if found := self._find(digest, permissions, limits.usual_s):
             return found
         began_s = self._clock()
@@ -164,21 +163,18 @@ class ResultCache:
         except Exception:
             self._drop(digest)  # the servers no longer give that result
             raise
-        self._put(digest, _Entry(value, permissions, began_s), is_reserved)
+        self._drop(digest)
+        entry, size = _Entry(value, permissions, began_s), len(msgspec.msgpack.encode(value))
+        self._entries.put(digest, entry, size, self._clock(), is_reserved=is_reserved)
         return value, None
 
-    def _put(self, digest: bytes, entry: _Entry, is_reserved: bool) -> None:
-        size = _ENTRY_BYTES + len(msgspec.msgpack.encode(entry.value))
-        self._entries[digest] = entry
-        self._order.put(digest, size, is_reserved=is_reserved)
-        while self._order.size > BYTES_MAX:
-            self._drop(digest if size > BYTES_MAX else self._order.next_to_drop())
+    def _drop(self, digest: ViewKey) -> None:
+        if self._entries.get(digest):
+            self._entries.drop(digest)
 
-    def _drop(self, digest: bytes) -> None:
-        if self._entries.pop(digest, None) is not None:
-            self._order.remove(digest)
-
-    def _find(self, digest: bytes, permissions: object, limit_s: float) -> tuple[Any, float] | None:
+    def _find(
+        self, digest: ViewKey, permissions: object, limit_s: float
+    ) -> tuple[Any, float] | None:
         if (entry := self._entries.get(digest)) is None:
             return None
         age_s = self._clock() - entry.fetched_at_s

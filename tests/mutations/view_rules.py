@@ -3,9 +3,9 @@
 from mutations.rule import Rule, Seed
 from registry.agent.reading import _prefers_leader
 from registry.agent.result_cache import ResultCache
-from registry.agent.views.eviction import EvictionOrder
 from registry.agent.views.remote import RemoteViews
 from registry.agent.views.renderings import Renderings
+from registry.agent.views.table import _Segment
 from registry.http.cache.validity import FromState
 from registry.server.reading.folder_listings import FolderListings
 from registry.server.views.results import SharedResults
@@ -43,7 +43,7 @@ VIEW_RULES = {
     ),
     "view-reserve": Rule(
         "other tokens push out the views that DNS needs in an outage",
-        [(EvictionOrder.next_to_drop, "self._reserved_size > self.size_max // 2", "True")],
+        [(_Segment.unprotected, "self.reserved.cost > self.cost_max // 2", "True")],
         "features/dns/test_reply_cache.py::test_many_tokens_do_not_displace_the_views_of_dns",
     ),
     "kept-rendering": Rule(

@@ -283,9 +283,10 @@ class OutageViews(RemoteViews):
         old = self._stored_now()
         stored = StoredViews(self.position, dict(old.views), dict(old.grants))
         stored.adjustments = self._local.adjustments
+        stored.reserved = list(map(token_digest, self._own_tokens()))
         by_token: dict[str, dict[bytes, Known]] = {each: {} for each in self._own_tokens()}
         for view in self.table:
-            if _is_stored(view) and (known := _known_of(view)):
+            if _is_stored(view) and (known := _known_of(view, self.table.used_at_s(view.key))):
                 by_token.setdefault(view.token, {})[view.key[0]] = known
         for token in self._resolver.known_tokens() if self._resolver else ():
             by_token.setdefault(token, {})
@@ -305,7 +306,9 @@ def _is_stored(view: RemoteView) -> bool:
     return kept is not None and kept.is_stored and not kept.names_secret(view.query)
 
 
-def _known_of(view: RemoteView) -> Known | None:
+def _known_of(view: RemoteView, used_at_s: float) -> Known | None:
     if view.terms is None:
         return None
-    return Known(view.query, view.result, view.terms, view.position, view.heard_at_s, view.size)
+    return Known(
+        view.query, view.result, view.terms, view.position, view.heard_at_s, view.size, used_at_s
+    )

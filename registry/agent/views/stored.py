@@ -7,6 +7,7 @@ of tokens, and checks without their output and definition, which may quote crede
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -51,6 +52,7 @@ class Known(NamedTuple):
     position: int
     current_at_s: float  # on the monotonic clock
     size: int  # of the encoded rows, in bytes
+    used_at_s: float = -math.inf  # on the monotonic clock; the file does not have it
 
 
 class StoredViews(msgspec.Struct):
@@ -63,6 +65,8 @@ class StoredViews(msgspec.Struct):
     grants: dict[bytes, tuple[Grant, float]] = {}
     #: Of the agent's own services, so that `/v1/agent/health/service` still reports a drain.
     adjustments: dict[str, Adjustment] = {}
+    #: The DNS and default tokens. They decide what is written, and are not stored.
+    reserved: list[bytes] = []
 
 
 class _View(msgspec.Struct, array_like=True):
@@ -134,13 +138,14 @@ def _encode(stored: StoredViews, owner: str, throttle: Throttle) -> bytes:
 
 
 def _by_priority(stored: StoredViews) -> Iterator[tuple[bytes, Known]]:
-    """Tokens get equal shares, and use them for small results first. Empty results come last."""
-    ranked = []
-    for token, views in stored.views.items():
-        used = 0
-        for known in sorted(views.values(), key=lambda each: each.size):
-            used += known.size
-            ranked.append(((not known.result.value, used), token, known))
+    """The rule of `ViewTable`: the reserve, then the most recently used. Empty results are last."""
+    views = [(token, it) for token, of_token in stored.views.items() for it in of_token.values()]
+    ranked, reserve = [], BYTES_MAX // 2
+    for token, known in sorted(views, key=lambda each: -each[1].used_at_s):
+        cost = max(known.size, BYTES_MAX // VIEWS_MAX)
+        if is_in_reserve := token in stored.reserved and cost <= reserve:
+            reserve -= cost
+        ranked.append(((not known.result.value, not is_in_reserve), token, known))
     ranked.sort(key=lambda each: each[0])
     return (each[1:] for each in ranked[:VIEWS_MAX])
 
@@ -155,7 +160,7 @@ def _fitting(records: Iterable[object], room: int, throttle: Throttle) -> list[b
 
 
 def _record(token: bytes, known: Known, now_s: float, throttle: Throttle) -> _View:
-    query, result, terms, position, at_s, _ = known
+    query, result, terms, position, at_s, *_ = known
     rows = [msgpack.encode(_redacted(row)) for row in throttle.through(rows_of(result.value))]
     raw = encode_query(query)
     return _View(token, raw, result.index, result.filtered, terms, position, now_s - at_s, rows)

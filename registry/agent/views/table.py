@@ -1,13 +1,17 @@
-"""The views that an agent keeps, within a limit of memory. It has no clock and no network."""
+"""The views that an agent keeps, within a limit of memory. It has no clock and no network.
+
+A full table drops the least recently used view. Half of it is a reserve for the DNS and default
+tokens, so that other tokens cannot push out the answers that DNS needs in an outage. Other tokens
+may use the reserve while it is free.
+"""
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
-from registry.agent.views.eviction import EvictionOrder
 from registry.server.views.messages import VIEWS_MAX
 from registry.server.views.rows import RESULT_BYTES_MAX
 
@@ -27,12 +31,33 @@ _EMPTY_SHARE: Final = 8
 @dataclass(slots=True)
 class _Entry(Generic[V]):
     view: V
-    segment: EvictionOrder[ViewKey]
+    queue: _Queue
     used_at_s: float
+    cost: int = 0
+
+
+class _Queue(OrderedDict[ViewKey, None]):
+    """Keys, the least recently used first."""
+
+    cost = 0
+
+
+class _Segment:
+    def __init__(self, cost_max: int) -> None:
+        self.cost_max, self.reserved, self.others = cost_max, _Queue(), _Queue()
+
+    @property
+    def cost(self) -> int:
+        return self.reserved.cost + self.others.cost
+
+    def unprotected(self) -> list[_Queue]:
+        """The queues that may lose a view if the segment is full."""
+        exceeds_reserve = self.reserved.cost > self.cost_max // 2
+        return [self.others, self.reserved] if exceeds_reserve else [self.others]
 
 
 class ViewTable(Generic[V]):
-    """Views by key. If it is full, `EvictionOrder` chooses the view that is dropped.
+    """Views by key.
 
     Any client can ask for endless names that do not exist. So empty results have a segment of their
     own, where they only displace each other.
@@ -42,9 +67,8 @@ class ViewTable(Generic[V]):
         """`on_drop` is called for each view that leaves the table."""
         self._on_drop = on_drop
         self._entries: dict[ViewKey, _Entry[V]] = {}
-        self._by_use: OrderedDict[ViewKey, None] = OrderedDict()
-        self._empty = EvictionOrder[ViewKey](bytes_max // _EMPTY_SHARE)
-        self._filled = EvictionOrder[ViewKey](bytes_max - self._empty.size_max)
+        self._empty = _Segment(bytes_max // _EMPTY_SHARE)
+        self._filled = _Segment(bytes_max - self._empty.cost_max)
         self._cost_min = -(-bytes_max // VIEWS_MAX)
         #: The largest result, in encoded bytes. One view may take half of the memory.
         self.result_bytes_max = min(RESULT_BYTES_MAX, bytes_max // 2 // _OBJECT_FACTOR)
@@ -58,12 +82,12 @@ class ViewTable(Generic[V]):
     @property
     def bytes(self) -> int:
         """The estimated memory of all views."""
-        return self._empty.size + self._filled.size
+        return self._empty.cost + self._filled.cost
 
     @property
     def is_half_full(self) -> bool:
         """Whether the empty results, or the others, take half of their memory."""
-        return any(2 * each.size >= each.size_max for each in (self._empty, self._filled))
+        return any(2 * each.cost >= each.cost_max for each in (self._empty, self._filled))
 
     def get(self, key: ViewKey) -> V | None:
         entry = self._entries.get(key)
@@ -72,11 +96,20 @@ class ViewTable(Generic[V]):
     def use(self, key: ViewKey, now_s: float) -> None:
         entry = self._entries[key]
         entry.used_at_s = now_s
-        self._by_use.move_to_end(key)
-        entry.segment.use(key)
+        entry.queue.move_to_end(key)
+
+    def used_at_s(self, key: ViewKey) -> float:
+        return self._entries[key].used_at_s
 
     def put(
-        self, key: ViewKey, view: V, size: int, now_s: float, *, is_empty: bool, is_reserved: bool
+        self,
+        key: ViewKey,
+        view: V,
+        size: int,
+        now_s: float,
+        *,
+        is_reserved: bool,
+        is_empty: bool = False,
     ) -> None:
         """Add a view, or note the new encoded size of one. That may drop any view, also this one.
 
@@ -84,26 +117,38 @@ class ViewTable(Generic[V]):
         """
         segment = self._empty if is_empty else self._filled
         cost = max(self._cost_min, _VIEW_BYTES + _OBJECT_FACTOR * (size + sum(map(len, key))))
-        entry = self._entries.setdefault(key, _Entry(view, segment, now_s))
+        queue = segment.reserved if is_reserved else segment.others
+        entry = self._entries.setdefault(key, _Entry(view, queue, now_s))
         assert entry.view is view, "a key has one view"
-        if entry.segment is not segment:
-            entry.segment.remove(key)
-        entry.segment, self._by_use[key] = segment, None
-        segment.put(key, cost, is_reserved=is_reserved)
-        if size > self.result_bytes_max or cost > segment.size_max:
+        if entry.queue is not queue:
+            del entry.queue[key]
+        entry.queue.cost -= entry.cost
+        entry.queue, entry.cost, queue[key] = queue, cost, None
+        queue.cost += cost
+        if size > self.result_bytes_max or cost > segment.cost_max:
             self.drop(key)
-        while segment.size > segment.size_max:
-            self.drop(segment.next_to_drop())
+        while segment.cost > segment.cost_max:
+            self.drop(min(_first_keys(segment.unprotected()), key=self.used_at_s))
 
     def drop(self, key: ViewKey) -> None:
         entry = self._entries.pop(key)
-        del self._by_use[key]
-        entry.segment.remove(key)
+        del entry.queue[key]
+        entry.queue.cost -= entry.cost
         self._on_drop(entry.view)
 
     def oldest_unused(self, since_s: float) -> V | None:
-        """Return the least recently used view, if it was last used before this time."""
-        key = next(iter(self._by_use), None)
-        if key is not None and self._entries[key].used_at_s < since_s:
-            return self._entries[key].view
+        """Return a view that was last used before this time, if any."""
+        queues = (
+            self._empty.others,
+            self._empty.reserved,
+            self._filled.others,
+            self._filled.reserved,
+        )
+        for key in _first_keys(queues):
+            if self.used_at_s(key) < since_s:
+                return self._entries[key].view
         return None
+
+
+def _first_keys(queues: Iterable[_Queue]) -> list[ViewKey]:
+    return [next(iter(queue)) for queue in queues if queue]

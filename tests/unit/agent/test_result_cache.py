@@ -61,7 +61,7 @@ async def test_other_permissions_never_get_the_result(source: Source) -> None:
 
 
 async def test_new_results_displace_old_ones(source: Source) -> None:
-    source.outcome = "x" * (BYTES_MAX // 4)
+    source.outcome = "x" * (BYTES_MAX // 24)
     for key in range(4):
         await source.get(key=key)
     assert [(await source.get(key=key))[1] for key in (3, "key")] == [0, None]
@@ -69,7 +69,7 @@ async def test_new_results_displace_old_ones(source: Source) -> None:
 
 async def test_other_tokens_do_not_displace_a_reserved_result(source: Source) -> None:
     await source.cache.recent("dns", source.fetch, 10, is_reserved=True)
-    source.outcome = "x" * (BYTES_MAX // 8)
+    source.outcome = "x" * (BYTES_MAX // 48)
     for key in range(10):
         await source.get(key=key)
     assert await source.get(key="dns") == ("second", 0)

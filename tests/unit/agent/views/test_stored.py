@@ -71,14 +71,25 @@ def test_a_failed_write_removes_the_old_views(file: ViewFile, tmp_path: Path) ->
     assert not (tmp_path / "views").exists()
 
 
-def test_a_full_file_prefers_real_names_and_modest_tokens(
+def test_a_full_file_keeps_the_reserve_and_the_real_names_that_were_used_last(
     file: ViewFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stored, "BYTES_MAX", 1000)
-    names, real = list(map(str, range(100))), views("real", rows=2)
-    given = {b"greedy": views(*names), b"modest": views(*names, rows=0) | real}
-    assert file.write("ours", StoredViews(views=given), Unthrottled()) < 1200
-    assert real.keys() <= file.read("ours", Unthrottled()).views[b"modest"].keys()
+    def used(at_s: float, *nodes: str, rows: int = 1) -> dict[bytes, Known]:
+        found = views(*nodes, rows=rows)
+        return {query: known._replace(used_at_s=at_s, size=200) for query, known in found.items()}
+
+    monkeypatch.setattr(stored, "BYTES_MAX", 2000)
+    names = list(map(str, range(100)))
+    given = {
+        b"dns": used(0, *names),
+        b"earlier": used(1, *names),
+        b"later": used(2, "real"),
+        b"empty": used(3, *names, rows=0),
+    }
+    assert file.write("ours", StoredViews(views=given, reserved=[b"dns"]), Unthrottled()) < 2200
+    kept = file.read("ours", Unthrottled()).views
+    assert (len(kept[b"dns"]), len(kept[b"later"])) == (5, 1)
+    assert len(kept[b"earlier"]) > len(kept.get(b"empty", ()))
 
 
 @pytest.mark.parametrize(

@@ -61,18 +61,18 @@ def test_unused_views_are_found() -> None:
     assert (table.oldest_unused(2), table.oldest_unused(5)) == (None, "b")
 
 
-def fill(table: ViewTable[str], prefix: str, *, is_reserved: bool) -> int:
+def fill(table: ViewTable[str], prefix: str, now_s: float, *, is_reserved: bool) -> int:
     """Add more views than fit, and return how many of them stay."""
     for number in range(100):
-        put(table, f"{prefix}{number}", 5000, is_reserved=is_reserved)
+        put(table, f"{prefix}{number}", 5000, now_s, is_reserved=is_reserved)
     return sum(each.startswith(prefix) for each in table)
 
 
 def test_the_reserve_is_half_and_either_side_can_use_all() -> None:
     table = ViewTable[str](MEMORY, lambda view: None)
-    assert fill(table, "app", is_reserved=False) == 28
-    assert fill(table, "dns", is_reserved=True) == 28
-    assert fill(table, "later", is_reserved=False) == 14
+    assert fill(table, "app", 0, is_reserved=False) == 28
+    assert fill(table, "dns", 1, is_reserved=True) == 28
+    assert fill(table, "later", 2, is_reserved=False) == 14
 
 
 def test_views_in_use_stay_although_they_exceed_the_reserve() -> None:
@@ -81,7 +81,7 @@ def test_views_in_use_stay_although_they_exceed_the_reserve() -> None:
     for name in names:
         put(table, name, 5000, is_reserved=True)
     for number in range(50):
-        put(table, f"app{number}", 5000)
+        put(table, f"app{number}", 5000, number)
         assert set(names) <= set(table)
         for name in names:
-            table.use((name.encode(), ""), 0)
+            table.use((name.encode(), ""), number + 0.5)
