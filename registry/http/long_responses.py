@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 from registry.http.api import ApiResponse, encode_json
 from registry.http.formatting import SharedPiece, batches
 from registry.runtime.background import Throttle, in_background
-from registry.runtime.pacing.refusable import run_long
+from registry.runtime.pacing.admission import run_long
 from registry.server.reading.list_cache import CachedRow, SharedRows
 from registry.server.reading.paged_cache import SharedPages
 from registry.state.pages import Pages
@@ -91,7 +91,7 @@ async def _cached_json(rows: list[CachedRow], show: Callable[[Any], object]) -> 
 
 
 def in_turn(work: Callable[[list[Any]], Awaitable[T]], rows: list[Any]) -> Awaitable[T]:
-    """Run work that goes through the rows `in_slices`. Raises `WaitedTooLong` if they are many."""
+    """Run work that goes through the rows `in_slices`. Long lists take turns."""
     return run_long(partial(work, rows)) if len(rows) > _ROWS_PER_LOOK else work(rows)
 
 

@@ -58,11 +58,9 @@ from registry.http.routing import (
 )
 from registry.http.subjects import Subject, Subjects
 from registry.http.targets import TARGET_HEADERS, resolve
-from registry.http.urgency import is_plain_read
 from registry.membership.addresses import format_address
 from registry.redaction import redact_url
 from registry.runtime.log_limiter import LogLimiter
-from registry.runtime.pacing.refusable import Refusable
 from registry.runtime.shares import error_for_caller, has_written
 from registry.runtime.single_flight import SingleFlight
 from registry.values import limits
@@ -400,9 +398,7 @@ class RequestPipeline:
                 await hosts.validate(incoming.method, headers, incoming.client[0])
             if incoming.method == "POST":
                 hosts.validate_post(headers)
-            is_plain = is_plain_read(request.method, request.pattern, query.names)
-            with Refusable((request.pattern, agent.token), applies=is_plain):
-                response = await self._handle(request, incoming, match.endpoint)
+            response = await self._handle(request, incoming, match.endpoint)
         except Exception as error:  # every error gets a response
             response = self._error_response(request, incoming.raw_path, incoming.query, error)
         took_ns = time.perf_counter_ns() - started

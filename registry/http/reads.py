@@ -31,13 +31,9 @@ from registry.http.api import (
 from registry.http.errors import to_error
 from registry.http.filter import filter_errors
 from registry.http.long_responses import set_list
-from registry.http.outdated_indexes import OutdatedIndexes
 from registry.http.params import FILTER, NEAR, NO_PATH, NODE_META
-from registry.http.urgency import seems_to_block
-from registry.runtime.pacing.refusable import Refusable, before_costly_step
 from registry.server.reading.filters import Predicate, compile_soon
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
-from registry.state.machine import encode_query
 
 T = TypeVar("T")
 R = TypeVar("R", bound=ApiResponse)
@@ -99,22 +95,8 @@ async def respond(
     options = request.options
     if takes_pages:
         options = msgspec.structs.replace(options, takes_pages=True)
-    agent = request.agent
-    if options.min_index:
-        outdated = agent.part(OutdatedIndexes)
-        key = hash(
-            (encode_query(query), agent.datacenter, agent.token, options.mode, request.is_cached)
-        )
-        render = partial(outdated.note_and_render, key, render)
-        only_seems_to_block = outdated.has(key, options.min_index)
-    else:
-        only_seems_to_block = seems_to_block(request)
     try:
-        if not only_seems_to_block:
-            return await request.responder(request, query, options, render)
-        with Refusable((request.pattern, agent.token)):
-            await before_costly_step("read")
-            return await request.responder(request, query, options, render)
+        return await request.responder(request, query, options, render)
     except NoPath as error:
         if not indexes_errors:
             raise

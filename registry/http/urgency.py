@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
-from registry.http.api import ApiRequest
 from registry.runtime.fair_queue import Flow
 from registry.runtime.shares import VITAL_BYTES_MAX, CallerPath, Urgency
 
@@ -17,9 +16,6 @@ VITAL: Final = (
     "/v1/lease/renew",
     *(f"/v1/agent/check/{verb}/" for verb in ("pass", "warn", "fail", "update")),
 )
-
-#: A request with one of these parameters may wait for a change.
-WAITING: Final = frozenset(("index", "hash", "wait"))
 
 _STREAM: Final = "/v1/stream"
 _BLOCKS: Final = re.compile(rb"(?:^|&)(?:index=[1-9]|hash=\w|wait=\d)")
@@ -33,16 +29,6 @@ def urgency_of(method: str, pattern: str, query: bytes, body_bytes: float) -> Ur
     if method == "GET" and (pattern == _STREAM or (query and _BLOCKS.search(query))):
         return Urgency.BLOCKING
     return Urgency.USUAL
-
-
-def is_plain_read(method: str, pattern: str, parameters: Iterable[str]) -> bool:
-    """Whether a request certainly neither writes nor waits for a change."""
-    return method == "GET" and pattern != _STREAM and WAITING.isdisjoint(parameters)
-
-
-def seems_to_block(request: ApiRequest) -> bool:
-    """Whether it has a parameter of blocking reads, even one that its endpoint ignores."""
-    return not WAITING.isdisjoint(request.query.names)
 
 
 def flow_of(

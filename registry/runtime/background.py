@@ -16,10 +16,11 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from typing import IO, Final, TypeVar
 
 from registry.errors import RegistryError
-from registry.runtime.pacing.refusable import run_long
+from registry.runtime.pacing.admission import run_long
 from registry.runtime.tasks import shielded
 
 T = TypeVar("T")
@@ -123,7 +124,7 @@ async def in_background(compute: Callable[[Throttle], T], *, is_urgent: bool = F
     regularly.
 
     If the caller is cancelled, the thread stops at its next step. `is_urgent` is for work that
-    a whole cluster waits for (`UrgentThrottle`). A `Refusable` read may get `WaitedTooLong`.
+    a whole cluster waits for (`UrgentThrottle`).
     """
     throttle, workers = (UrgentThrottle(), _urgent_workers) if is_urgent else (Throttle(), _workers)
 
@@ -135,8 +136,9 @@ async def in_background(compute: Callable[[Throttle], T], *, is_urgent: bool = F
         finally:
             _throttles.discard(throttle)
 
+    start = partial(asyncio.get_running_loop().run_in_executor, workers, run)
     try:
-        return await run_long(lambda: asyncio.get_running_loop().run_in_executor(workers, run))
+        return await (start() if is_urgent else run_long(start))
     finally:
         throttle.is_given_up = True
 

@@ -12,8 +12,6 @@ from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
-from registry.runtime.pacing.refusable import Refusable, refusable_read
-
 T = TypeVar("T")
 
 #: Callers that get the result in one iteration of the event loop. Each then does some work.
@@ -25,8 +23,6 @@ class _Flight:
     #: The future of each caller, with its `on_result`.
     callers: dict[asyncio.Future[Any], Callable[[Any], object] | None] = field(default_factory=dict)
     task: asyncio.Task[None] = field(init=False)
-    #: The read of the first caller, whose context the task has.
-    read: Refusable | None = field(default_factory=refusable_read)
 
 
 class SingleFlight:
@@ -55,8 +51,6 @@ class SingleFlight:
         if (flight := self._open.get(key)) is None:
             flight = self._open[key] = _Flight()
             flight.task = loop.create_task(self._run(key, flight, work))
-        elif flight.read is not None and refusable_read() is None:
-            flight.read.applies = False  # this caller must not share a refusal
         result: asyncio.Future[T] = loop.create_future()
         flight.callers[result] = on_result
         try:

@@ -24,7 +24,6 @@ from registry.agent.views.table import ViewKey
 from registry.agent.views.view import AGE_S_MIN, View
 from registry.errors import NoLeader
 from registry.raft.shell.reports import NEVER_MS
-from registry.runtime.pacing.refusable import before_costly_step
 from registry.server.acl.authorizer import ResolvedToken
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.views.rows import view_topics
@@ -138,7 +137,6 @@ class LocalViews(ViewCache[LocalView]):
 
     async def _load(self, query: Query, key: ViewKey) -> View:
         token, machine = key[1], self.server.machine
-        await before_costly_step("view")
         if (view := self.find(query, token)) is not None:
             return view
         last = self.table.get(key)

@@ -54,7 +54,6 @@ from registry.features.dns.rules import Rules
 from registry.membership.addresses import format_address
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.pacing.admission import running_lanes
-from registry.runtime.pacing.refusable import Refusable, before_costly_step
 from registry.runtime.shares import Budget, Urgency, current_caller
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.queries import NodeServices
@@ -176,9 +175,9 @@ class Answerer:
         """Return the response to a request from `answer`. Raises only `CancelledError`."""
         started, rules = time.perf_counter_ns(), self.rules
         try:
-            lane = running_lanes()[Urgency.USUAL]
-            with lane.counting((current_caller.get(), "dns")), Refusable("dns"):
-                await before_costly_step("question")
+            lane, flow = running_lanes()[Urgency.USUAL], (current_caller.get(), "dns")
+            with lane.counting(flow):
+                await lane.take_turn(flow)
                 answer = await self._resolve(request, rules)
         except WaitedTooLong:  # the queue logs it
             answer = encode_error(request, Rcode.SERVFAIL, rules)
@@ -269,8 +268,6 @@ class Answerer:
                         raise Unavailable("no server of the primary datacenter is known") from error
                     step = steps.throw(error)
                 else:
-                    if isinstance(step, Read):
-                        await before_costly_step(len(reads))
                     if (kept := self._find_kept(request)) and kept[0].draws_max:
                         # Another question has encoded the pool, and kept it, while this one waited.
                         return replace(kept[0], is_reusable=False)

@@ -95,8 +95,6 @@ from registry.http.schemas.catalog_objects import (
 )
 from registry.http.schemas.objects import ApiObject, derived_from
 from registry.http.targets import validate_datacenter, warn_unless_in_dns, write
-from registry.http.urgency import seems_to_block
-from registry.runtime.pacing.refusable import Refusable, before_costly_step
 from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.values.catalog import InstanceHealth
 from registry.values.decoding import ObjectKind
@@ -299,10 +297,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     """Return a prepared query in a list."""
     asked = _ID.of(request)
     if request.path.endswith(_EXECUTE):
-        with Refusable((request.pattern, request.agent.token)):
-            if seems_to_block(request):
-                await before_costly_step("read")
-            return await _execute(request, asked.removesuffix(_EXECUTE))
+        return await _execute(request, asked.removesuffix(_EXECUTE))
     if request.path.endswith(_EXPLAIN):
         return await _explain(request, asked.removesuffix(_EXPLAIN))
     query = GetQuery(id=asked)

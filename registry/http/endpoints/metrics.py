@@ -23,7 +23,8 @@ from registry.http.operations import (
     one_of,
 )
 from registry.http.subjects import of_paths
-from registry.runtime.pacing.refusable import Refusable, before_costly_step
+from registry.runtime.pacing.admission import running_lanes
+from registry.runtime.shares import Urgency, current_caller
 from registry.state.acl.declarations import hides_name
 
 routes = Routes()
@@ -93,8 +94,7 @@ async def _prometheus_response(agent: AgentFacade) -> ApiResponse:
 
 async def _before_rendering() -> None:
     """Otherwise all requests that have waited for the values would render them at once."""
-    with Refusable("metrics"):  # also with `?index=`, which is ignored
-        await before_costly_step("render")
+    await running_lanes()[Urgency.USUAL].take_turn((current_caller.get(), "metrics"))
 
 
 def _process_text() -> str:

@@ -12,6 +12,5 @@ Choose by what is known about the work:
                 and which cannot be divided        loop rests as long     another has waited long
 
 Only `backlog` needs a task, and always defers its work. The others run it at once if there is room.
-`refusable` brings the later steps of a read under `admission`.
 Work that can leave the event loop belongs in `registry.runtime.background`.
 """

@@ -17,11 +17,11 @@ import asyncio
 import math
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import Context
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeVar
 from weakref import WeakValueDictionary
 
 from registry.errors import WaitedTooLong
@@ -35,7 +35,9 @@ from registry.runtime.fair_queue import (
     totals,
 )
 from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
-from registry.runtime.shares import VITAL_WAIT_S_MAX, Slots, Urgency
+from registry.runtime.shares import VITAL_WAIT_S_MAX, Slots, Urgency, current_caller
+
+T = TypeVar("T")
 
 #: The CPU time for the first steps of one lane's requests, in one iteration.
 SLICE_S: Final = 0.004
@@ -201,7 +203,7 @@ class Lanes(dict[Urgency, Lane]):
         self[Urgency.BLOCKING] = Lane(math.inf)
         #: New TLS connections, whose urgency is not known yet.
         self.handshakes = Lane(HANDSHAKE_WAIT_S_MAX, HANDSHAKES_AT_ONCE)
-        self.long_reads = Slots(_LONG_READS_MAX)
+        self.long_reads = Slots(_LONG_READS_MAX, math.inf)
 
 
 _lanes: WeakValueDictionary[int, Lanes] = WeakValueDictionary()
@@ -212,3 +214,13 @@ def running_lanes() -> Lanes:
     if (lanes := _lanes.get(key)) is None:
         lanes = _lanes[key] = Lanes()
     return lanes
+
+
+async def run_long(work: Callable[[], Awaitable[T]]) -> T:
+    """Run a computation of many slices when it is the caller's turn. It is never refused.
+
+    The agent's own work does not wait. `work` must not call `run_long`: it could wait for itself.
+    """
+    if not (caller := current_caller.get()):
+        return await work()
+    return await running_lanes().long_reads.run(caller, "", 1, work)

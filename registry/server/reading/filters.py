@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Annotated, Any, cast, get_args, get_origin, ge
 
 import msgspec
 
-from registry.runtime.pacing.refusable import refusable_read, run_long
+from registry.runtime.pacing.admission import run_long
 from registry.runtime.pacing.step_queue import take_turn
 from registry.state.regexp import MEMORY_MAX, PatternError, compile_pattern
 from registry.values import limits
@@ -223,11 +223,9 @@ async def compile_soon(expression: str, kind: type) -> Predicate:
     tree = None
     if len(expression) > _SHORT_LENGTH:
         loop = asyncio.get_running_loop()
-        tree = await run_long(
-            lambda: loop.run_in_executor(_creator, _parsed, expression), is_preparation=True
-        )
+        tree = await run_long(lambda: loop.run_in_executor(_creator, _parsed, expression))
     # RE2 compiles without releasing the interpreter.
-    await take_turn(len(expression), may_refuse=refusable_read() is not None)
+    await take_turn(len(expression))
     return compile_expression(expression, kind, tree=tree)
 
 

@@ -357,17 +357,16 @@ async def test_the_number_of_pending_questions_is_limited(monkeypatch: pytest.Mo
         release.set()
 
 
-@pytest.mark.parametrize("turns", [0, 1])
-async def test_a_lookup_may_be_refused_before_and_after_its_read(
-    monkeypatch: pytest.MonkeyPatch, over_tcp: bool, turns: int
+async def test_a_lookup_may_be_refused_before_its_read(
+    monkeypatch: pytest.MonkeyPatch, over_tcp: bool
 ) -> None:
     lanes = running_lanes()
-    take_turn = AsyncMock(side_effect=[*[None] * turns, WaitedTooLong])
+    take_turn = AsyncMock(side_effect=WaitedTooLong)
     monkeypatch.setattr(lanes[Urgency.USUAL], "take_turn", take_turn)
     backend = ScriptedBackend(lambda: ReadResult(index=1, value=[]))
     async with serving(make_facade(backend=backend)) as running:
         assert (await ask(running.port, over_tcp=over_tcp)).rcode() == Rcode.SERVFAIL
-    assert len(backend.options) == turns
+    assert not backend.options
     assert not lanes[Urgency.USUAL]._open
 
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from registry.runtime.pacing import admission
-from registry.runtime.shares import Urgency
+from registry.runtime.shares import Urgency, current_caller
 
 
 async def test_a_flood_of_vital_requests_takes_only_its_share(
@@ -42,3 +42,25 @@ async def test_a_limit_lasts_while_it_is_reached_and_requests_succeed(
     assert lane.enter(("quiet",), lambda: None, pytest.fail) is not None
     now_s += admission.BACK_OFF_S
     assert not lane.refuses(flow, ahead=9)
+
+
+async def test_long_computations_of_one_caller_leave_room_for_others() -> None:
+    started: list[str] = []
+    may_end = asyncio.Event()
+
+    async def compute(address: str) -> None:
+        async def work() -> None:
+            started.append(address)
+            await may_end.wait()
+
+        current_caller.set((address,))
+        await admission.run_long(work)
+
+    lanes = admission.running_lanes()
+    async with asyncio.TaskGroup() as group:
+        for address in [*["loud"] * 20, "quiet"]:
+            group.create_task(compute(address))
+        await asyncio.sleep(0)
+        may_end.set()
+        assert started == [*["loud"] * lanes.long_reads.share, "quiet"]
+    assert len(started) == 21
