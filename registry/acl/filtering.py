@@ -37,8 +37,8 @@ class FilteringPermissions(Permissions):
     __slots__ = ("_permissions", "has_hidden")
 
     def __init__(self, permissions: Permissions) -> None:
-        for name in Permissions.__slots__:  # shares the compiled rules
-            setattr(self, name, getattr(permissions, name))
+        self.rules, self._tables = permissions.rules, permissions._tables  # already compiled
+        self.accessor, self.default_policy = permissions.accessor, permissions.default_policy
         self._permissions, self.has_hidden = permissions, False
 
     @property

@@ -20,6 +20,8 @@ logger = logging.getLogger("registry.server")
 #: As in Consul, a server admits the requests of this many seconds at once.
 BURST_S = 10
 
+EXCEEDED = "rpc rate limit exceeded"
+
 
 class RateLimit:
     """Token bucket: `rate` requests per second and `burst` at once; a negative rate means no
@@ -30,13 +32,13 @@ class RateLimit:
         self.configure(rate, burst)
 
     def configure(self, rate: float, burst: float) -> None:
-        self._rate, self._burst = rate, burst
+        self._rate, self._burst, self.is_on = rate, burst, rate >= 0
         self._tokens = float(burst)
         self._counted_at = self._clock()
 
     def admits(self) -> bool:
         """Count one request, unless the limit is exceeded."""
-        if self._rate < 0:
+        if not self.is_on:
             return True
         now = self._clock()
         self._tokens = min(self._burst, self._tokens + (now - self._counted_at) * self._rate)
@@ -49,7 +51,7 @@ class RateLimit:
     def take(self) -> None:
         """Count one request. Raises `Overloaded` if the limit is exceeded."""
         if not self.admits():
-            raise Overloaded("rpc rate limit exceeded")
+            raise Overloaded(EXCEEDED)
 
 
 class Operation(NamedTuple):
@@ -80,7 +82,7 @@ class RequestLimits:
             self._use(config)
 
     def _use(self, config: RequestLimitsConfig) -> None:
-        self._config = config
+        self._config, self.is_on = config, config.mode != "disabled"
         self._reads, self._writes = (
             RateLimit(rate, max(rate * BURST_S, 1) if rate > 0 else 0, self._clock)
             for rate in (config.read_rate, config.write_rate)
@@ -89,7 +91,7 @@ class RequestLimits:
     def admit(self, request: object, consistency: str, is_leader: bool) -> None:
         """Count a command, query or call. Raises `RateLimited` if the limit is enforced."""
         mode = self._config.mode
-        if mode == "disabled" or (operation := limited_operation(request)) is None:
+        if not self.is_on or (operation := limited_operation(request)) is None:
             return
         if (self._writes if operation.is_write else self._reads).admits():
             return

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass, field
 from functools import wraps
 from typing import (
     Any,
@@ -154,14 +153,13 @@ class ApiRequest(msgspec.Struct, frozen=True):
             yield part
 
 
-@dataclass(slots=True)
-class ApiResponse:
+class ApiResponse(msgspec.Struct):
     """Status, body, content type ("" = no Content-Type header) and other headers."""
 
     status: int = 200
     body: bytes = b""
     content_type: str = ""
-    headers: list[tuple[str, str]] = field(default_factory=list)
+    headers: list[tuple[str, str]] = []
     #: Whether `body` is JSON that `?pretty` may re-indent. Set by `json_response`.
     is_json: bool = False
     #: Replaces `body` if that is long. A handler sets JSON arrays, which together form one array

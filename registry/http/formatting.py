@@ -10,7 +10,6 @@ from collections import deque
 from collections.abc import Iterator
 from functools import lru_cache
 from http import HTTPStatus
-from itertools import starmap
 
 import msgspec
 
@@ -65,20 +64,14 @@ class SharedPiece(bytes):
 
 def encode_head(response: ApiResponse) -> bytes:
     """Return the status line and the headers with `Content-Length`, without the empty line."""
-    head = STATUS_LINES[response.status] + b"".join(starmap(_header_line, response.headers))
-    if response.stream is not None or response.status in (204, 304):  # RFC 9110, section 8.6
-        return head + b"\r\n"
-    size = sum(map(len, response.pieces)) if response.pieces else len(response.body)
-    return b"%b\r\nContent-Length: %d\r\n" % (head, size)
-
-
-@lru_cache(maxsize=32, typed=True)  # most headers are the same in all responses
-def _header_line(name: str, value: str) -> bytes:
-    """Encode a header after a line break. Line breaks in its value become spaces."""
-    text = str(value)
-    if "\n" in text or "\r" in text:
-        text = " ".join(text.split())
-    return b"\r\n%b: %b" % (name.encode("ascii"), text.encode("utf-8", "surrogateescape"))
+    lines = list(map(": ".join, response.headers))
+    if "\n" in (text := "".join(lines)) or "\r" in text:  # line breaks in a value become spaces
+        lines = [" ".join(line.split()) if "\n" in line or "\r" in line else line for line in lines]
+    if response.stream is None and response.status not in (204, 304):  # RFC 9110, section 8.6
+        size = sum(map(len, response.pieces)) if response.pieces else len(response.body)
+        lines.append(f"Content-Length: {size}")
+    text = "\r\n".join(["", *lines, ""])
+    return STATUS_LINES[response.status] + text.encode("utf-8", "surrogateescape")
 
 
 async def format_body(response: ApiResponse, pretty: bool, gzip: bool) -> None:

@@ -19,7 +19,7 @@ import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Protocol
 from urllib.parse import unquote
 
@@ -45,7 +45,7 @@ from registry.http.formatting import accepts_gzip, encode_head, format_body
 from registry.http.params import PRETTY, STALE
 from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
 from registry.http.reads import NOTHING_READ
-from registry.http.request_metrics import RequestMetrics
+from registry.http.request_metrics import TIMERS_MAX, request_timer
 from registry.http.routing import (
     USUAL_SOURCES,
     Match,
@@ -63,6 +63,7 @@ from registry.redaction import redact_url
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.shares import error_for_caller, has_written
 from registry.runtime.single_flight import SingleFlight
+from registry.state.base import ReadOptions
 from registry.values import limits
 from registry.values.durations import format_duration
 
@@ -184,7 +185,7 @@ class RequestPipeline:
         self._log_limiter = LogLimiter(ERROR_LINES_MAX, report=_log_left_out)
         #: Tasks that send endless responses.
         self.endless: set[asyncio.Task[Any]] = set()
-        self._timer = RequestMetrics(agent).timer
+        self._timer = lru_cache(TIMERS_MAX)(partial(request_timer, agent))
         self.install(router)
         self.configure(agent)
         agent.tokens.listeners.append(self._renew_cache)
@@ -203,6 +204,7 @@ class RequestPipeline:
         self.agent = agent
         self._has_acl = config.acl.enabled
         self._pretty_by_default = config.dev_mode
+        self._usual_options = ReadOptions(datacenter=agent.datacenter)
         self._filter_unprintable = not config.disable_http_unprintable_char_filter
         blocked = config.http_config.block_endpoints
         self._blocked = {*blocked, *map(unquote, blocked)}  # operators also copy escaped paths
@@ -227,7 +229,7 @@ class RequestPipeline:
         limits_reads = config.server and config.limits.request_limits.limits_reads
         if config.performance.response_cache_mb and config.limits.rpc_rate < 0 and not limits_reads:
             self._response_cache = ResponseCache(self.agent)
-        self._responder = ViewResponder(self._response_cache)
+        self._responder = ViewResponder(self._response_cache).respond
         self._shared = SingleFlight()  # a group that waits has the former settings
 
     def _set_gauges(self, metrics: Metrics) -> None:
@@ -248,30 +250,30 @@ class RequestPipeline:
         self, method: str, raw_path: bytes, query: bytes, headers: Mapping[str, str]
     ) -> ApiResponse | None:
         """Return the finished response from the cache, or None if the request needs `respond`."""
-        cache = self._response_cache
-        if cache is None or method != "GET" or self._is_observed(headers):
+        if (cache := self._response_cache) is None or method != "GET":
             return None
-        if not TARGET_HEADERS.isdisjoint(headers) or logger.isEnabledFor(logging.DEBUG):
-            return None
-        started_s, token = time.perf_counter(), self.agent.token
+        token = self.agent.token
         if self._has_acl:
             try:
                 token = _token_in(parse_query(query), headers) or self.agent.tokens.default
             except (TooLarge, ValueError):
                 return None
         # No key has `index` or `wait`, so a blocking read finds nothing.
-        if (cached := cache.find(cache_key(raw_path, query, token, headers))) is None:
+        if (key := cache_key(raw_path, query, token, headers)) not in cache.keys:
             return None
-        self._timer(method, cached.pattern)((time.perf_counter() - started_s) * 1000)
+        if self._interceptors or not self._allowed_hosts.is_known(headers):
+            return None
+        if not TARGET_HEADERS.isdisjoint(headers) or logger.isEnabledFor(logging.DEBUG):
+            return None
+        started_s = time.perf_counter()
+        if (cached := cache.find(key)) is None:
+            return None
+        self._timer(method, cached.pattern, True)((time.perf_counter() - started_s) * 1000)
         return cached.response
-
-    def _is_observed(self, headers: Mapping[str, str]) -> bool:
-        """Whether an interceptor or the check of hosts has to see the request."""
-        return bool(self._interceptors) or not self._allowed_hosts.is_known(headers)
 
     def respond(self, incoming: IncomingRequest) -> Awaitable[ApiResponse]:
         """Return the finished response. Errors of handlers become responses, too."""
-        call_next: CallNext = self._apply_rules
+        call_next: CallNext = self._serve
         for interceptor in reversed(self._interceptors):
             call_next = partial(self._intercept, interceptor, call_next)
         return call_next(incoming)
@@ -282,31 +284,17 @@ class RequestPipeline:
         response = await interceptor.intercept(incoming, self.router, call_next)
         return response if response.head else self._with_head(response)
 
-    async def _apply_rules(self, incoming: IncomingRequest) -> ApiResponse:
-        path = decode_path(incoming.raw_path)
-        if not path.startswith("/"):  # the target of CONNECT, or `*`
-            response = text_response("Not Found", 404)
-        elif b"%" in incoming.raw_path and _BAD_ESCAPE.search(incoming.raw_path):
-            response = text_response("400 Bad Request", 400)
-        elif not incoming.is_from_agent and self._is_unprintable(incoming.method, path):
-            response = ApiResponse(400)
-        elif incoming.match is not None:
-            return await self._serve(incoming, path, incoming.match)
-        elif (target := self.router.redirect(incoming.raw_path)) is None:
-            response = self._unknown_path()
-        elif incoming.method in READING:
+    def _without_handler(self, incoming: IncomingRequest) -> ApiResponse:
+        """Return a redirect or a 404, for a path that has no endpoint."""
+        if (target := self.router.redirect(incoming.raw_path)) is not None:
+            if incoming.method not in READING:
+                return text_response(NOT_REDIRECTED, 400)
             moved = location(target, incoming.query)
-            response = redirection(incoming.method, incoming.headers, incoming.raw_path, moved)
-        else:
-            response = text_response(NOT_REDIRECTED, 400)
-        return self._with_head(response)
-
-    def _unknown_path(self) -> ApiResponse:
-        """Return a 404. It is empty like Consul's, unless the path may be of a disabled feature."""
+            return redirection(incoming.method, incoming.headers, incoming.raw_path, moved)
         if names := ", ".join(self.agent.plugins.disabled_features()):
             text = f"Unknown path. This agent's plugins.disable turns off these features: {names}"
             return text_response(text, 404)
-        return ApiResponse(404)
+        return ApiResponse(404)  # empty, like Consul's
 
     @contextmanager
     def sending(self, response: ApiResponse) -> Iterator[None]:
@@ -322,11 +310,15 @@ class RequestPipeline:
         finally:
             self.endless.discard(task)
 
-    def _is_unprintable(self, method: str, path: str) -> bool:
-        """Whether the filter refuses the path. A name from a body can still be read and removed."""
-        if not self._filter_unprintable or is_printable(path):
-            return False
-        return method == "PUT" and path.startswith(_NEW_NAMES)
+    def _path_error(self, incoming: IncomingRequest, path: str) -> ApiResponse | None:
+        """An unprintable name is refused only if it is new: one from a body must be removable."""
+        if not path.startswith("/"):  # the target of CONNECT, or `*`
+            return text_response("Not Found", 404)
+        if b"%" in incoming.raw_path and _BAD_ESCAPE.search(incoming.raw_path):
+            return text_response("400 Bad Request", 400)
+        is_new = incoming.method == "PUT" and path.startswith(_NEW_NAMES)
+        is_filtered = is_new and self._filter_unprintable and not incoming.is_from_agent
+        return ApiResponse(400) if is_filtered and not is_printable(path) else None
 
     async def _finish(self, request: ApiRequest, response: ApiResponse) -> None:
         is_chosen = PRETTY.name in request.query.names
@@ -351,8 +343,12 @@ class RequestPipeline:
         response.head = encode_head(response)
         return response
 
-    async def _serve(self, incoming: IncomingRequest, path: str, match: Match) -> ApiResponse:
-        started = time.perf_counter_ns()
+    async def _serve(self, incoming: IncomingRequest) -> ApiResponse:
+        method, headers, match = incoming.method, incoming.headers, incoming.match
+        path = decode_path(incoming.raw_path)
+        if (refusal := self._path_error(incoming, path)) or match is None:
+            return self._with_head(refusal or self._without_handler(incoming))
+        started_s = time.perf_counter()
         has_written.set(False)  # the task may have inherited it from an earlier request
         try:
             query = parse_query(incoming.query)
@@ -363,67 +359,60 @@ class RequestPipeline:
                 client = format_address(incoming.client)
                 logger.error("Failed to decode query: from=%s error=%s", client, error)
             return self._with_head(ApiResponse(500, headers=[("Vary", "Accept-Encoding")]))
-        agent = self.agent
+        agent, endpoint = self.agent, match.endpoint
         if self._has_acl:
-            agent = agent.acting_as(sent_token(query, incoming) or incoming.default_token(agent))
-            if STALE.name in query.names and incoming.method == "GET":
+            token = _token_in(query, headers, endpoint.token_sources)
+            agent = agent.acting_as(token or incoming.default_token(agent))
+            if STALE.name in query.names and method == "GET":
                 agent = agent.for_stale_read()
-        hosts, headers = self._allowed_hosts, incoming.headers
-        is_observed = self._is_observed(headers)
+        is_known_host = self._allowed_hosts.is_known(headers)
         blocked, responder = self._blocked, self._responder
         if blocked and incoming.is_from_agent:
             # Without the cache: its short path would give the response to clients of the port.
-            blocked, responder = set(), ViewResponder(None)
+            blocked, responder = set(), ViewResponder(None).respond
         has_subjects = blocked or incoming.declared is not None
         request = ApiRequest(
-            agent=agent,
-            method=incoming.method,
-            path=path,
-            subjects=Subjects(blocked, incoming.declared) if has_subjects else None,
-            raw_target=(incoming.raw_path, incoming.query),
-            argument=match.argument,
-            query=query,
-            headers=incoming.headers,
-            read_body=incoming.read_body,
-            read_parts=incoming.body_parts,
-            client=incoming.client,
-            pattern=match.endpoint.pattern,
+            agent,
+            method,
+            path,
+            match.argument,
+            query,
+            headers,
+            incoming.read_body,
+            incoming.client,
+            endpoint.pattern,
+            incoming.body_parts,
+            self._usual_options,
             shared=self._shared,
             responder=responder,
-            send_early=None if is_observed else incoming.send_early,
+            send_early=incoming.send_early if is_known_host and not self._interceptors else None,
             finish=self._finish,
+            raw_target=(incoming.raw_path, incoming.query),
+            subjects=Subjects(blocked, incoming.declared) if has_subjects else None,
         )
         try:
-            if is_observed and not hosts.is_known(headers):
-                await hosts.validate(incoming.method, headers, incoming.client[0])
-            if incoming.method == "POST":
-                hosts.validate_post(headers)
-            response = await self._handle(request, incoming, match.endpoint)
+            if not is_known_host:
+                await self._allowed_hosts.validate(method, headers, incoming.client[0])
+            if method == "POST":
+                self._allowed_hosts.validate_post(headers)
+            if request.subjects is not None:
+                request.subjects.validate([Subject(path)])
+            if (handler := endpoint.handlers.get(method)) is None:
+                response = _allowed_methods(method, endpoint)
+            else:
+                if self._writers and method not in READING and not incoming.is_from_agent:
+                    self._validate_writer(incoming.client[0])
+                response = await handler(resolve(request, endpoint.operations[method]))
         except Exception as error:  # every error gets a response
-            response = self._error_response(request, incoming.raw_path, incoming.query, error)
-        took_ns = time.perf_counter_ns() - started
-        self._timer(request.method, request.pattern, response.status)(took_ns / 1_000_000)
+            response = self._error_response(request, error)
+        took_ms = (time.perf_counter() - started_s) * 1000
+        self._timer(method, endpoint.pattern, response.status < 400)(took_ms)
         if logger.isEnabledFor(logging.DEBUG):
-            described = _described(request, incoming.raw_path, incoming.query)
-            logger.debug("Request finished: %s latency=%s", described, format_duration(took_ns))
+            latency = format_duration(int(took_ms * 1_000_000))
+            logger.debug("Request finished: %s latency=%s", _described(request), latency)
         if not response.head:
             await self._finish(request, response)
         return response
-
-    def _handle(
-        self, request: ApiRequest, incoming: IncomingRequest, endpoint: RoutedPattern
-    ) -> Awaitable[ApiResponse]:
-        method = request.method
-        if request.subjects is not None:
-            request.subjects.validate([Subject(request.path)])
-        handler = endpoint.handlers.get(method)
-        if handler is None:
-            if method == "OPTIONS":
-                return _options(endpoint)
-            raise HttpError(405, f"method {method} not allowed", (("Allow", endpoint.allow),))
-        if self._writers and method not in READING and not incoming.is_from_agent:
-            self._validate_writer(request.client[0])
-        return handler(resolve(request, endpoint.operations[method]))
 
     def _validate_writer(self, address: str) -> None:
         """Raise `HttpError` 403 unless the client is in an allowed network.
@@ -438,14 +427,12 @@ class RequestPipeline:
         if not any(mapped in network for network in self._writers):
             raise HttpError(403, RESTRICTED)
 
-    def _error_response(
-        self, request: ApiRequest, path: bytes, query: bytes, error: Exception
-    ) -> ApiResponse:
+    def _error_response(self, request: ApiRequest, error: Exception) -> ApiResponse:
         if isinstance(error := error_for_caller(error), WaitedTooLong):
             return self.waited_too_long  # without a log line for each
         if self._log_limiter.admits():
             text = _quoted(limits.shortened(str(error)))
-            logger.error("Request error: %s error=%s", _described(request, path, query), text)
+            logger.error("Request error: %s error=%s", _described(request), text)
         response = to_response(error)
         is_denied_read = isinstance(error, PermissionDenied) and request.method == "GET"
         if is_denied_read and request.pattern.startswith(_INDEXED_DENIALS):
@@ -453,7 +440,10 @@ class RequestPipeline:
         return response
 
 
-async def _options(endpoint: RoutedPattern) -> ApiResponse:
+def _allowed_methods(method: str, endpoint: RoutedPattern) -> ApiResponse:
+    """Answer OPTIONS. Raise `HttpError` 405 for any other method that has no handler."""
+    if method != "OPTIONS":
+        raise HttpError(405, f"method {method} not allowed", (("Allow", endpoint.allow),))
     return ApiResponse(headers=[("Allow", endpoint.allow)])
 
 
@@ -483,8 +473,9 @@ def _log_left_out(count: int) -> None:
     logger.error("Too many errors, some were not logged: left_out=%d", count)
 
 
-def _described(request: ApiRequest, path: bytes, query: bytes) -> str:
+def _described(request: ApiRequest) -> str:
     """Describe a request for the log. Hide ACL tokens, in the query and in ACL paths."""
+    path, query = request.raw_target
     url = path.decode("latin-1")
     if request.pattern.startswith("/v1/acl/") and request.argument:
         url = f"{request.pattern}<hidden>"

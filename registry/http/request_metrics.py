@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache
 
 from registry.agent.facade import AgentFacade
+
+#: The timers that a pipeline keeps. A client can send any method to any route.
+TIMERS_MAX = 1024
 
 #: Methods with a metric of their own. The parser knows dozens more.
 _TIMED_METHODS = frozenset(("GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH"))
@@ -23,31 +25,26 @@ _COUNTED = {
 }
 
 
-class RequestMetrics:
-    def __init__(self, agent: AgentFacade) -> None:
-        self._metrics, self._node = agent.metrics, agent.node_name
-        self._has_old_names = not agent.config.telemetry.disable_compat_1_9
-        self._timer = cache(self._make_timer)
+def request_timer(
+    agent: AgentFacade, method: str, pattern: str, succeeded: bool
+) -> Callable[[float], None]:
+    """Return the function that records the milliseconds of such a request. Keep it for the next."""
+    method = method if method in _TIMED_METHODS else "OTHER"
+    metrics, parts = agent.metrics, pattern[1:].split("/")
+    timer = metrics.timer("api.http", method=method, path="_".join(parts))
+    if not agent.config.telemetry.disable_compat_1_9:
+        # `http.GET.v1.kv._`: an underscore replaces the argument.
+        old_name = ".".join(["http", method, *(part or "_" for part in parts)])
+        timer.names.append(metrics.series(old_name))
+    if (name := _COUNTED.get(pattern)) is None:
+        return timer.add
+    outcome = "client.api.success" if succeeded else "client.rpc.error"
+    count = metrics.counter(f"client.api.{name}", node=agent.node_name).add
+    count_outcome = metrics.counter(f"{outcome}.{name}", node=agent.node_name).add
 
-    def timer(self, method: str, pattern: str, status: int = 200) -> Callable[[float], None]:
-        """Return the function that records the milliseconds of one request."""
-        return self._timer(method if method in _TIMED_METHODS else "OTHER", pattern, status < 400)
+    def record(took_ms: float) -> None:
+        timer.add(took_ms)
+        count(1)
+        count_outcome(1)
 
-    def _make_timer(self, method: str, pattern: str, succeeded: bool) -> Callable[[float], None]:
-        metrics, parts = self._metrics, pattern[1:].split("/")
-        timer = metrics.timer("api.http", method=method, path="_".join(parts))
-        if self._has_old_names:  # `http.GET.v1.kv._`: an underscore replaces the argument
-            old_name = ".".join(["http", method, *(part or "_" for part in parts)])
-            timer.names.append(metrics.series(old_name))
-        if (name := _COUNTED.get(pattern)) is None:
-            return timer.add
-        outcome = "client.api.success" if succeeded else "client.rpc.error"
-        count = metrics.counter(f"client.api.{name}", node=self._node).add
-        count_outcome = metrics.counter(f"{outcome}.{name}", node=self._node).add
-
-        def record(took_ms: float) -> None:
-            timer.add(took_ms)
-            count(1)
-            count_outcome(1)
-
-        return record
+    return record

@@ -14,7 +14,6 @@ import math
 import random
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
-from functools import lru_cache
 from typing import Any, NoReturn, TypeVar
 
 from msgspec.structs import replace
@@ -69,25 +68,27 @@ TARGET_HEADERS = frozenset((*_ABSENT_HEADERS, CACHE_CONTROL.name.lower()))
 
 #: Parameters that choose the target: the flags that have the name of their mode, and all others.
 _MODE_NAMES = frozenset((STALE.name, CONSISTENT.name))
-_TARGET_NAMES = frozenset(each.name for each in (DATACENTER, MAX_STALE, INDEX, WAIT, CACHED))
+_TARGET_NAMES = _ABSENT_NAMES | {each.name for each in (DATACENTER, MAX_STALE, INDEX, WAIT, CACHED)}
 
 #: Endpoints to which `discovery_max_stale` applies.
 _DISCOVERY = ("/v1/catalog", "/v1/health")
 
 
 def resolve(request: ApiRequest, forms: tuple[Operation, ...]) -> ApiRequest:
-    """Return the request with its target. Raise `HttpError` if a parameter is invalid."""
+    """Return the request with its target. Raise `HttpError` if a parameter is invalid.
+
+    The request comes with the usual target: the agent's own datacenter, in the default mode.
+    """
+    agent, names = request.agent, request.query.names
+    is_plain = _TARGET_NAMES.isdisjoint(names) and TARGET_HEADERS.isdisjoint(request.headers)
+    if is_plain and not agent.config.discovery_max_stale_ns:
+        if _MODE_NAMES.isdisjoint(names):
+            return request
+        modes = [flag.name for flag in (STALE, CONSISTENT) if flag.of(request)]
+        if len(modes) == 1 and CONSISTENT in _declared(forms, request.argument):
+            return replace(request, options=replace(request.options, mode=modes[0]))
     if forms and forms[0].is_namespaced:
         _validate_no_namespace(request)
-    agent = request.agent
-    names = request.query.names
-    is_plain = _TARGET_NAMES.isdisjoint(names) and "cache-control" not in request.headers
-    if is_plain and not agent.config.discovery_max_stale_ns:  # the usual request
-        modes = _MODE_NAMES.intersection(names)
-        if modes:
-            modes = frozenset(flag.name for flag in (STALE, CONSISTENT) if flag.of(request))
-        if not modes or (len(modes) == 1 and CONSISTENT in _declared(forms, request.argument)):
-            return replace(request, options=_plain_options(agent.datacenter, *modes))
     declared = _declared(forms, request.argument)
     if DATACENTER in declared:
         request = in_datacenter(request, DATACENTER.of(request))
@@ -98,11 +99,6 @@ def resolve(request: ApiRequest, forms: tuple[Operation, ...]) -> ApiRequest:
     is_known = not isinstance(request.agent.backend, _Unreachable)
     is_cached = is_known and CACHED in declared and _is_cached(request)
     return replace(request, options=options, is_cached=is_cached)
-
-
-@lru_cache
-def _plain_options(datacenter: str, mode: str = "default") -> ReadOptions:
-    return ReadOptions(datacenter=datacenter, mode=mode)
 
 
 def _declared(forms: tuple[Operation, ...], argument: str) -> tuple[Parameter, ...]:
@@ -118,7 +114,6 @@ def _declared(forms: tuple[Operation, ...], argument: str) -> tuple[Parameter, .
 
 def _validate_no_namespace(request: ApiRequest) -> None:
     """Raise `HttpError` 400 if the request names a namespace, partition, sameness group or peer."""
-    # Runs for every request; most have neither such headers nor parameters.
     if not _ABSENT_HEADERS.keys().isdisjoint(request.headers):
         for name, (header, reason) in _ABSENT_HEADERS.items():
             if request.headers.get(name, "") not in ("", DEFAULT_SCOPE):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterator, MutableMapping
-from typing import TypeVar
+from typing import Any, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -37,6 +37,11 @@ class BoundedDict(MutableMapping[K, V]):
         while self.size > self._size_max:
             del self[next(iter(self._entries))]
         return is_full
+
+    def get(self, key: K, default: Any = None) -> Any:
+        """Faster than the inherited method, which catches a `KeyError`."""
+        entry = self._entries.get(key)
+        return default if entry is None else entry[0]
 
     def use(self, key: K) -> V | None:
         """Like `get`, but makes the entry the newest, so that the least recently used go first."""

@@ -21,7 +21,7 @@ from registry.agent.gossip.pools import Pools
 from registry.agent.gossip.server_gossip import ServerGossip
 from registry.agent.plugin_calls import plugin_call_table
 from registry.agent.protocols import Backend
-from registry.agent.rate_limit import RateLimit, RequestLimits
+from registry.agent.rate_limit import EXCEEDED, RateLimit, RequestLimits
 from registry.agent.restart_note import RestartNote
 from registry.agent.roles.base import AgentRole
 from registry.agent.roles.settings import secret_settings, server_settings
@@ -216,12 +216,11 @@ class ServerRole(AgentRole):
 
         def admit(request: object, consistency: str) -> None:
             count(1)
-            try:
-                limit.take()
-            except Overloaded:
+            if limit.is_on and not limit.admits():
                 self._metrics.count("client.rpc.exceeded")
-                raise
-            self.server.admit(request, consistency)
+                raise Overloaded(EXCEEDED)
+            if self._limits.is_on:
+                self.server.admit(request, consistency)
 
         return BoundBackend(self.server, "", admit)
 

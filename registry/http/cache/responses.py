@@ -59,6 +59,7 @@ class ResponseCache:
         #: Cache key and index of each blocking read that runs by itself.
         self._first_watchers: set[tuple[CacheKey, int]] = set()
         self._misses = 0
+        self.keys = self._table.by_key.keys()
         #: Returns the response of a key if it may be sent now. That counts as a use.
         self.find = self._table.find
         self._own_changes = agent.views.own_changes.changes

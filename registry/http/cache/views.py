@@ -14,13 +14,13 @@ from registry.state.base import Query, ReadOptions, ReadResult
 
 
 class ViewResponder:
-    """The `Responder` of the pipeline. It passes on each read that no view answers."""
+    """Has the `Responder` of the pipeline. It passes on each read that no view answers."""
 
     def __init__(self, cache: ResponseCache | None) -> None:
         self._cache = cache
         self._read = read_and_render if cache is None else cache.respond
 
-    def __call__(
+    def respond(
         self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
     ) -> Awaitable[ApiResponse]:
         kept = query.kept

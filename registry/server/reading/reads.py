@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Iterable
+from collections.abc import Coroutine, Iterable
 from typing import Any
 
 from msgspec.structs import replace
@@ -118,7 +118,7 @@ class Reads:
         self._access = access
         self._acl_mode_check = acl_mode_check if access is None else None
         self._machine, self._freeze_at_start = machine, machine.freeze
-        self._first_slice = FirstSlice(machine.reader)
+        self._reader, self._first_slice = machine.reader, FirstSlice(machine.reader)
         lists = ListCache(machine, self._first_slice)
         catalog = NodeList(machine), CheckLists(machine), ServiceList(machine)
         own_caches = lists, FolderListings(machine), *catalog
@@ -132,7 +132,9 @@ class Reads:
         self.blocking = 0
         self._has_own_checks, self._cold = has_own_checks, cold
 
-    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
+    def read(
+        self, query: Query, options: ReadOptions, token: str = ""
+    ) -> Coroutine[Any, Any, ReadResult]:
         """Answer `query`; with `options.min_index`, sleep until the index is above it.
 
         A blocking read ends when the result changes, at its deadline (with the unchanged answer),
@@ -147,13 +149,12 @@ class Reads:
             raise error
         if self._access is not None and self._access.key_list_policy:
             query = query.under_key_list_policy()
-        if not options.min_index:
-            return await self._answer(query, options, token)
-        await self._validate_waiting(query, options, token)
-        return await self._block(query, options, token)
+        answer = self._block if options.min_index else self._answer
+        return answer(query, options, token)
 
     async def _block(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
         """Run the query after each change of its topics, until there is a result to return."""
+        await self._validate_waiting(query, options, token)
         now_s = asyncio.get_running_loop().time
         deadline, lag_ends = now_s() + options.wait_ms / 1000, now_s() + LAG_S
         generation, has_slept = self._machine.generation, False
@@ -263,18 +264,12 @@ class Reads:
         self, query: Query, options: ReadOptions, token: str, given: ResolvedToken | None = None
     ) -> ReadResult:
         access = self._access if given is None else None
-        # This wait needs a leader, and the views of a restarted server do without one.
-        may_wait = options.max_stale_ms != NEVER_MS
-        own_checks = self._has_own_checks if may_wait and not self._machine.freeze.is_on else None
-        if (
-            own_checks
-            and not own_checks.is_set()
-            and shows_checks(query.topics(self._machine.reader))
-        ):
-            await self.admit(options)  # the agent cannot write before there is a leader
-            await is_set_within(own_checks, OWN_CHECKS_WAIT_S)
+        if self._has_own_checks is not None and not self._has_own_checks.is_set():
+            await self._wait_for_own_checks(self._has_own_checks, query, options)
         while True:
-            mode = await self.admit(options)
+            mode = options.mode
+            if mode == "consistent" or not self._is_current(options):
+                mode = await self.admit(options)
             if self._is_handed_over(options) and not _is_for_thawing(query, options):
                 raise NoLeader(FROZEN.reason)
             if mode == "consistent" and not options.min_index:
@@ -290,7 +285,7 @@ class Reads:
                 permissions = (
                     None if resolved is None else FilteringPermissions(resolved.permissions)
                 )
-                own_index = subject_index(self._machine.reader, query)  # of the same moment
+                own_index = subject_index(self._reader, query)  # of the same moment
                 found = await self._run(query, options, resolved, permissions)
                 if access is not None and type(query) is ResolveToken:
                     found = found[0], access.for_agent(found[1])
@@ -307,8 +302,25 @@ class Reads:
                 # The index of an empty answer must not tell whether a hidden subject exists.
                 if own_index is not None and (value or hidden is Filtered.NO):
                     index = own_index
-                return self._result(mode, index, value, hidden)
+                known_leader, last_contact_ms = self.leader_contact(mode)
+                return ReadResult(
+                    index=max(index, self._machine.index_floor),
+                    value=value,
+                    known_leader=known_leader,
+                    last_contact_ms=last_contact_ms,
+                    mode=mode,
+                    filtered=hidden,
+                )
             # The whole state was replaced meanwhile, so the indexes read before are meaningless.
+
+    async def _wait_for_own_checks(
+        self, has_own_checks: asyncio.Event, query: Query, options: ReadOptions
+    ) -> None:
+        # This wait needs a leader, and the views of a restarted server do without one.
+        may_wait = options.max_stale_ms != NEVER_MS and not self._machine.freeze.is_on
+        if may_wait and shows_checks(query.topics(self._reader)):
+            await self.admit(options)  # the agent cannot write before there is a leader
+            await is_set_within(has_own_checks, OWN_CHECKS_WAIT_S)
 
     async def _run(
         self,
@@ -343,19 +355,6 @@ class Reads:
             snapshot = self._machine.snapshot()
         return await answer_on_snapshot(
             query, snapshot, takes_pages=options.takes_pages, permissions=permissions
-        )
-
-    def _result(
-        self, mode: str, index: int, value: Any, hidden: Filtered = Filtered.NO
-    ) -> ReadResult:
-        known_leader, last_contact_ms = self.leader_contact(mode)
-        return ReadResult(
-            index=max(index, self._machine.index_floor),
-            value=value,
-            known_leader=known_leader,
-            last_contact_ms=last_contact_ms,
-            mode=mode,
-            filtered=hidden,
         )
 
     def leader_contact(self, mode: str) -> tuple[bool, int]:

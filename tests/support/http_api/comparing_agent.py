@@ -30,7 +30,7 @@ async def _compare(pipeline: RequestPipeline, incoming: IncomingRequest, log: Te
     """The first round may find what earlier requests have cached, the last finds its own."""
     source, plain = pipeline.agent.cache_validator, copy(pipeline)
     assert source is not None, "the agent is a server"
-    plain._response_cache, plain._responder = None, ViewResponder(None)
+    plain._response_cache, plain._responder = None, ViewResponder(None).respond
     index = source.machine.applied_index
     expected = _bytes_of(await _respond(plain, incoming))
     request = incoming.method, incoming.raw_path, incoming.query, incoming.headers
