@@ -82,11 +82,25 @@ class ForeignServerGuard:
             self._live.spawn(self._report(member, rule))
 
     async def _report(self, server: Member, rule: ForeignServers) -> None:
-        if await self._streams.is_refused(_address(server)):
+        if not await self._is_running(server, rule):
             return
         has_ours = has_server(self._live.running.serf.members)
         text = rule.beside_ours if has_ours else rule.instead_of_ours
         self._live.log.error("%s", text.format(name=server.name, address=server.address))
+
+    async def _is_running(self, server: Member, rule: ForeignServers) -> bool:
+        """Ask the process at the server's address, which always lists itself.
+
+        An open port proves nothing: after a move in place, one of our servers has that address.
+        """
+        address = _address(server)
+        try:
+            members = map(member_of, await self._streams.read_nodes(address))
+        except RemoteProtocolError:
+            return False
+        there = [m for m in members if m.status is MemberStatus.ALIVE and _address(m) == address]
+        is_listed = any(member.name == server.name for member in there)
+        return is_listed and all(rule.has_tags(member.tags) for member in there)
 
 
 def _address(member: Member) -> Address:

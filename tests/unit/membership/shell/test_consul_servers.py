@@ -179,3 +179,23 @@ async def test_a_server_that_has_moved_in_place_enters_its_former_pool(pools: Po
     await pools.stop(old)
     new = await pools.start("consul-server", client, port=port, has_moved=True)
     assert sorted(alive(new)) == ["consul-client", "consul-server"]
+
+
+@pytest.mark.parametrize("successor", ["consul-server2", "consul-server3"])
+async def test_a_stopped_server_is_not_reported_when_one_of_ours_has_its_address(
+    pools: Pools, caplog: pytest.LogCaptureFixture, successor: str
+) -> None:
+    """The move in place keeps a server's address, or Docker gives it to another container."""
+    client = await pools.start("consul-client")
+    old = [await pools.start(f"consul-server{number}", client) for number in (1, 2)]
+    ports = [each.address[1] for each in old]
+    for each in old:
+        await pools.stop(each)
+    await pools.start(successor, port=ports[1], has_moved=True)
+    caplog.clear()
+    server = await pools.start("consul-server1", client, port=ports[0], has_moved=True)
+    await until(lambda: "consul-server2" in alive(server))
+    running = await pools.start("consul-server4")
+    server.reconnect(running.local_member())
+    await until(lambda: "force-leave consul-server4" in caplog.text)
+    assert "force-leave consul-server2" not in caplog.text
