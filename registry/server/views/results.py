@@ -1,9 +1,7 @@
 """Keeps the results that agents follow current. Each is read once per change, for all of them.
 
 A `SharedResult` belongs to a query. It has an `Audience` for each set of rules, and a variant for
-each distinct content. After a change, the query runs for one audience, and a trace notes what it
-asks of the permissions. Each further audience only answers those questions. It needs a read of its
-own only if no audience has answered alike.
+each distinct content. After a change, the query runs once for each audience.
 
 Audiences share rows and edits, but not their history: an earlier variant may have had rows that
 only one of them may see.
@@ -12,8 +10,6 @@ only one of them may see.
 from __future__ import annotations
 
 import asyncio
-import dataclasses
-import hashlib
 import logging
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
@@ -23,7 +19,6 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from registry.acl.filtering import is_anonymous
-from registry.acl.tracing import NAMES_PER_STEP, Trace, TracedPermissions
 from registry.acl.usage import RecordingPermissions
 from registry.errors import Overloaded, PermissionDenied, RegistryError
 from registry.runtime.pacing.backlog import Backlog
@@ -40,11 +35,8 @@ from registry.values.recorder import Recorder
 
 logger = logging.getLogger("registry.server")
 
-#: Turns in one iteration of the event loop. A turn is a read, or `NAMES_PER_STEP` decisions. Most
-#: take less than a millisecond.
+#: Reads in one iteration of the event loop. Most take less than a millisecond.
 _TURNS_PER_ITERATION: Final = 4
-#: The update of an audience takes as long as this number of decisions.
-_DECISIONS_PER_AUDIENCE: Final = 32
 
 #: After a read, changes gather for as long as it took, and for a time per follower, within these
 #: limits. So one busy result cannot take all the time of a server.
@@ -77,18 +69,13 @@ class SharedResult:
     #: The audiences that lack the last change, or are new.
     due: dict[Audience, None] = field(default_factory=dict)
     variants: dict[bytes, _Variant] = field(default_factory=dict)  # by digest
-    #: The questions of the reads since the last change, and the audiences of those reads.
-    trace: Trace = field(default_factory=Trace)
-    by_answers: dict[bytes, Audience] = field(default_factory=dict)
     topics: tuple[Topic, ...] = ()
-    further_topics: dict[Topic, None] = field(default_factory=dict)  # named by those reads
+    further_topics: dict[Topic, None] = field(default_factory=dict)  # by its last reads
     #: Those reads have all changes up to this index.
     as_of: int = 0
     #: The number of times that its topics were touched, now and before those reads.
     touches: int = 0
     touches_read: int = -1
-    #: The decisions since its last turn.
-    decisions: int = 0
     #: The update of the due audiences, and the pause after it.
     task: asyncio.Task[None] | None = None
     #: Ends the rest: a follower with new permissions has its old rows until the next update.
@@ -122,8 +109,6 @@ class Audience:
     followers: dict[Follower, None] = field(default_factory=dict)
     #: None until its first update.
     history: History | None = None
-    #: Its key in `SharedResult.by_answers`, if it has had a read of its own.
-    answers: bytes = b""
     #: As in `SharedResult`, at its last update.
     as_of: int = 0
     touches_read: int = -1
@@ -189,8 +174,6 @@ class SharedResults:
         result = audience.result
         del result.audiences[audience.key]
         result.due.pop(audience, None)
-        if result.by_answers.get(audience.answers) is audience:
-            del result.by_answers[audience.answers]
         _leave_variant(audience)
         audience.memory.release()
         if not result.audiences:
@@ -245,32 +228,25 @@ class SharedResults:
             self._schedule(result)
 
     def _invalidate(self, result: SharedResult) -> None:
-        """Make all audiences due. No read from before this moment is shared any longer."""
+        """Make all audiences due."""
         topics = view_topics(result.query, self._machine.reader, result.further_topics)
         self._by_topic.remove(result, result.topics)
         self._by_topic.add(result, topics)
         result.topics, result.further_topics = topics, {}
         result.touches_read, result.as_of = result.touches, self._machine.index
-        result.trace, result.by_answers, result.decisions = Trace(), {}, 0
         result.due = dict.fromkeys(result.audiences.values())
-
-    async def _pace(self, result: SharedResult, decisions: int) -> None:
-        """Wait for the next turn if this one is used up. Then count the decisions for it."""
-        if result.decisions >= NAMES_PER_STEP:
-            self._turns.add(turn := asyncio.Event(), result.callers())
-            await turn.wait()
-            result.decisions = 0
-        result.decisions += decisions
 
     # What each audience sees
 
     async def _update_due(self, result: SharedResult) -> None:
         due, result.due = result.due, {}
         diffs: _Diffs = {}
-        for audience in due:
+        for number, audience in enumerate(due):
+            if number:  # the first has the turn in which this task started
+                self._turns.add(turn := asyncio.Event(), result.callers())
+                await turn.wait()
             if not audience.followers:
                 continue  # they have left meanwhile
-            await self._pace(result, _DECISIONS_PER_AUDIENCE)
             try:
                 await self._update(audience, diffs)
             except RegistryError as error:
@@ -279,19 +255,12 @@ class SharedResults:
     async def _update(self, audience: Audience, diffs: _Diffs) -> None:
         result, history = audience.result, audience.history
         self._validate_captured(audience)
-        alike = result.by_answers.get(await self._answers(audience))
-        if alike is not None and alike.history is not None:
-            content, answers = alike.history.content, b""
-        else:
-            content = await self._read(audience)
-            answers = await self._answers(audience)  # the read may have added questions
+        content = await self._read(audience)
         self._validate_captured(audience)
         is_new = history is None or history.content.version != content.version
         edits = await _edits(history.content, content, diffs) if history and is_new else []
         if not audience.followers:
             return
-        if answers:
-            audience.answers, result.by_answers[answers] = answers, audience
         audience.touches_read = result.touches_read
         audience.as_of = max(result.as_of, content.version.index)
         for follower in audience.followers:
@@ -299,7 +268,7 @@ class SharedResults:
         if is_new:
             self._advance(audience, content, edits)
         if result.audiences:
-            result.memory.resize(_RESULT_BYTES + result.trace.size)
+            result.memory.resize(_RESULT_BYTES)
 
     def _validate_captured(self, audience: Audience) -> None:
         """The token of one definition must not read for another. Agents open the view again."""
@@ -307,25 +276,10 @@ class SharedResults:
         if captured and captured != query.captured_token(self._machine.reader):
             raise PermissionDenied
 
-    async def _answers(self, audience: Audience) -> bytes:
-        """A digest of its answers to the traced questions; empty if it may share no read."""
-        trace, resolved = audience.result.trace, audience.resolved
-        if resolved is None or _is_recorded(resolved) or not trace.is_complete:
-            return b""
-        digest = hashlib.sha256(bytes([is_anonymous(audience.token)]))
-        for step in trace.answers(resolved.permissions):
-            digest.update(step)
-            await self._pace(audience.result, min(len(step), NAMES_PER_STEP))
-        return digest.digest()
-
     async def _read(self, audience: Audience) -> Content:
-        result, resolved = audience.result, audience.resolved
-        if resolved is not None and not _is_recorded(resolved):
-            traced = TracedPermissions(resolved.permissions, result.trace)
-            resolved = dataclasses.replace(resolved, permissions=traced)
-        await self._pace(result, NAMES_PER_STEP)
+        result = audience.result
         self._recorder.count("views.server.reads")
-        found = await self._reads.read_as(result.query, resolved, audience.token)
+        found = await self._reads.read_as(result.query, audience.resolved, audience.token)
         if further := result.query.further_topics(found.value):
             result.further_topics |= dict.fromkeys(further)
             if not set(further).issubset(result.topics):
@@ -363,14 +317,9 @@ def _leave_variant(audience: Audience) -> None:
             variants.pop(digest).memory.release()
 
 
-def _is_recorded(resolved: ResolvedToken) -> bool:
-    """Whether the use of these permissions is recorded, which each token needs for itself."""
-    return isinstance(resolved.permissions, RecordingPermissions)
-
-
 def _filter_of(resolved: ResolvedToken) -> Hashable:
-    """A value that is equal for tokens with the same rules."""
-    if resolved.grant is None or _is_recorded(resolved):
+    """A value that is equal for tokens with the same rules. A recorded use is of one token."""
+    if resolved.grant is None or isinstance(resolved.permissions, RecordingPermissions):
         return resolved.permissions
     return replace(resolved.grant, accessor="", expires_ms=0)
 

@@ -16,7 +16,6 @@ from registry.acl.permissions import (
     Permissions,
 )
 from registry.acl.rules import AclRule
-from registry.acl.tracing import Trace, TracedPermissions
 from registry.acl.usage import RecordingPermissions
 from registry.state.acl.rechecked import CheckedPermissions
 
@@ -67,11 +66,3 @@ def test_observe_mode_does_not_widen_the_other_part_of_common_permissions() -> N
     permissions = CommonPermissions(RULES, observing)
     assert (observing.hides_some("service"), permissions.hides_some("service")) == (False, True)
     assert not permissions.would_allow("service", "db", "read")
-
-
-@pytest.mark.parametrize("permission", ANSWERS, ids=":".join)
-def test_a_trace_has_each_question(permission: Permission) -> None:
-    by_rules = ANSWERS[permission][0]
-    assert TracedPermissions(RULES, trace := Trace()).would_allow(*permission) is by_rules
-    assert b"".join(trace.answers(RULES)) == bytes([by_rules])
-    assert b"".join(trace.answers(ALL_PERMISSIONS)) == bytes([True])

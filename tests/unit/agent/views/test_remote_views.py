@@ -13,7 +13,6 @@ from unittest.mock import Mock, patch
 import pytest
 from msgspec.structs import replace
 
-from registry.acl import tracing
 from registry.agent.client_backend import ClientBackend
 from registry.agent.roles.client import ClientRole
 from registry.agent.telemetry.metrics import Metrics
@@ -620,9 +619,8 @@ async def test_each_token_sees_what_it_would_read(agent: Guarded) -> None:
         await until(are_equal)
 
 
-@pytest.mark.parametrize(("trace_bytes", "count"), [(tracing.TRACE_BYTES_MAX, 2), (0, 4)])
-async def test_rules_that_show_the_same_rows_share_a_read(
-    agent: Guarded, monkeypatch: pytest.MonkeyPatch, trace_bytes: int, count: int
+async def test_tokens_with_the_same_rules_share_a_read(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reads: list[Query] = []
     read_as = Reads.read_as
@@ -632,16 +630,17 @@ async def test_rules_that_show_the_same_rows_share_a_read(
         return read_as(self, query, *permissions)
 
     monkeypatch.setattr(Reads, "read_as", counted)
-    monkeypatch.setattr(tracing, "TRACE_BYTES_MAX", trace_bytes)
-    texts = ["a:read", "a:write", "a:read other:write", "a:read b:read"]
-    tokens = [await agent.token(key=text) for text in texts]
+    first = await agent.issue(rules(key="a:read"))
+    policies = (await agent.ok(f"GET acl/token/{first.accessor}"))["Policies"]
+    second = await agent.ok("PUT acl/token", body={"Policies": policies})
+    tokens = [first.secret, second["SecretID"], await agent.token(key="a:read b:read")]
     async with views_of(agent) as views:
         opened = [await followed(views, KEYS, token) for token in tokens]
         reads.clear()
         await agent.ok("PUT kv/aa", body=1)
         await until(lambda: all(b"aa" in keys_of(view) for view in opened))
-        assert [len(keys_of(view)) for view in opened] == [2, 2, 2, 3]
-        assert len(reads) == count
+        assert [len(keys_of(view)) for view in opened] == [2, 2, 3]
+        assert len(reads) == 2
 
 
 async def test_the_steps_to_a_shared_result_have_no_hidden_rows(agent: Guarded) -> None:
