@@ -171,6 +171,10 @@ class Listener(NamedTuple):
     run: Callable[[Transaction], None]
 
 
+class CatalogListener(Listener):
+    """A `Listener` that runs only after a command with `Transaction.catalog_changes`."""
+
+
 class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
     """One typed change of the state.
 

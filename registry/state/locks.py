@@ -34,9 +34,9 @@ KEYS_NAMED_MAX: Final = 100
 
 
 def lock_key(
-    tx: Transaction, key: bytes, value: bytes, flags: int, session_id: str
+    tx: Transaction, key: bytes, existing: KvEntry | None, value: bytes, flags: int, session_id: str
 ) -> KvEntry | Refused | None:
-    """Write the value and make the session the holder.
+    """Write the value and make the session the holder. `existing` is `kv.entry_to_change`.
 
     Returns None if another session holds the lock. The current holder may lock again: this writes
     the value and keeps the lock index.
@@ -44,7 +44,6 @@ def lock_key(
     session = find_session(tx, session_id) if session_id else Refused("missing session")
     if not isinstance(session, Session):
         return session or Refused(f"invalid session {quote(session_id)}")
-    existing = kv.entry_to_change(tx, key)
     holder, lock_index = (existing.session, existing.lock_index) if existing else ("", 0)
     if not holder:
         lock_index += 1
@@ -83,10 +82,10 @@ class KvLock(KeyCommand, tag="kv-lock", frozen=True, kw_only=True):
         return (KeyWrite("lock", self.key, self.value, self.flags, self.session),)
 
     def apply(self, tx: Transaction) -> bool | Refused:
-        kv.entry_to_change(tx, self.key)  # may start the lock delay
+        existing = kv.entry_to_change(tx, self.key)  # may start the lock delay
         if kv.is_lock_delayed(tx, self.key, tx.now_ms):
             return False
-        entry = lock_key(tx, self.key, self.value, self.flags, self.session)
+        entry = lock_key(tx, self.key, existing, self.value, self.flags, self.session)
         return entry if isinstance(entry, Refused) else entry is not None
 
 

@@ -308,7 +308,8 @@ class StateMachine:
             assert entry.index > last, f"entry {entry.index} after {last}"
             last = entry.index
             if entry.kind == COMMAND:
-                results.append(self._apply_command(tx, entry))
+                results.append(result := self._run_command(tx, entry))
+                self._note_changes(tx, result)
                 continue
             results.append(None)
             if entry.data.startswith(MARK):
@@ -318,11 +319,6 @@ class StateMachine:
         if last > self._applied_index:
             self._write(tx, last)
         return results
-
-    def _apply_command(self, tx: Transaction, entry: LogEntry) -> Any:
-        result = self._run_command(tx, entry)
-        self._note_changes(tx, result)
-        return result
 
     def _note_changes(self, tx: Transaction, result: Any) -> None:
         if self.journal is not None and type(result) is not Refused:
@@ -346,7 +342,8 @@ class StateMachine:
             tx.now_ms, tx.origin = command.now_ms, command.origin
             result = command.apply(tx)
             if type(result) is not Refused:
-                for listener in SCHEMA.listeners:
+                listeners = SCHEMA.listeners if tx.catalog_changes else SCHEMA.general_listeners
+                for listener in listeners:
                     listener(tx)
         except (StorageError, OSError, ComputationCancelled):
             raise  # this server has failed or stops, not the command

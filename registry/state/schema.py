@@ -34,6 +34,8 @@ class Schema:
         self.queries: tuple[type[Query], ...] = ()
         #: The function of each `Listener`. They run inside `apply`, in this order.
         self.listeners: tuple[Callable[[Transaction], None], ...] = ()
+        #: The same without each `CatalogListener`.
+        self.general_listeners: tuple[Callable[[Transaction], None], ...] = ()
         #: What each encoded slow command, and no other, has after its first byte.
         self.slow_prefixes: tuple[bytes, ...] = ()
         self.needed_steps: tuple[NeededStep, ...] = ()
@@ -51,7 +53,9 @@ class Schema:
         self.slow_prefixes = tuple(
             msgspec.msgpack.encode({"type": _tag(kind)})[1:] for kind in commands if kind.is_slow
         )
-        self.listeners = tuple(each.run for each in declared_in(self.modules, Listener))
+        listeners = declared_in(self.modules, Listener)
+        self.listeners = tuple(each.run for each in listeners)
+        self.general_listeners = tuple(each.run for each in listeners if type(each) is Listener)
         self.needed_steps = tuple(declared_in(self.modules, NeededStep))
         tables = {*SECRET_TABLES, *declared_in(new, SecretRows)}
         SECRET_TABLES[:] = sorted(tables, key=lambda each: each.prefix)

@@ -357,7 +357,8 @@ def _write_key(tx: Transaction, op: KvOperation) -> _Outcome:
             written = kv.cas_key(tx, op.key, op.value, op.flags, op.index)
             return _without_value(op.key, written or _failed("set", op, "index is stale"))
         case "lock":
-            entry = locks.lock_key(tx, op.key, op.value, op.flags, op.session)
+            existing = kv.entry_to_change(tx, op.key)
+            entry = locks.lock_key(tx, op.key, existing, op.value, op.flags, op.session)
             return _without_value(op.key, entry or _failed("lock", op, "lock is already held"))
         case "unlock":
             entry = locks.unlock_key(tx, op.key, op.value, op.flags, op.session)

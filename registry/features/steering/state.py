@@ -24,10 +24,10 @@ from registry.features.steering.storage import (
 from registry.state.acl.declarations import any_token, servers_only, validate_stored
 from registry.state.authors import author_of, shown_author
 from registry.state.base import (
+    CatalogListener,
     Command,
     Event,
     Kept,
-    Listener,
     Listing,
     Refused,
     Transaction,
@@ -334,10 +334,10 @@ class SetWeight(_TargetCommand, tag="weight-set", frozen=True, kw_only=True):
 # Instances that appear or move
 
 
-@Listener
+@CatalogListener
 def after_command(tx: Transaction) -> None:
     """Adjust the instances that are new, or that may have another name or zone."""
-    if not tx.catalog_changes or not max_index(tx, storage.INDEX):
+    if not max_index(tx, storage.INDEX):
         return
     if moved := list(_moved(tx)):
         matcher, count = Matcher(tx), len(tx.catalog_changes)

@@ -31,7 +31,9 @@ TEXT_MAX: Final = 256
 #: narrowest one that covers the noise is busy first.
 SUBJECT_LIMIT: Final = 10  # one key, check, instance or node
 FOLDER_LIMIT: Final = 50  # the keys directly in a folder
-_TREE_LIMITS: Final = ((2, 100), (1, 200), (0, 1000))  # all keys below a folder, by its depth
+_SUBTREE_LIMIT: Final = 100  # all keys below a folder such as a/b/
+_TREE_LIMIT: Final = 200  # all keys below a folder such as a/
+_ALL_KEYS_LIMIT: Final = 1000
 
 _NO_ORIGIN: Final = WriteOrigin()
 
@@ -148,12 +150,13 @@ def _record_key(
 
 def _key_sources(who: bytes, key: bytes) -> list[Source]:
     """The sources of a change of a key, the narrowest first."""
-    folder, parts = key[: key.rfind(b"/") + 1], key.split(b"/", 2)
+    folder, tree = key[: key.rfind(b"/") + 1], key[: key.find(b"/") + 1]
     sources = [(who + b"k" + key, SUBJECT_LIMIT, None), (who + b"f" + folder, FOLDER_LIMIT, folder)]
-    for depth, limit in _TREE_LIMITS:
-        if depth < len(parts):
-            tree = b"/".join((*parts[:depth], b""))
-            sources.append((who + b"t" + tree, limit, tree))
+    if subtree := key[: key.find(b"/", len(tree)) + 1]:
+        sources.append((who + b"t" + subtree, _SUBTREE_LIMIT, subtree))
+    if tree:
+        sources.append((who + b"t" + tree, _TREE_LIMIT, tree))
+    sources.append((who + b"t", _ALL_KEYS_LIMIT, b""))
     return sources
 
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from registry.state.base import Listener, Transaction
+from registry.state.base import CatalogListener, Transaction
 from registry.state.catalog.records import fold
 from registry.state.tables import Table
 from registry.storage.store import Reader
@@ -123,10 +123,9 @@ def past_of(reader: Reader, check: Check, now_ms: int) -> CheckPast:
     return history.past(check.status, now_ms) if history else CheckPast()
 
 
-@Listener
+@CatalogListener
 def after_command(tx: Transaction) -> None:
-    if tx.catalog_changes:
-        update_histories(tx, tx.catalog_changes)
+    update_histories(tx, tx.catalog_changes)
 
 
 def update_histories(tx: Transaction, changes: list[tuple[Any, Any]]) -> None:

@@ -19,7 +19,7 @@ from registry.features.appconfig.rollouts.storage import (
     unfinished_rollout,
 )
 from registry.features.appconfig.store.reports import APPLIED, REPORTS, Report
-from registry.state.base import Listener, Transaction
+from registry.state.base import CatalogListener, Transaction
 from registry.state.catalog.records import checks_of_instance, fold, get_service, node_level_checks
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL, Check, Service
@@ -27,9 +27,9 @@ from registry.values.catalog import CRITICAL, Check, Service
 _PROBLEM_MAX: Final = 500
 
 
-@Listener
+@CatalogListener
 def after_command(tx: Transaction) -> None:
-    if tx.catalog_changes and has_any_trial(tx):
+    if has_any_trial(tx):
         for key in _touched(tx):
             for trial in list(TRIALS.scan(tx, *key)):
                 _record(tx, trial, _with_health(tx, trial))

@@ -11,7 +11,7 @@ from typing import Annotated
 
 from registry.features.appconfig.store.reports import BUCKETS, bucket_of
 from registry.state.acl.declarations import any_token, unfiltered
-from registry.state.base import Listener, Query, Transaction
+from registry.state.base import CatalogListener, Query, Transaction
 from registry.state.catalog.records import INSTANCES, SERVICES, fold, get_check, get_node
 from registry.state.indexes import last_indexes
 from registry.state.subjects import topic_index
@@ -33,7 +33,7 @@ def bucket_indexes(reader: Reader, buckets: Iterable[int]) -> list[int]:
     return [max(floor, topic_index(reader, bucket_topic(each))) for each in buckets]
 
 
-@Listener
+@CatalogListener
 def after_command(tx: Transaction) -> None:
     for old, new in tx.catalog_changes:
         is_change = type(new or old) is Service and not (old and new and old.name == new.name)

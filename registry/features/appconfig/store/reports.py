@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from registry.state.base import Listener, Transaction
+from registry.state.base import CatalogListener, Transaction
 from registry.state.catalog.records import fold
 from registry.state.tables import Table
 from registry.state.topics import Topic
@@ -70,7 +70,7 @@ def reported_applications(reader: Reader) -> Iterator[str]:
         start = REPORTS.prefix + name + SEPARATOR + b"\xff"
 
 
-@Listener
+@CatalogListener
 def after_command(tx: Transaction) -> None:
     """Remove the reports of instances that are gone, or that belong to another service now."""
     for old, new in tx.catalog_changes:

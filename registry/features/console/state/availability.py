@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from registry.state.base import Listener, Transaction, max_index
+from registry.state.base import CatalogListener, Transaction, max_index
 from registry.state.catalog.history import START_MS_MAX, CheckHistory, day_start_ms
 from registry.state.catalog.records import (
     INSTANCES,
@@ -71,10 +71,8 @@ def availability(reader: Reader, name: str, now_ms: int) -> float | None:
     return found.history.past(found.status, now_ms).availability if found else None
 
 
-@Listener
+@CatalogListener
 def after_command(tx: Transaction) -> None:
-    if not tx.catalog_changes:
-        return
     gains: dict[str, int] = {}
     for key in dict.fromkeys(map(_key, _affected(tx))):
         gains[key[0]] = gains.get(key[0], 0) + _recount(tx, key)
