@@ -12,7 +12,7 @@ from __future__ import annotations
 import logging
 import math
 import random
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, NoReturn, TypeVar
 
@@ -239,11 +239,13 @@ async def warning_headers(request: ApiRequest, checks: Iterable[Check]) -> list[
     ]
 
 
-async def write_or_try(request: ApiRequest, command: Command) -> Any:
+def write_or_try(request: ApiRequest, command: Command) -> Awaitable[Any]:
     """Like `write`, with the origin. With `?dry-run`, return None if the write would succeed."""
     command = with_origin(request, command)
-    if not DRY_RUN.of(request):
-        return await write(request, command)
+    return _try(request, command) if DRY_RUN.of(request) else write(request, command)
+
+
+async def _try(request: ApiRequest, command: Command) -> Any:
     origin = replace(command.origin or WriteOrigin(), is_dry_run=True)
     result = await request.agent.write(replace(command, origin=origin))
     return None if result == WOULD_SUCCEED else accepted(result)

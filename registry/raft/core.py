@@ -104,7 +104,7 @@ class RaftCore:
             )
         self._replica = Replica(config, self._log, hard_state, configuration)
         self._random = rng
-        self._role = RaftRole.FOLLOWER
+        self.role = RaftRole.FOLLOWER
         self._leader_id = ""
         self._leader: Leader | None = None
         self._votes: dict[str, bool] = {}
@@ -151,10 +151,6 @@ class RaftCore:
     def hard_state(self) -> HardState:
         """The current term and vote, possibly not durable yet."""
         return self._replica.hard_state
-
-    @property
-    def role(self) -> RaftRole:
-        return self._role
 
     @property
     def leader_id(self) -> str | None:
@@ -364,7 +360,7 @@ class RaftCore:
         if self._leader is not None:
             self._leader.advance_commit()
             self._resign_if_due()
-        elif self._role is RaftRole.CANDIDATE:
+        elif self.role is RaftRole.CANDIDATE:
             self._count_own_vote()
 
     def applied(self, index: int) -> None:
@@ -435,7 +431,7 @@ class RaftCore:
         """End all leases: more time has passed than was counted in ticks (R-37)."""
         if self._leader is not None:
             self._leader.clock_jumped()
-        elif self._role is RaftRole.CANDIDATE and self._replica.voters != (self.id,):
+        elif self.role is RaftRole.CANDIDATE and self._replica.voters != (self.id,):
             # `resume` relies on the end of each campaign after 2 T.
             self._become_follower(self.term, "", "clock-jumped")
 
@@ -515,8 +511,8 @@ class RaftCore:
         return self._leader
 
     def _change_role(self, role: RaftRole, leader_id: str, reason: str) -> None:
-        changed = (role, leader_id) != (self._role, self._leader_id)
-        self._role, self._leader_id = role, leader_id
+        changed = (role, leader_id) != (self.role, self._leader_id)
+        self.role, self._leader_id = role, leader_id
         if changed:
             self._role_changes.append(RoleChange(role, self.term, leader_id, reason))
 
@@ -640,7 +636,7 @@ class RaftCore:
         result = vote_result(self._votes, self._replica.voters)
         if result is VoteResult.LOST:
             self._become_follower(self.term, "", "votes-lost")
-        elif result is VoteResult.WON and self._role is RaftRole.PRE_CANDIDATE:
+        elif result is VoteResult.WON and self.role is RaftRole.PRE_CANDIDATE:
             self._reset_election_timer()
             self._become_candidate("pre-votes-won")
         elif result is VoteResult.WON:
@@ -702,14 +698,14 @@ class RaftCore:
 
     def _on_vote_reply(self, reply: VoteReply) -> None:
         if reply.pre and reply.granted:
-            is_expected = self._role is RaftRole.PRE_CANDIDATE and reply.term == self.term + 1
+            is_expected = self.role is RaftRole.PRE_CANDIDATE and reply.term == self.term + 1
         elif reply.term > self.term:
             self._become_follower(reply.term, "", "higher-term")
             return
         elif reply.pre:
-            is_expected = self._role is RaftRole.PRE_CANDIDATE
+            is_expected = self.role is RaftRole.PRE_CANDIDATE
         else:
-            is_expected = self._role is RaftRole.CANDIDATE and reply.term == self.term
+            is_expected = self.role is RaftRole.CANDIDATE and reply.term == self.term
         if is_expected:
             self._votes[reply.sender] = reply.granted
             self._count_votes()
@@ -737,7 +733,7 @@ class RaftCore:
             )
         if (
             message.term > self.term
-            or self._role is not RaftRole.FOLLOWER
+            or self.role is not RaftRole.FOLLOWER
             or self._leader_id != message.sender
         ):
             self._become_follower(message.term, message.sender, "leader-heard")

@@ -296,8 +296,9 @@ class Irrevocable:
 class Slots:
     """Limits the calls at work. One caller can have a quarter; further calls wait their turn."""
 
-    def __init__(self, total: int, wait_s_max: float = WAIT_S_MAX) -> None:
-        self._free, self.share = total, total // 4
+    def __init__(self, total: int, wait_s_max: float = WAIT_S_MAX, small_size: int = 0) -> None:
+        """One call of each caller up to `small_size` never waits, even if others take long."""
+        self._free, self.share, self._small_size = total, total // 4, small_size
         self.working: dict[CallerPath, int] = {}
         self.queue = FairQueue(wait_s_max)
 
@@ -307,12 +308,13 @@ class Slots:
         kind: Hashable,
         size: int,
         work: Callable[[], Awaitable[T]],
-        wait: Callable[[Turn], Awaitable[None]] | None = Turn.wait,
+        wait: Callable[[Turn], Awaitable[None]] = Turn.wait,
     ) -> T:
-        """Take `size` slots during `work`; at once without `wait`. Raises `WaitedTooLong`."""
+        """Take `size` slots during `work`. Raises `WaitedTooLong`."""
         fits = size <= self._free and self._is_within_share(caller, size)
+        is_first = size <= self._small_size and caller not in self.working
         turn = None
-        if wait is None or (fits and caller not in self.queue.callers):
+        if is_first or (fits and caller not in self.queue.callers):
             self._begin(caller, size)
         else:
             turn = await self._wait_for_turn(caller, kind, size, wait)
@@ -399,33 +401,31 @@ class CallBudget:
         self.blocking = Budget(BLOCKING_MAX * scale, "blocking reads")
         self.queued = Budget(QUEUED_BYTES_MAX, "waiting calls")
         self.slots = {
-            Urgency.USUAL: Slots(WORKING_BYTES * scale),
-            Urgency.VITAL: Slots(WORKING_BYTES * scale // 2, VITAL_WAIT_S_MAX),
+            Urgency.USUAL: Slots(WORKING_BYTES * scale, WAIT_S_MAX, 2 * CALL_BYTES),
+            Urgency.VITAL: Slots(WORKING_BYTES * scale // 2, VITAL_WAIT_S_MAX, 2 * CALL_BYTES),
         }
 
-    async def run(
+    def run(
         self,
         size: int,
         work: Callable[[], Awaitable[T]],
         urgency: Urgency = Urgency.USUAL,
         kind: Hashable = "",
         weight: int = 1,
-    ) -> T:
+    ) -> Awaitable[T]:
         """Run a call of `size` bytes for `current_caller`, whose kinds of calls take turns.
 
         At work it counts like `weight` calls.
         Raises `Overloaded` before `work` starts; for a blocking read, at any time.
         """
         if not (caller := current_caller.get()):
-            return await work()
+            return work()
         if urgency is Urgency.BLOCKING:
-            return await self.blocking.run(caller, 1 + (size >> 10), work)
-        slots, held, size = self.slots[urgency], size + CALL_BYTES, size + weight * CALL_BYTES
-        # One small call of each caller never waits, even if the calls of others take long.
-        is_first = size <= 2 * CALL_BYTES and caller not in slots.working
-        wait = None if is_first else partial(self._wait, caller, held)
+            return self.blocking.run(caller, 1 + (size >> 10), work)
+        slots, wait = self.slots[urgency], partial(self._wait, caller, size + CALL_BYTES)
+        size += weight * CALL_BYTES
         # A large KV value may exceed the whole budget. It counts as half, so two can be at work.
-        return await slots.run(caller, kind, min(size, 2 * slots.share), work, wait)
+        return slots.run(caller, kind, min(size, 2 * slots.share), work, wait)
 
     def _wait(self, caller: CallerPath, size: int, turn: Turn) -> Awaitable[None]:
         return self.queued.run(caller, size, turn.wait, None if self._is_patient else QUEUED_S_MAX)

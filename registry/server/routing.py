@@ -29,9 +29,7 @@ from registry.state.base import (
     ReadResult,
 )
 from registry.state.freeze import FREEZE_TOPIC, FROZEN, Freeze
-from registry.state.limits import (
-    validate_command,
-)
+from registry.state.limits import validate_command
 from registry.state.machine import StateMachine
 
 T = TypeVar("T")
@@ -65,6 +63,13 @@ class WriteRouter:
         validate_command(command)
         before = self.machine.freeze
         try:
+            try:
+                return await self.here.write(command, token)
+            except (NotLeader, *TEMPORARY_REFUSALS):
+                pass
+            except OutcomeUnknown:
+                if not command.repeatable:
+                    raise
             return await self._on_leader(command, token)
         except NoLeader as error:
             if FROZEN.reason not in str(error) or before.stage == "handed-over":
@@ -72,19 +77,9 @@ class WriteRouter:
         await self._hold_while_frozen(before)
         return await self._on_leader(command, token)
 
-    async def _on_leader(self, command: Command, token: str) -> Any:
-        try:
-            return await self.here.write(command, token)
-        except (NotLeader, *TEMPORARY_REFUSALS):
-            pass
-        except OutcomeUnknown:
-            if not command.repeatable:
-                raise
-        return await self.forwarding.to_leader(
-            CommandCall(command=command),
-            lambda: self.here.write(command, token),
-            token=token,
-        )
+    def _on_leader(self, command: Command, token: str) -> Awaitable[Any]:
+        answer = partial(self.here.write, command, token)
+        return self.forwarding.to_leader(CommandCall(command=command), answer, token=token)
 
     async def _hold_while_frozen(self, before: Freeze) -> None:
         """A client doubles its wait after each error, so early errors would prolong its pause."""

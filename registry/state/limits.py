@@ -12,7 +12,7 @@ import msgspec
 from registry.errors import TooLarge
 from registry.state.base import Command
 from registry.state.catalog.commands import Register
-from registry.state.kv import KvSet
+from registry.state.kv import KvCas, KvSet
 from registry.state.txn import Txn, value_writes
 from registry.values.limits import KEY, validate_copied_tags, validate_sizes
 from registry.values.value_room import USUAL
@@ -25,7 +25,7 @@ USUAL_ENTRY_BYTES: Final = USUAL.entry_bytes
 
 def validate_command(command: Command) -> None:
     """Raise `TooLarge` if the command would store a name, key or list above its limit."""
-    if type(command) is KvSet:  # the most frequent command
+    if isinstance(command, (KvSet, KvCas)):  # the most frequent commands have no other name
         KEY.validate(len(command.key))
     elif isinstance(command, Txn):
         validate_sizes([each for each in command.operations if each.verb in _STORING_VERBS])

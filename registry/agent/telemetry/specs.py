@@ -194,7 +194,7 @@ SERVER = (
 LEADER = (
     counter("raft.apply", "writes", "Writes to the state."),
     counter("raft.barrier", "barriers", "Waits until all earlier entries are applied."),
-    timer("raft.commitTime", "From appending an entry until it is committed."),
+    timer("raft.commitTime", "From appending a group of entries until it is committed."),
     timer("raft.leader.dispatchLog", "The leader writes entries to its disk."),
     timer("raft.leader.lastContact", "How long the reply of a voter is overdue."),
     gauge("raft.commitNumLogs", "entries", "The size of the last batch. NaN on a follower."),

@@ -7,7 +7,7 @@ without a dictionary.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from operator import itemgetter
 from typing import Any, NotRequired, TypedDict
@@ -302,16 +302,18 @@ async def delete(request: ApiRequest) -> bool:
 
 def _choice(request: ApiRequest, *exclusive: Parameter) -> Parameter | None:
     """Return the one of these parameters that the request has. Raise `HttpError` for several."""
-    given = [parameter for parameter in exclusive if parameter.is_in(request)]
+    if not (names := request.query.names):
+        return None
+    given = [parameter for parameter in exclusive if parameter.name in names]
     if len(given) > 1:
         pairs = sorted(request.query.pairs(), key=itemgetter(0))  # values keep their order
         raise _CONFLICT.error(urlencode(pairs))
     return given[0] if given else None
 
 
-async def body_within(request: ApiRequest, limit: int, help_url: str) -> bytes:
+def body_within(request: ApiRequest, limit: int, help_url: str) -> Awaitable[bytes]:
     """Return the whole body. Raise `HttpError` 413 as soon as its size exceeds `limit` bytes."""
     length = request.headers.get("content-length", "")
     if length.isdecimal() and int(length) > limit:
         raise OVER_LIMIT.error(int(length), limit, help_url)
-    return await request.read_body(limit)
+    return request.read_body(limit)

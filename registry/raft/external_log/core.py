@@ -188,7 +188,7 @@ class ExternalLogCore(RaftCore):
             self._replica.set_hard_state(term, self.id)
             self.holder = LeaseHolder(self._replica)
             self._change_role(RaftRole.LEADER, self.id, "lease-acquired")
-        elif self._role is RaftRole.CANDIDATE:
+        elif self.role is RaftRole.CANDIDATE:
             self._become_follower(self.term, "", "lease-unused")
 
     def matches_engine(self) -> None:

@@ -136,8 +136,8 @@ class Proposals:
                 continue
             metrics, now_s = self._metrics, time.perf_counter()
             count = metrics.count_barrier if kind is EntryKind.BARRIER else metrics.count_command
+            count(len(batch))
             for proposal, (term, index) in zip(batch, positions, strict=True):
-                count(1)
                 proposal.term, proposal.appended_s = term, now_s
                 self._appended[index] = proposal
         self._group_ends.append(core.last_index)
@@ -158,12 +158,13 @@ class Proposals:
         """Resolve the futures of applied entries. `committed_s` is a `time.perf_counter`."""
         if not self._appended:
             return
+        if (oldest := self._appended.get(entries[0].index)) is not None:
+            self._metrics.time_commit((committed_s - oldest.appended_s) * 1000)
         for entry, result in zip(entries, results, strict=True):
             appended = self._appended.pop(entry.index, None)
             if appended is None:
                 continue
             self._bytes -= len(appended.data)
-            self._metrics.time_commit((committed_s - appended.appended_s) * 1000)
             if appended.future.done():
                 continue  # the caller was cancelled
             if appended.term == entry.term:

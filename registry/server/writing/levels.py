@@ -13,7 +13,7 @@ from registry.server.peers.members import (
     validate_level,
 )
 from registry.state.base import Command
-from registry.state.level import RaiseLevel, needed_level, state_level
+from registry.state.level import RaiseLevel, state_level
 from registry.storage.store import Reader
 from registry.values.levels import Need
 from registry.values.members import Member
@@ -35,16 +35,13 @@ class FeatureLevels:
         self._level_found = None
 
     async def admit(
-        self, command: Command, propose: Callable[[Command], Awaitable[object]]
+        self, command: Command, need: Need, propose: Callable[[Command], Awaitable[object]]
     ) -> None:
-        """Validate a command, and raise the level of the state if the command needs a higher one.
+        """Validate the need of a command, and raise the level of the state if that is lower.
 
         The level of the state is what keeps older servers from joining, from opening the data
         directory, and from restoring a snapshot. So it must rise before the state has anything new.
         """
-        need = needed_level(command)
-        if need.level <= 1:
-            return
         self.validate(need)
         if type(command) is not RaiseLevel and state_level(self._reader) < need.level:
             await propose(RaiseLevel(to=need.level))

@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable
-from functools import cache
-from typing import Any, TypeGuard
+from functools import cache, partial
+from typing import Any, Final
 
 from registry.errors import NoLeader
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
@@ -39,6 +39,8 @@ from registry.values.recorder import Recorder
 
 #: Receives a stamped command at the moment it is submitted, and the future of its result.
 Observer = Callable[[Any, asyncio.Future[Any]], None]
+
+_NODE_COMMANDS: Final = (Register, Deregister)
 
 
 class Proposer:
@@ -69,17 +71,15 @@ class Proposer:
         began_s = time.perf_counter()
         if self._machine.freeze.is_on and type(command) is not SetFreeze:
             raise NoLeader(FROZEN.reason)  # retries must not fill the log
-        await self._levels.admit(command, self.propose)
-        if _may_change_whole_node(command) and self._consensus.is_leader:
+        if (need := needed_level(command)).level > 1:
+            await self._levels.admit(command, need, self.propose)
+        if isinstance(command, _NODE_COMMANDS) and self._consensus.is_leader:
             await propose_in_groups(command, self._machine, self.propose)
         stamped = command.stamped(time.time_ns() // 1_000_000)
         data = self._encode(stamped, checked)
-        result = await self._budget.run(
-            len(data),
-            lambda: self._submit(stamped, data),
-            kind=type(command),
-            weight=_weight(command),
-        )
+        weight = _weight(command)
+        submit = partial(self._submit, stamped, data, weight)
+        result = await self._budget.run(len(data), submit, kind=type(command), weight=weight)
         if result is FROZEN:
             raise NoLeader(FROZEN.reason)
         has_written.set(True)
@@ -121,12 +121,12 @@ class Proposer:
             self._consensus.validate_size(len(data))
         return data
 
-    def _submit(self, command: Command, data: bytes) -> Awaitable[Any]:
+    def _submit(self, command: Command, data: bytes, weight: int) -> Awaitable[Any]:
         applied = self._consensus.submit(data)
         observers = self._observers.get(type(command), ())
         for observe in observers:
             observe(command, applied)
-        is_costly = _weight(command) > 1 or len(data) > LARGE_BYTES
+        is_costly = weight > 1 or len(data) > LARGE_BYTES
         return Irrevocable(applied) if observers or is_costly else applied
 
 
@@ -134,10 +134,4 @@ def _weight(command: Command) -> int:
     """Keeps few costly commands in the log, where nothing can overtake or refuse them."""
     if isinstance(command, Txn):
         return 2 * len(command.operations) or 1
-    return 4 if isinstance(command, Register | Deregister) else 1
-
-
-def _may_change_whole_node(command: Command) -> TypeGuard[Register | Deregister]:
-    return isinstance(command, Deregister) or (
-        isinstance(command, Register) and not command.service
-    )
+    return 4 if isinstance(command, _NODE_COMMANDS) else 1

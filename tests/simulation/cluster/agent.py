@@ -235,7 +235,7 @@ class Agent(Host):
             new, log = driver._state.core, driver._state.core._log
             # Most steps only handle a heartbeat, and must stay cheap.
             positions = log.last_index, log.last_term, log.commit_index, log.applied_index
-            mark = new, new._role, new._replica.hard_state, positions
+            mark = new, new.role, new._replica.hard_state, positions
             if mark != last_mark and process.is_alive:
                 before, state = state, core_state(driver)
                 for check in self._observers if new is core else ():
