@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterator, MutableMapping
-from typing import Any, TypeVar
+from typing import TypeVar, overload
 
 K = TypeVar("K")
 V = TypeVar("V")
+T = TypeVar("T")
 
 
 class BoundedDict(MutableMapping[K, V]):
@@ -38,7 +39,11 @@ class BoundedDict(MutableMapping[K, V]):
             del self[next(iter(self._entries))]
         return is_full
 
-    def get(self, key: K, default: Any = None) -> Any:
+    @overload
+    def get(self, key: K, /) -> V | None: ...
+    @overload
+    def get(self, key: K, /, default: V | T) -> V | T: ...
+    def get(self, key: K, /, default: object = None) -> object:
         """Faster than the inherited method, which catches a `KeyError`."""
         entry = self._entries.get(key)
         return default if entry is None else entry[0]
