@@ -6,7 +6,8 @@
     facade ─ HTTP server, features, watches                 front ends
     watching configuration files ─ reload                   changes without a restart
 
-First come the `Resources`, then the role (`build_role`), then all other `AgentParts`.
+First come the `Resources`, then the role (`build_role`), then all other `AgentParts`. The code of a
+role is imported only here, where it is chosen, because loading code is most of an agent's start.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from collections.abc import (
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from registry.agent.acl.own_backend import OwnBackend
 from registry.agent.acl.resolver import PrefetchTokens, TokenResolver
@@ -51,13 +52,9 @@ from registry.agent.process.systemd import Systemd
 from registry.agent.refusals import Refusals
 from registry.agent.reloading import Reloader
 from registry.agent.roles.base import AgentRole
-from registry.agent.roles.client import ClientRole
-from registry.agent.roles.server import ServerRole, open_store
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.reporting import report
 from registry.agent.telemetry.well_known import declare_well_known
-from registry.agent.views.local import LocalViews
-from registry.agent.views.outage import OutageViews
 from registry.agent.watches.runner import Render, Watches
 from registry.agent.zeroed_files import discard_zeroed_files
 from registry.calls.syncs import AgentProof, OwnRecordsCall
@@ -69,11 +66,12 @@ from registry.hooks import FrontEndServer
 from registry.membership.serf.values import QueryEvent, UserEvent
 from registry.plugin_api import HttpRelay
 from registry.plugins.lifecycle import Lifecycle
-from registry.raft.shell.disk import stored_identity
 from registry.server.acl.observer import PermissionsObserver
-from registry.server.change_feed import RowView
 from registry.storage.store import Store
 from registry.values.durations import SECOND
+
+if TYPE_CHECKING:  # client agents do not load the server
+    from registry.server.change_feed import RowView
 
 
 class HttpFrontEnd(FrontEndServer, Protocol):
@@ -131,6 +129,9 @@ class Resources:
             )
         self.store: Store | None = None
         if config.server:
+            from registry.agent.roles.server import open_store
+            from registry.raft.shell.disk import stored_identity
+
             self.store = open_store(config, self.data_dir, self.plugins)
             try:
                 identity = stored_identity(self.store)
@@ -151,9 +152,13 @@ def build_role(
 ) -> AgentRole:
     """Return a client, or a server that owns the store. Raises `ConfigError`, `StorageError`."""
     if resources.store is None:
+        from registry.agent.roles.client import ClientRole
+
         return ClientRole(
             resources.config, resources.node_id, resources.data_dir, resources.metrics
         )
+    from registry.agent.roles.server import ServerRole
+
     return ServerRole(
         resources.config,
         resources.node_id,
@@ -280,8 +285,8 @@ class AgentParts:
             tokens=tokens,
             resolver=resolver,
             used_permissions=used_permissions,
-            cache_validator=role.server.cache_validator if isinstance(role, ServerRole) else None,
-            server_token=_server_token(role),
+            cache_validator=role.cache_validator,
+            server_token=role.server_token,
         )
         self.watches = Watches(facade, front_ends.render_watch, data_dir)
         http = front_ends.create_http(facade)
@@ -315,11 +320,7 @@ class AgentParts:
         pools.fingerprint_queries.subscribe(self._tell_fingerprints)
 
     async def start_views(self) -> None:
-        views = self._role.views
-        if isinstance(views, OutageViews):
-            await views.start(self.local, self._resolver)
-        elif isinstance(views, LocalViews):
-            await views.start()
+        await self._role.start_views(self.local, self._resolver)
 
     def core_tasks(self) -> Iterator[Coroutine[None, None, None]]:
         """Yield the work that must run before the front ends start."""
@@ -396,8 +397,3 @@ class AgentParts:
         self._role.use_plugins(self._plugins)
         self.facade.fields_changed()
         self._config_changed()
-
-
-def _server_token(role: AgentRole) -> str:
-    authorizer = role.server.authorizer if isinstance(role, ServerRole) else None
-    return authorizer.server_tokens.own if authorizer else ""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from registry.plugins.features import FeatureHook
 
@@ -22,8 +23,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.values.metric_specs import MetricSpec
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AgentExtension:
+class AgentExtension(msgspec.Struct, frozen=True, kw_only=True):
     """What one feature adds to one agent. The agent calls each function when it needs the part."""
 
     #: Each runs from the start of the front ends until the agent stops. A failure ends the agent.
@@ -31,7 +31,7 @@ class AgentExtension:
     #: Each creates work for every full sync. Its argument returns the facade, which exists by then.
     sync_steps: Sequence[Callable[[Callable[[], AgentFacade]], SyncStep]] = ()
     #: For front ends such as DNS, by the kind of name, such as "query".
-    lookups: Mapping[str, InstanceLookup] = field(default_factory=dict)
+    lookups: Mapping[str, InstanceLookup] = msgspec.field(default_factory=dict)
     #: Each creates a cache for the agent's server. A server needs them before its `server_hook`.
     query_caches: Sequence[Callable[[StateMachine], QueryCache]] = ()
     #: They run on a server when its metrics are read and the state has changed.

@@ -30,10 +30,10 @@ from registry.agent.protocols import Membership
 from registry.agent.reloading import Reloader
 from registry.agent.roles.base import AgentRole
 from registry.agent.telemetry.reporting import add_collectors
+from registry.calls.syncs import OWN_CHECKS_WAIT_S
 from registry.errors import RegistryError
 from registry.membership.agent_tags import PROOF_TAG, proof_tag
 from registry.runtime.tasks import is_set_within, task_group
-from registry.server.reading.reads import OWN_CHECKS_WAIT_S
 from registry.values.durations import SECOND
 from registry.values.publisher import Publisher
 

@@ -8,6 +8,7 @@ choose a lesser right, and learns nothing about the handlers that it may not cal
 from __future__ import annotations
 
 from functools import partial
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -19,9 +20,11 @@ from registry.errors import NotFound, PermissionDenied
 from registry.hooks import CallHandler, RequiredPermission
 from registry.plugins import Plugins
 from registry.plugins.calls import ANSWER_LIMIT_S
-from registry.server.host import CallTable, ReplicatedState
 from registry.state.base import ReadOptions
 from registry.storage.store import Reader
+
+if TYPE_CHECKING:  # client agents do not load the server
+    from registry.server.host import CallTable, ReplicatedState
 
 
 class PluginMessage(msgspec.Struct, frozen=True, array_like=True):

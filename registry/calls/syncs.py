@@ -11,6 +11,9 @@ from registry.calls.base import LeaderCall
 from registry.state.acl.declarations import any_token, needs
 from registry.values.catalog import Adjustment
 
+#: After a reboot, how long reads of health wait until the catalog has the agent's own checks.
+OWN_CHECKS_WAIT_S = 2.0
+
 #: How long the leader holds a report without news. It forgets one after twice that time.
 REPORT_WAIT_S: Final = 60.0
 

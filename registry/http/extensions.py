@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from registry.plugins.features import FeatureHook
 
@@ -16,8 +17,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.http.pipeline import Interceptor, RequestPipeline
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HttpExtension:
+class HttpExtension(msgspec.Struct, frozen=True, kw_only=True):
     """What one feature adds to the HTTP server of one agent."""
 
     routes: Sequence[Routes] = ()
@@ -26,7 +26,7 @@ class HttpExtension:
     #: Each creates an object that runs around every request. A reload keeps the first ones.
     interceptors: Sequence[Callable[[AgentFacade], Interceptor]] = ()
     #: Further topics of `/v1/stream`, by name.
-    feeds: Mapping[str, Feed] = field(default_factory=dict)
+    feeds: Mapping[str, Feed] = msgspec.field(default_factory=dict)
 
 
 #: Called when the HTTP server is created, and when a reload changes the plugins in use.

@@ -22,11 +22,10 @@ from collections import Counter, deque
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 import httptools
 import msgspec
-import uvicorn
 from starlette.types import ASGIApp, Message, Scope
 
 from registry.agent.acl.revocation import PermissionsChanged
@@ -146,6 +145,13 @@ class _Exchange(msgspec.Struct):
     half_closes_until_s: float = 0.0  # see `HALF_CLOSE_S`
 
 
+class ServerState(NamedTuple):
+    """The open connections, and the tasks of the requests in progress."""
+
+    connections: set[Any]
+    tasks: set[asyncio.Task[None]]
+
+
 class ApiProtocol(asyncio.Protocol):
     """One client connection."""
 
@@ -161,13 +167,13 @@ class ApiProtocol(asyncio.Protocol):
         lanes: Lanes,
         memory: ClientMemory,
         accepted: Accepted,
-        config: uvicorn.Config,
-        server_state: Any,
+        app: ASGIApp,
+        server_state: ServerState,
     ) -> None:
         self._limit, self._deadlines, self._bursts = limit, deadlines, bursts
         self._head_limit, self._lanes, self._usual = head_limit, lanes, lanes[Urgency.USUAL]
         self._pipeline = pipeline
-        self._app: ASGIApp = config.loaded_app
+        self._app = app
         self._server, self._shared_memory, self._accepted = server_state, memory, accepted
         self._is_counted = False  # by `_limit`
         self._over_limit = 0

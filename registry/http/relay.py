@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from functools import partial
 from urllib.parse import urlencode
 from weakref import WeakValueDictionary
 
+import msgspec
 from starlette.types import Message
 
 from registry.agent.acl.revocation import PermissionsChanged
@@ -34,8 +34,7 @@ from registry.values import limits
 _Item = RelayedResponse | bytes | Exception | None
 
 
-@dataclass(frozen=True, slots=True)
-class PipelineRelay:
+class PipelineRelay(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.HttpRelay`."""
 
     _pipeline: RequestPipeline
@@ -43,7 +42,7 @@ class PipelineRelay:
     _budget: Budget
     _loop: asyncio.AbstractEventLoop
     #: By the address of a client. No limit of connections bounds its requests here.
-    _pacers: WeakValueDictionary[str, Pacer] = field(default_factory=WeakValueDictionary)
+    _pacers: WeakValueDictionary[str, Pacer] = msgspec.field(default_factory=WeakValueDictionary)
 
     async def send(self, request: RelayedRequest) -> RelayedResponse:
         return await run_on(self._collect(request, asyncio.get_running_loop()), self._loop)

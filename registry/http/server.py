@@ -18,9 +18,8 @@ import os
 import socket
 import ssl
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-import uvicorn
 from starlette.applications import Starlette
 
 from registry.agent.facade import AgentFacade
@@ -34,7 +33,13 @@ from registry.http.deadlines import Deadlines
 from registry.http.extensions import HttpExtension, http_hook
 from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import RETRY_AFTER, ApiProtocol, ConnectionLimit, last_response
+from registry.http.protocol import (
+    RETRY_AFTER,
+    ApiProtocol,
+    ConnectionLimit,
+    ServerState,
+    last_response,
+)
 from registry.http.relay import PipelineRelay
 from registry.http.screening import area_of, classify
 from registry.http.tls import HttpsContext
@@ -46,6 +51,9 @@ from registry.runtime.pacing.bursts import BurstQueue
 from registry.runtime.shares import CallerPath, Urgency
 from registry.values import limits
 from registry.values.durations import SECOND
+
+if TYPE_CHECKING:
+    import uvicorn
 
 logger = logging.getLogger("registry.http")
 
@@ -93,7 +101,6 @@ class HttpServer:
         self.memory = ClientMemory()
         head_limit = _head_limit(given.max_header_bytes)
         self.application = create_application(self.request_pipeline, extensions, head_limit)
-        self._is_stock = given.protocol == "uvicorn"
         self._protocol = partial(
             ApiProtocol,
             self.request_pipeline,
@@ -104,9 +111,12 @@ class HttpServer:
             running_lanes(),
             self.memory,
         )
-        self._uvicorn = _create_uvicorn(self.application, head_limit, self.deadlines)
-        #: The open connections, and the tasks of the requests in progress.
-        self.state = self._uvicorn.server_state
+        self.state = ServerState(set(), set())
+        self._uvicorn: uvicorn.Server | None = None
+        if given.protocol == "uvicorn":
+            self._uvicorn = _create_uvicorn(self.application, head_limit, self.deadlines)
+            stock = self._uvicorn.server_state
+            self.state = ServerState(stock.connections, stock.tasks)
         self.drain_s = DRAIN_S
         self._servers: list[asyncio.Server | Listener] = []
         self._sweeper: asyncio.TimerHandle | None = None
@@ -167,7 +177,7 @@ class HttpServer:
         except BaseException:
             await self.stop()
             raise
-        if not self._is_stock:
+        if self._uvicorn is None:
             self._sweep()
 
     async def _listen(self, listener: ListenAddress) -> None:
@@ -175,7 +185,7 @@ class HttpServer:
         context = self._tls_context() if listener.tls else None
         sock = self._sockets.pop(listener, None) or open_socket(listener, config.unix_sockets)
         try:
-            if self._is_stock:
+            if self._uvicorn is not None:
                 self._uvicorn.config.ssl = context
                 await self._uvicorn.startup([sock])
                 self._servers.append(self._uvicorn.servers[-1])
@@ -194,7 +204,7 @@ class HttpServer:
 
     def _listener(self, sock: socket.socket, context: ssl.SSLContext | None) -> Listener:
         def make(accepted: Accepted) -> ApiProtocol:
-            return self._protocol(accepted, self._uvicorn.config, self.state)
+            return self._protocol(accepted, self.application, self.state)
 
         return Listener(
             "HTTP",
@@ -230,7 +240,7 @@ class HttpServer:
         them. Endless responses end at once, which tells their clients to reconnect.
         """
         self._bursts.end()
-        if not self._is_stock:
+        if self._uvicorn is None:
             connections: list[Any] = list(self.state.connections)
             for connection in connections:
                 connection.start_waiting()
@@ -298,6 +308,8 @@ def _head_limit(max_header_bytes: int) -> limits.Limit:
 def _create_uvicorn(
     application: Starlette, head_limit: limits.Limit, deadlines: Deadlines
 ) -> uvicorn.Server:
+    import uvicorn  # only if it is chosen: it takes a twentieth of the start
+
     config = uvicorn.Config(
         application,
         interface="asgi3",

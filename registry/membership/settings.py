@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeAlias
+
+import msgspec
 
 from registry.membership.addresses import Address
 from registry.membership.merge_rules import ForeignServers, MergeRules
@@ -19,8 +20,7 @@ from registry.values.recorder import NullRecorder, Recorder
 Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PoolSettings:
+class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
     """All settings of one pool. `label` tells the LAN from the WAN pool in the log."""
 
     name: str
@@ -29,13 +29,13 @@ class PoolSettings:
     compile_pattern: PatternCompiler
     #: The address at which other members reach this one. The default is the bound address.
     advertise: Address | None = None
-    swim: SwimConfig = field(default_factory=SwimConfig)
-    serf: SerfConfig = field(default_factory=SerfConfig)
+    swim: SwimConfig = msgspec.field(default_factory=SwimConfig)
+    serf: SerfConfig = msgspec.field(default_factory=SerfConfig)
     rules: MergeRules | None = None  # None accepts every member
     foreign_servers: ForeignServers | None = None
     #: For a client agent: the gossip address of each server of its cluster, also from earlier
     #: runs, by name. The agent keeps it current.
-    known_servers: Mapping[str, str] = field(default_factory=dict)
+    known_servers: Mapping[str, str] = msgspec.field(default_factory=dict)
     #: Encryption keys, primary first. A keyring file takes precedence. Without keys there is no
     #: encryption.
     keys: tuple[bytes, ...] = ()
@@ -43,7 +43,7 @@ class PoolSettings:
     snapshot_file: Path | None = None
     #: Packets, streams and members from other networks are ignored. None allows all networks.
     allowed_networks: tuple[Network, ...] | None = None
-    meter: Recorder = field(default_factory=NullRecorder)
+    meter: Recorder = msgspec.field(default_factory=NullRecorder)
     label: str = "lan"
 
     def allows(self, host: str) -> bool:

@@ -9,12 +9,12 @@ end, has one line for each type of contribution.
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, cast
 
+import msgspec
 from msgspec.structs import asdict, replace
 
 from registry.errors import ConfigError, PluginError, RegistryError
@@ -128,8 +128,7 @@ def isolate_source(source: DefinitionSource, record: PluginRecord, hook: str) ->
     return replace(source, load=load)
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class _Factory:
+class _Factory(msgspec.Struct, frozen=True):
     """A plugin's function `create`, which makes an object with `method` from a definition.
 
     Each call waits for the object. It raises `ValueError` with one sentence if the plugin refuses
@@ -208,7 +207,7 @@ class IsolatedRunner:
 
     def bind(self, context: Any) -> None:
         # Without `backend`, which must be called on the agent's event loop. A plugin uses HTTP.
-        self._context = dataclasses.replace(context, backend=None)
+        self._context = replace(context, backend=None)
 
     async def run(self) -> CheckResult:
         """Run the check once. The caller sets the time limit."""

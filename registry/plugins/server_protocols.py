@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
+import msgspec
 from msgspec.structs import asdict
 
 from registry.hooks import PluginContext, ServerConnection, ServerProtocol
@@ -29,8 +29,7 @@ class IsolatedServerProtocol(ServerProtocol, frozen=True, kw_only=True):
         return ProtocolInUse(self, context, context.settings if context else None)
 
 
-@dataclass(frozen=True, slots=True)
-class ProtocolInUse:
+class ProtocolInUse(msgspec.Struct, frozen=True):
     """Implements `registry.rpc.foreign.ForeignProtocol`."""
 
     _protocol: IsolatedServerProtocol

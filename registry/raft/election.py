@@ -14,7 +14,8 @@ A request that is marked as a transfer overrides both: the leader itself asked f
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
+
+import msgspec
 
 from registry.raft.messages import VoteRequest
 
@@ -25,8 +26,7 @@ class VoteDecision(enum.Enum):
     IGNORE = "ignore"  # no answer, and the request's term is not taken over
 
 
-@dataclass(frozen=True, slots=True)
-class Voter:
+class Voter(msgspec.Struct, frozen=True):
     """The state of a voter that decides its answer."""
 
     term: int

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.errors import NoLeader, RegistryError, Unreachable
@@ -41,8 +42,7 @@ MISSING_HELLOS_MAX = 3
 _OTHER_CLUSTER = "is part of another cluster"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RpcPoolSettings:
+class RpcPoolSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Times in seconds."""
 
     connect_timeout_s: float = 3.0
@@ -54,7 +54,7 @@ class RpcPoolSettings:
     idle_max_s: float = 120.0
     #: The longest pause after failed attempts to reach a peer.
     backoff_max_s: float = 40.0
-    limits: ConnectionLimits = field(default_factory=ConnectionLimits)
+    limits: ConnectionLimits = msgspec.field(default_factory=ConnectionLimits)
     security: RpcSecurity | None = None
 
 

@@ -8,6 +8,8 @@ import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+import msgspec
+
 #: The name (ALPN, RFC 7301) with which both sides of a TLS handshake agree that the gossip key is
 #: only proved, and does not encrypt. An acceptor offers it if it verifies the caller's certificate.
 BOUND_KEY_PROTOCOL = "registry-bound-key"
@@ -21,8 +23,7 @@ class TlsPurpose(enum.Enum):
     APPLYING = 0x83  # none: the dialler comes to ask for one
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SecurityRules:
+class SecurityRules(msgspec.Struct, frozen=True, kw_only=True):
     """The part that comes from the configuration. A reload replaces it."""
 
     datacenter: str = ""

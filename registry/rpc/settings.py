@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+import msgspec
 
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits
@@ -11,8 +11,7 @@ from registry.rpc.stream import ConnectionLimits
 CALLS_SCALE = 2
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RpcServerSettings:
+class RpcServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Times in seconds."""
 
     handshake_timeout_s: float = 5.0
@@ -26,7 +25,7 @@ class RpcServerSettings:
     #: that wait for a slow reader.
     unfinished_bytes_max: int = 64 << 20
     unsent_bytes_max: int = 256 << 20
-    limits: ConnectionLimits = field(default_factory=ConnectionLimits)
+    limits: ConnectionLimits = msgspec.field(default_factory=ConnectionLimits)
     security: RpcSecurity | None = None
     #: The only methods that applicants for a certificate may call.
     applicant_methods: tuple[str, ...] = ()

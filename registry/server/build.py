@@ -14,8 +14,9 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import partial
+
+import msgspec
 
 from registry.calls.base import CallHandlers
 from registry.calls.cluster import AbsentNodesCall, LeavingCall, PeersCall, PingAgentsCall
@@ -419,8 +420,7 @@ def _consensus(
     return driver
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _Access:
+class _Access(msgspec.Struct, frozen=True, kw_only=True):
     """The parts that differ with and without access control."""
 
     authorizer: Authorizer | None

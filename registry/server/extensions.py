@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from registry.plugins.features import FeatureHook
 
@@ -23,8 +24,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.values.recorder import Recorder
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ServerParts:
+class ServerParts(msgspec.Struct, frozen=True, kw_only=True):
     """The parts of a server that does not run yet. Only `authorize` checks a token."""
 
     settings: ServerSettings
@@ -45,12 +45,11 @@ class ServerParts:
     secondary: SecondaryAcl | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ServerExtension:
+class ServerExtension(msgspec.Struct, frozen=True, kw_only=True):
     """What one feature adds to one server."""
 
     #: A handler runs after the caller's token was checked.
-    calls: CallHandlers = field(default_factory=dict)
+    calls: CallHandlers = msgspec.field(default_factory=dict)
     #: Steps that judge the writes of clients, after the token and the validators have passed them.
     guards: Sequence[WriteStep] = ()
     #: Steps that complete a command which all guards have passed.

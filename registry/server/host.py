@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Any, Protocol
+
+import msgspec
 
 from registry.calls.base import Call
 from registry.calls.credentials import KeysCall
@@ -46,8 +47,7 @@ class Gossip(MemberPool, Protocol):
         """Perform a key operation in all pools of this server."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ServerPlugins:
+class ServerPlugins(msgspec.Struct, frozen=True, kw_only=True):
     """What plugins contribute to a server. A reload replaces it: `Server.use_plugins`."""
 
     sinks: Sequence[ChangeSink] = ()
@@ -56,11 +56,10 @@ class ServerPlugins:
     leader_tasks: Sequence[LeaderTask] = ()
     judges: Sequence[RolloutJudge] = ()
     #: By the first byte. Each returns the protocol for a new connection.
-    protocols: Mapping[int, Callable[[], ForeignProtocol]] = field(default_factory=dict)
+    protocols: Mapping[int, Callable[[], ForeignProtocol]] = msgspec.field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Host:
+class Host(msgspec.Struct, frozen=True, kw_only=True):
     """The agent as its server sees it."""
 
     gossip: Gossip
@@ -85,8 +84,7 @@ class Host:
     observer: PermissionsObserver | None
 
 
-@dataclass(frozen=True, slots=True)
-class ReplicatedState:
+class ReplicatedState(msgspec.Struct, frozen=True):
     """The state of one server, for call handlers and leader tasks. No token is checked."""
 
     machine: StateMachine

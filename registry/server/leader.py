@@ -11,8 +11,9 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Any
+
+from msgspec.structs import replace
 
 from registry.errors import RegistryError, ServerTooOld, StorageError
 from registry.hooks import LeaderTask

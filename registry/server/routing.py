@@ -10,7 +10,6 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
@@ -48,8 +47,7 @@ class LocalCalls(Protocol):
         """Check a call and answer it. Raises `NotLeader` if only the leader can."""
 
 
-@dataclass(frozen=True, slots=True)
-class WriteRouter:
+class WriteRouter(msgspec.Struct, frozen=True):
     here: WriteSteps
     forwarding: Forwarding
     machine: StateMachine
@@ -93,8 +91,7 @@ class WriteRouter:
             await asyncio.sleep(SUCCESSORS_KNOWN_S)
 
 
-@dataclass(frozen=True, slots=True)
-class ReadRouter:
+class ReadRouter(msgspec.Struct, frozen=True):
     here: LocalReads
     forwarding: Forwarding
     consensus: Consensus
@@ -128,8 +125,7 @@ class ReadRouter:
         )
 
 
-@dataclass(frozen=True, slots=True)
-class CallRouter:
+class CallRouter(msgspec.Struct, frozen=True):
     here: LocalCalls
     forwarding: Forwarding
 

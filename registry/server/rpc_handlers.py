@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Final, NoReturn
 
@@ -49,8 +48,7 @@ from registry.state.backup.dump import StateDump
 from registry.state.base import ReadOptions
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ClusterHandlers:
+class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
     """The calls that show and change the servers of this datacenter."""
 
     consensus: ClusterConsensus
@@ -184,8 +182,7 @@ class ClusterHandlers:
         return True
 
 
-@dataclass(frozen=True, slots=True)
-class DatacenterHandlers:
+class DatacenterHandlers(msgspec.Struct, frozen=True):
     """The calls that reach beyond the servers of this datacenter: to others, or to all agents."""
 
     datacenters: DatacenterClients

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from pathlib import Path
+
+import msgspec
 
 from registry.membership.merge_rules import ForeignServers
 from registry.raft.shell.settings import RaftSettings
@@ -15,14 +16,13 @@ from registry.state.operator import AutopilotSettings
 from registry.values.kv_versions import KvVersions
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ServerSettings:
+class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of a server, apart from its store. Times in seconds."""
 
     facts: LocalServerFacts
     foreign_servers: ForeignServers
     network: NetworkSettings
-    raft: RaftSettings = field(default_factory=RaftSettings)
+    raft: RaftSettings = msgspec.field(default_factory=RaftSettings)
     #: None while access control is off.
     acl: AclSettings | None = None
     #: Where snapshots for peers are written; None: they stay in memory.
@@ -39,7 +39,7 @@ class ServerSettings:
     #: Used until an operator sets other values for the whole cluster.
     autopilot: AutopilotSettings = DEFAULT_SETTINGS
     #: Written into the log while this server leads.
-    kv_versions: KvVersions = field(default_factory=KvVersions)
+    kv_versions: KvVersions = msgspec.field(default_factory=KvVersions)
     #: How many servers create a new cluster together; 0: wait until a cluster adds this server.
     bootstrap_expect: int = 0
     #: Whether this server creates a new cluster alone.

@@ -20,6 +20,7 @@ from typing import Annotated, Any, Final, Union
 import msgspec
 
 from registry.values.bounds import Bound
+from registry.values.struct_fields import struct_fields
 
 #: The decoder needs stack for each level, and servers differ in how much stack is left.
 NESTING_MAX: Final = 100
@@ -67,13 +68,12 @@ def _bounded(kind: Any) -> Any:
 
 
 def _bounded_struct(kind: type[msgspec.Struct]) -> type[msgspec.Struct]:
-    hints = typing.get_type_hints(kind, include_extras=True)
     config = kind.__struct_config__
     fields = [
-        (field.name, _bounded(hints[field.name]), msgspec.field(default=None))
+        (field.name, _bounded(field.type), msgspec.field(default=None))
         if not field.required
-        else (field.name, _bounded(hints[field.name]))
-        for field in msgspec.structs.fields(kind)
+        else (field.name, _bounded(field.type))
+        for field in struct_fields(kind)
     ]
     return msgspec.defstruct(
         kind.__name__,

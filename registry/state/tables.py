@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from functools import cached_property
 from os.path import commonprefix
 from typing import Generic, NamedTuple, TypeVar
 
@@ -32,13 +33,16 @@ class Table(Generic[T]):
     `decode` show them. Without it they count as bookkeeping, and their content is not shown.
     """
 
-    __slots__ = ("_encode", "decode", "prefix", "snapshot_type")
-
     def __init__(self, name: str, record: type[T], snapshot_type: str = "") -> None:
         self.snapshot_type = snapshot_type
         self.prefix = STATE + encode_parts(name)
         self._encode = msgspec.msgpack.Encoder().encode
-        self.decode: Callable[[bytes], T] = msgspec.msgpack.Decoder(record).decode
+        self._record = record
+
+    @cached_property
+    def decode(self) -> Callable[[bytes], T]:
+        """The function that decodes a row. Client agents never need it."""
+        return msgspec.msgpack.Decoder(self._record).decode
 
     def key(self, *parts: str) -> bytes:
         if not parts or "\0" in "".join(parts):

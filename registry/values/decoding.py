@@ -16,8 +16,10 @@ A *path* names a value in errors, such as "service.checks[0].ttl".
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Literal, TypeAlias
+
+import msgspec
 
 from registry.values.absent_features import is_absent
 
@@ -25,32 +27,28 @@ from registry.values.absent_features import is_absent
 Kind: TypeAlias = "str | Leaf | ListKind | MapKind | ObjectKind | Converted"
 
 
-@dataclass(frozen=True, slots=True)
-class Leaf:
+class Leaf(msgspec.Struct, frozen=True):
     """A value that one function reads, from the value and its path. `schema` is its JSON schema."""
 
     read: Callable[[Any, str], Any]
-    schema: Mapping[str, Any] = field(default_factory=dict)
+    schema: Mapping[str, Any] = msgspec.field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
-class ListKind:
+class ListKind(msgspec.Struct, frozen=True):
     """A list. A null in it is read like any item, skipped, or read as an empty object."""
 
     item: Kind
     null_is: Literal["read", "skipped", "empty"] = "read"
 
 
-@dataclass(frozen=True, slots=True)
-class MapKind:
+class MapKind(msgspec.Struct, frozen=True):
     """An object with any names, whose values have one kind."""
 
     item: Kind
     null_is: Literal["read", "skipped"] = "read"
 
 
-@dataclass(frozen=True, slots=True)
-class Member:
+class Member(msgspec.Struct, frozen=True):
     """A member of an object."""
 
     target: str  # the argument of `build` that it fills; "": accepted, but without effect
@@ -73,19 +71,17 @@ class ObjectKind:
     type_name: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Converted:
+class Converted(msgspec.Struct, frozen=True):
     """A value of another kind, which a function then converts, such as a list into a tuple."""
 
     kind: Kind
     convert: Callable[[Any], Any]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Dialect:
+class Dialect(msgspec.Struct, frozen=True, kw_only=True):
     """The rules of one source of data."""
 
-    kinds: Mapping[str, Kind] = field(default_factory=dict)
+    kinds: Mapping[str, Kind] = msgspec.field(default_factory=dict)
     #: Each takes a value and its path, and returns the items or members, or raises.
     as_list: Callable[[Any, str], Sequence[Any]]
     as_map: Callable[[Any, str], Mapping[str, Any]]

@@ -17,6 +17,8 @@ from typing import Any, Final, NamedTuple, get_args
 
 import msgspec
 
+from registry.values.struct_fields import struct_fields
+
 
 @dataclass(frozen=True, slots=True)
 class Since:
@@ -64,7 +66,7 @@ def level_of_field(field: msgspec.structs.FieldInfo) -> int:
 @cache
 def _fields_to_read(kind: type[msgspec.Struct]) -> tuple[_Field, ...]:
     found = []
-    for field in msgspec.structs.fields(kind):
+    for field in struct_fields(kind):
         level = level_of_field(field)
         if level > 1 or _may_have_need(field.type, {kind}):
             factory = field.default_factory
@@ -82,7 +84,7 @@ def _may_have_need(hint: Any, outer: set[type]) -> bool:
         return True
     return any(
         level_of_field(field) > 1 or _may_have_need(field.type, outer | {hint})
-        for field in msgspec.structs.fields(hint)
+        for field in struct_fields(hint)
     )
 
 

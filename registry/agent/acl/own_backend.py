@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any, TypeVar
+
+import msgspec
 
 from registry.agent.acl.tokens import AgentTokens
 from registry.agent.protocols import Backend
@@ -13,8 +14,7 @@ from registry.state.base import Command, Query, ReadOptions, ReadResult
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
-class OwnBackend:
+class OwnBackend(msgspec.Struct, frozen=True):
     """A `Backend` that sends the current agent token with each request."""
 
     backend: Backend

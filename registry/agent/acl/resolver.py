@@ -27,8 +27,10 @@ import math
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
 from typing import Final
+
+import msgspec
+from msgspec.structs import replace
 
 from registry.acl.permissions import ACCESSES, NO_PERMISSIONS, CommonPermissions, Permissions
 from registry.acl.rules import AclRule
@@ -86,8 +88,7 @@ _ONLY_READS: Final = Permissions(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class _Kept:
+class _Kept(msgspec.Struct, frozen=True):
     grant: Grant
     permissions: Permissions
     read_at: float  # on the monotonic clock
@@ -502,8 +503,7 @@ class TokenResolver:
                 changed()
 
 
-@dataclass(frozen=True, slots=True)
-class PrefetchTokens:
+class PrefetchTokens(msgspec.Struct, frozen=True):
     """A `SyncStep`. The first question of these tokens may come when the servers are away."""
 
     resolver: TokenResolver

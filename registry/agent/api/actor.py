@@ -7,9 +7,9 @@ import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
 from typing import Any, Literal, TypeVar, cast
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import (
@@ -49,8 +49,7 @@ Subject = Literal["key", "prefix", "service", "node", "path"]
 note_write: ContextVar[Callable[[], None]] = ContextVar("note_write", default=lambda: None)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Actor:
+class Actor(msgspec.Struct, frozen=True, kw_only=True):
     """A plugin, or the client of a plugin's route. Its methods may be called on any event loop."""
 
     agent: AgentFacade

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import math
 from collections.abc import Callable
 from functools import cached_property
@@ -107,9 +106,7 @@ class AgentApi:
             origin = replace(origin or WriteOrigin(), reason=reason)
         token = actor.token if token is None else token
         return AgentApi(
-            dataclasses.replace(
-                actor, options=options, origin=origin, token=token, is_cached=is_cached
-            )
+            replace(actor, options=options, origin=origin, token=token, is_cached=is_cached)
         )
 
     async def permissions(self) -> Permissions:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
 from functools import partial
 from typing import Literal
+
+import msgspec
+from msgspec.structs import replace
 
 from registry.acl.filtering import Filtered
 from registry.agent.api.actor import Actor
@@ -36,8 +38,7 @@ def require_service_write(actor: Actor, service: Service) -> None:
         actor.require("service", str(destination), "write")
 
 
-@dataclass(frozen=True, slots=True)
-class AgentCatalog:
+class AgentCatalog(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.Catalog`."""
 
     _actor: Actor
@@ -100,8 +101,7 @@ class AgentCatalog:
         await self._actor.write(Deregister(node=node, service_id=service_id, check_id=check_id))
 
 
-@dataclass(frozen=True, slots=True)
-class AgentHealth:
+class AgentHealth(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.Health`."""
 
     _actor: Actor

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import dataclass
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.agent.api.actor import Actor
@@ -17,8 +17,7 @@ from registry.plugin_api import AgentCertificate, Read, Result
 from registry.state.authority import GetAuthorityCertificate
 
 
-@dataclass(frozen=True, slots=True)
-class AgentCertificates:
+class AgentCertificates(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.Certificates`."""
 
     _actor: Actor

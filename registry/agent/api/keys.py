@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from functools import partial
+
+import msgspec
 
 from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import name_bytes, value_bytes
@@ -18,8 +19,7 @@ def _text(key: bytes) -> str:
     return key.decode("utf-8", "surrogateescape")
 
 
-@dataclass(frozen=True, slots=True)
-class AgentKeys:
+class AgentKeys(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.Keys`."""
 
     _actor: Actor

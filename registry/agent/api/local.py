@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import copy
-import dataclasses
 import logging
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.agent.api.actor import Actor
@@ -25,8 +24,7 @@ from registry.values.catalog import Service
 logger = logging.getLogger("registry.agent")
 
 
-@dataclass(frozen=True, slots=True)
-class AgentServices:
+class AgentServices(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.LocalServices`."""
 
     _actor: Actor
@@ -119,7 +117,7 @@ class AgentServices:
         await actor.run(update)
 
     async def _permissions(self) -> LocalPermissions:
-        actor = dataclasses.replace(self._actor, is_cached=False)  # they also decide about writes
+        actor = replace(self._actor, is_cached=False)  # they also decide about writes
         return LocalPermissions(actor.agent.local, await actor.permissions())
 
     def _sync_token(self) -> str:

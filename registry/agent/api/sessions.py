@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
+
+import msgspec
 
 from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import duration_ns, strings
@@ -22,8 +23,7 @@ from registry.values.durations import MILLISECOND, format_duration
 from registry.values.session import DELETE, RELEASE, TTL_NS_MAX, Session
 
 
-@dataclass(frozen=True, slots=True)
-class AgentSessions:
+class AgentSessions(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.Sessions`."""
 
     _actor: Actor

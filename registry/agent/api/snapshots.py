@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from dataclasses import dataclass
 from pathlib import Path
+
+import msgspec
 
 from registry.agent.api.actor import Actor
 from registry.agent.snapshot_file import inspect_archive, keys_error, save_archive
@@ -17,8 +18,7 @@ from registry.server.secrets.calls import NeededKey
 from registry.state.backup.rows import BadRow
 
 
-@dataclass(frozen=True, slots=True)
-class AgentSnapshots:
+class AgentSnapshots(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.Snapshots`."""
 
     _actor: Actor

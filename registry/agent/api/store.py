@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Sequence
+
+from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS
 from registry.agent.api.actor import Actor
@@ -18,7 +19,7 @@ class AgentStore:
     def __init__(self, actor: Actor, plugin: str) -> None:
         # A plugin need not declare the permission for its own keys. The servers still check the
         # token.
-        self._actor = dataclasses.replace(actor, declared=lambda: ALL_PERMISSIONS)
+        self._actor = replace(actor, declared=lambda: ALL_PERMISSIONS)
         self._plugin = plugin
 
     def get(self, key: str) -> Read[Entry | None]:

@@ -13,8 +13,9 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
+
+import msgspec
 
 from registry.agent.acl.tokens import AgentTokens
 from registry.agent.clock import Clock
@@ -43,8 +44,7 @@ class LocalRecords(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class CheckContext:
+class CheckContext(msgspec.Struct, frozen=True):
     """What a check can use of the agent."""
 
     check_id: str
@@ -55,9 +55,9 @@ class CheckContext:
     clock: Clock
     dialer: Dialer
     resolver: PermissionsSource | None = None  # None: no access control
-    tokens: AgentTokens = field(default_factory=AgentTokens)
+    tokens: AgentTokens = msgspec.field(default_factory=AgentTokens)
     is_from_file: bool = False
-    rng: random.Random = field(default_factory=random.Random)
+    rng: random.Random = msgspec.field(default_factory=random.Random)
 
 
 @runtime_checkable

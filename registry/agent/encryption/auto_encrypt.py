@@ -15,6 +15,8 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+import msgspec
+
 from registry.agent.client_backend import ClientBackend
 from registry.agent.facade import AgentFacade
 from registry.calls.base import validate_receiver, with_token
@@ -93,7 +95,9 @@ class AutoEncryptClient:
             dns_names=config.auto_encrypt.dns_san,
             addresses=tuple(filter(is_ip_address, config.auto_encrypt.ip_san)),
         )
-        rules = replace(self.security.rules, purpose=TlsPurpose.APPLYING, awaits_certificate=False)
+        rules = msgspec.structs.replace(
+            self.security.rules, purpose=TlsPurpose.APPLYING, awaits_certificate=False
+        )
         security = replace(self.security, rules=rules)
         hello = Hello(config.datacenter, config.node_name)
         with closing(await dial(server, hello, security=security)) as connection:

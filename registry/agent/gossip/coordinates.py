@@ -10,7 +10,8 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable
-from dataclasses import dataclass, field
+
+import msgspec
 
 from registry.agent.protocols import Backend
 from registry.errors import PermissionDenied, RegistryError
@@ -25,8 +26,7 @@ logger = logging.getLogger("registry.agent")
 RETRY_SECONDS = 1.0
 
 
-@dataclass(frozen=True)
-class CoordinateSync:
+class CoordinateSync(msgspec.Struct, frozen=True):
     """Writes this node's coordinate if the catalog has a different one."""
 
     backend: Backend
@@ -36,7 +36,7 @@ class CoordinateSync:
     interval_s: float  # shortest time between two comparisons
     rate: float  # updates per second of all nodes together
     cluster_size: Callable[[], int]  # returns the number of nodes that share this rate
-    rng: random.Random = field(default_factory=random.Random)
+    rng: random.Random = msgspec.field(default_factory=random.Random)
 
     async def run(self) -> None:
         """Update the catalog until cancelled; retry after errors."""

@@ -19,6 +19,7 @@ from functools import cached_property, partial
 from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 
 import httptools
+import msgspec
 
 from registry.agent.outbound.dialer import Dialer, os_error_text
 from registry.agent.outbound.output import OutputTail
@@ -57,8 +58,7 @@ class RequestFailed(Exception):
     """A request has failed. The text is in the words of Consul, and has no credentials."""
 
 
-@dataclass(frozen=True, slots=True)
-class Url:
+class Url(msgspec.Struct, frozen=True):
     """The parts of a URL, in ASCII."""
 
     scheme: str

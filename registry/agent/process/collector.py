@@ -31,6 +31,9 @@ FULL_INTERVAL_S = 600.0
 #: A collection also starts after this number of requests. A blocking one leaves about 40 objects.
 REQUESTS_PER_COLLECTION = 500
 
+#: A start creates fewer objects than this. The limit is for a start that has to wait for long.
+_START_OBJECTS_MAX = 1_000_000
+
 _NEVER = 2**31 - 1
 _OLDEST_GENERATION = 2
 
@@ -76,9 +79,9 @@ class RequestCollections:
             gc.collect(_OLDEST_GENERATION if is_full_due else _OLDEST_GENERATION - 1)
 
 
-def collect_new_objects_only() -> None:
-    """Scan each object only once while modules load. That frees most of the garbage of imports."""
-    gc.set_threshold(YOUNG_OBJECTS_MAX // 4, _NEVER, _NEVER)
+def pause_collector() -> None:
+    """Scan nothing while modules load, because nearly all of their objects stay."""
+    gc.set_threshold(_START_OBJECTS_MAX, _NEVER, _NEVER)
 
 
 def start_collector() -> None:

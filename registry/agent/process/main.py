@@ -58,7 +58,6 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
     node.failed.subscribe(watchdog.failed)
     node.closing.subscribe(lambda _: watchdog.exit_after(CLOSING_S, _HANGS))
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    start_collector()
     with _pid_file(loaded.config.pid_file):
         try:
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -75,6 +74,8 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
 
 async def _serve(node: AgentNode, watchdog: ShutdownWatchdog, signals: EarlySignals) -> None:
     handle_signals(_signals(node, watchdog, asyncio.get_running_loop()), signals.pending)
+    # This runs at the first pause of `node.run`, which has then loaded the role and the features.
+    asyncio.get_running_loop().call_soon(start_collector)
     async with task_group() as group:
         announcing = group.create_task(_announce(node))
         try:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from registry.agent.acl.resolver import TokenResolver
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.pools import Pools
+from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend, Datacenters
 from registry.agent.views.view import Views
 from registry.config.values import AgentConfig
@@ -15,6 +17,7 @@ from registry.errors import ConfigError, Rejected
 from registry.plugins import Plugins
 from registry.raft.shell.reports import LogStatus
 from registry.rpc.security import RpcSecurity
+from registry.server.reading.cache_validator import CacheValidator
 
 logger = logging.getLogger("registry.agent")
 
@@ -32,6 +35,13 @@ class AgentRole:
     pools: Pools
     #: The highest index that this agent has seen in a cluster that blank servers have replaced.
     former_index = 0
+    #: Only a server has these: the rules for its cached responses, and the token of its plugins.
+    cache_validator: CacheValidator | None = None
+    server_token = ""
+
+    async def start_views(self, local: LocalState, resolver: TokenResolver | None) -> None:
+        """Prepare the views, once the local services and checks are loaded."""
+        raise NotImplementedError
 
     async def run(self) -> None:
         """Serve until cancelled. Raises errors after which the process must end."""

@@ -6,15 +6,18 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 
+from msgspec.structs import replace
+
+from registry.agent.acl.resolver import TokenResolver
 from registry.agent.client_backend import ClientBackend
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.cluster_file import ClusterFile
 from registry.agent.gossip.pool_settings import lan_settings
 from registry.agent.gossip.pools import Pools
+from registry.agent.local.state import LocalState
 from registry.agent.restart_note import RestartNote
 from registry.agent.roles.base import AgentRole
 from registry.agent.telemetry.metrics import Metrics
@@ -83,6 +86,9 @@ class ClientRole(AgentRole):
         until, servers = self._last_servers.read(deletes=True) or (0.0, [])
         if self._cluster.id and time.time() <= until:
             self.backend.set_servers((), servers)
+
+    async def start_views(self, local: LocalState, resolver: TokenResolver | None) -> None:
+        await self.views.start(local, resolver)
 
     async def run(self) -> None:
         async with task_group() as group:

@@ -8,9 +8,11 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
-from dataclasses import replace
 from pathlib import Path
 
+from msgspec.structs import replace
+
+from registry.agent.acl.resolver import TokenResolver
 from registry.agent.autopilot import configured_autopilot
 from registry.agent.encryption.foreign import ForeignTls
 from registry.agent.encryption.rules import security_rules
@@ -19,6 +21,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.gossip.server_gossip import ServerGossip
+from registry.agent.local.state import LocalState
 from registry.agent.plugin_calls import plugin_call_table
 from registry.agent.protocols import Backend
 from registry.agent.rate_limit import EXCEEDED, RateLimit, RequestLimits
@@ -79,6 +82,8 @@ STOP_HAND_OVER_S = 1.0
 
 class ServerRole(AgentRole):
     """A server agent: its store, its part in consensus, and its tasks as leader."""
+
+    views: LocalViews
 
     def __init__(
         self,
@@ -166,6 +171,9 @@ class ServerRole(AgentRole):
                     raise found from cause
             raise
         self.backend, self.datacenters = self.server, self.server.datacenters
+        self.cache_validator = self.server.cache_validator
+        if self.server.authorizer is not None:
+            self.server_token = self.server.authorizer.server_tokens.own
         self.views = views = LocalViews(
             self.backend_of_requests(config),
             self.server.cache_validator,
@@ -186,6 +194,9 @@ class ServerRole(AgentRole):
         self._self_checks: SelfChecks = SelfChecks(self.server, agent)
         metrics.slow_collectors.append(SlowCollector(self._self_checks.set_gauges))
         self._plugins = plugins
+
+    async def start_views(self, local: LocalState, resolver: TokenResolver | None) -> None:
+        await self.views.start()
 
     async def run(self) -> None:
         await self.server.run()

@@ -7,11 +7,10 @@ from contextlib import suppress
 
 from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.facade import AgentFacade
-from registry.agent.self_checks.core import log_engine
 from registry.calls.findings import AllFindingsCall, Findings
 from registry.errors import NoPath, PermissionDenied, RegistryError, Unavailable
 from registry.values.certificate_expiry import expiry_findings
-from registry.values.findings import SERVERS, Finding
+from registry.values.findings import LOG_ENGINE, SERVERS, Finding
 
 
 async def read_findings(agent: AgentFacade) -> list[Finding]:
@@ -37,6 +36,16 @@ async def read_findings(agent: AgentFacade) -> list[Finding]:
     if agent.is_home and agent.tokens.is_recovery(agent.token):
         found = await log_engine(agent) + found  # a server without its log knows no other token
     return found
+
+
+async def log_engine(agent: AgentFacade) -> list[Finding]:
+    log, name = agent.own_log_status(), agent.node_name
+    if not (log and log.is_on_engine and log.problem):
+        return []
+    what = "waits for its log in" if log.waiting else "cannot use the log engine"
+    text = f"The server {name} {what} {log.engine}: {log.problem.rstrip('.')}."
+    remedy = "See `registry docs engines`."
+    return [Finding(check=LOG_ENGINE, severity="warning", text=text, remedy=remedy)]
 
 
 async def _ask_a_server(agent: AgentFacade) -> list[Finding]:

@@ -8,6 +8,7 @@ import shutil
 from functools import partial
 
 from registry.agent.facade import AgentFacade
+from registry.agent.self_checks.asking import log_engine
 from registry.agent.self_checks.tls import rejected_certificate
 from registry.agent.self_checks.tokens import TokenCheck
 from registry.calls.cluster import FactsCall
@@ -130,16 +131,6 @@ async def restart(agent: AgentFacade) -> list[Finding]:
         )
         return [finding]
     return []
-
-
-async def log_engine(agent: AgentFacade) -> list[Finding]:
-    log, name = agent.own_log_status(), agent.node_name
-    if not (log and log.is_on_engine and log.problem):
-        return []
-    what = "waits for its log in" if log.waiting else "cannot use the log engine"
-    text = f"The server {name} {what} {log.engine}: {log.problem.rstrip('.')}."
-    remedy = "See `registry docs engines`."
-    return [Finding(check=LOG_ENGINE, severity="warning", text=text, remedy=remedy)]
 
 
 async def agents(server: Server, agent: AgentFacade) -> list[Finding]:

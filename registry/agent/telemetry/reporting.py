@@ -6,7 +6,6 @@ import asyncio
 from functools import partial
 
 from registry.agent.gossip.pools import Pools
-from registry.agent.telemetry.host import HostMeter
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.agent.telemetry.statsd import configured_sinks
@@ -41,6 +40,8 @@ def _measure_pool(pool: GossipPool, metrics: Metrics) -> None:
 
 
 def _collect_host_metrics(config: AgentConfig, metrics: Metrics) -> None:
+    from registry.agent.telemetry.host import HostMeter  # loads psutil
+
     meter = HostMeter(config.data_dir or "/")
     gauges = meter.measure if config.telemetry.enable_host_metrics else meter.measure_disk
 

@@ -7,7 +7,7 @@ import math
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.slow_collector import WAIT_S, SlowCollector
@@ -16,7 +16,6 @@ from registry.errors import RegistryError, StorageError
 from registry.server.consensus import log_status
 from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.members import server_of
-from registry.server.server import Server
 from registry.state.catalog.health import AllHealth, health_of
 from registry.state.catalog.queries import CountUsage
 from registry.state.catalog.records import INSTANCES
@@ -26,6 +25,9 @@ from registry.storage.store import Reader
 from registry.values.capacity import URGENCY, CheckPast, check_state, instance_state
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold
 from registry.values.members import MemberStatus
+
+if TYPE_CHECKING:  # client agents do not load the server
+    from registry.server.server import Server
 
 #: The services with series of their own: those with the smallest healthy share.
 SERVICES_MAX = 500

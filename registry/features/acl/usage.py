@@ -6,8 +6,7 @@ Agents report the decisions of their own authorizer to any server.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -15,12 +14,14 @@ from registry.acl.permissions import Permissions
 from registry.calls.base import Call, CallHandlers
 from registry.errors import Permission, RegistryError, Rejected
 from registry.server.acl.observer import PermissionsObserver
-from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import Members
-from registry.server.peers.peers import Peers
 from registry.state.acl.declarations import needs
 from registry.storage.store import Reader
 from registry.values.acl import TokenUsage
+
+if TYPE_CHECKING:  # client agents do not load the server
+    from registry.server.consensus import ClusterConsensus
+    from registry.server.peers.peers import Peers
 
 #: Time limit for the answer of each server.
 SERVER_TIMEOUT_S: Final = 3.0
@@ -72,8 +73,7 @@ class ReportUsageCall(Call[None], frozen=True, array_like=True):
         permissions.record(self.used)
 
 
-@dataclass(frozen=True, slots=True)
-class UsageHandlers:
+class UsageHandlers(msgspec.Struct, frozen=True):
     """Answers these calls on one server."""
 
     consensus: ClusterConsensus

@@ -18,7 +18,6 @@ from functools import partial
 from typing import Any, TypeVar
 
 import dns.flags
-import dns.message
 from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import PTR, RdataType
@@ -36,7 +35,7 @@ from registry.errors import (
     Unavailable,
     WaitedTooLong,
 )
-from registry.features.dns import messages, recursors
+from registry.features.dns import messages
 from registry.features.dns.messages import DnsRequest, encode_error
 from registry.features.dns.records import with_serial
 from registry.features.dns.resolver import (
@@ -121,6 +120,8 @@ class Answerer:
             raise ConfigError(str(error), field="domain") from error
         self.agent, self.rules = agent, rules
         if rules.recursors:
+            from registry.features.dns import recursors  # loads most of dnspython
+
             recursors.load_transports()  # else the first question would wait for that
         #: By name in lower case, type and token.
         self._replies = Renderings[tuple[bytes, int, str], tuple[Reply, FromView]](REPLY_BYTES_MAX)
@@ -230,26 +231,32 @@ class Answerer:
 
     async def _forward(self, request: DnsRequest, rules: Rules) -> bytes:
         """Return the response for a name that is not ours."""
-        try:
-            message = dns.message.from_wire(request.packet, keyring=False, ignore_trailing=True)
-        except Exception:  # every decoding error is caused by the client's packet
+        if not rules.recursors:
+            found = await self._resolve_unknown(request, rules)
+            return found or encode_error(request, Rcode.SERVFAIL, rules)
+        from registry.features.dns import recursors
+
+        if (message := recursors.decode(request.packet)) is None:
             return encode_error(request, Rcode.FORMERR, rules)
-        question = request.question(rules)
         # `LIMIT_S` does not apply here: each recursor has its own time limit.
         forwarded = await self._recurse(
             partial(recursors.forward, message, rules, over_tcp=request.over_tcp)
         )
-        is_denied = forwarded and forwarded.rcode() == Rcode.NXDOMAIN and not forwarded.answer
-        if is_denied or not rules.recursors:
-            steps = resolve_unknown(question, rules, int(time.time()))
-            if (reply := await self._run_steps(request, steps, rules, [])) is not None:
-                return self._encode(request, reply, rules)
         if forwarded is None:
             return encode_error(request, Rcode.SERVFAIL, rules)
-        if is_denied and any(domain.is_subdomain(question.name) for domain in rules.domains):
+        is_denied = forwarded.rcode() == Rcode.NXDOMAIN and not forwarded.answer
+        if is_denied and (found := await self._resolve_unknown(request, rules)):
+            return found
+        if is_denied and any(domain.is_subdomain(request.domain_name) for domain in rules.domains):
             forwarded.set_rcode(Rcode.NOERROR)  # our domain is below this name
         forwarded.flags |= dns.flags.RA
         return forwarded.to_wire(want_shuffle=False)
+
+    async def _resolve_unknown(self, request: DnsRequest, rules: Rules) -> bytes | None:
+        """Return our response for a name that no recursor knows, or None if we have none either."""
+        steps = resolve_unknown(request.question(rules), rules, int(time.time()))
+        reply = await self._run_steps(request, steps, rules, [])
+        return None if reply is None else self._encode(request, reply, rules)
 
     async def _recurse(self, ask: Callable[[], Awaitable[T]]) -> T:
         return await self._recursing.run(current_caller.get(), 1, ask)
@@ -282,6 +289,10 @@ class Answerer:
         if isinstance(step, MayKeep):
             return all(each.source is not None for each in reads)
         if isinstance(step, Recurse):
+            if not rules.recursors:
+                return Reply()
+            from registry.features.dns import recursors
+
             return await self._recurse(
                 partial(recursors.resolve_alias, step.name, step.rdtype, rules)
             )

@@ -13,7 +13,6 @@ from collections.abc import Sequence
 import dns.flags
 import dns.name
 import msgspec
-from dns.edns import ECS, EDE
 from dns.opcode import QUERY
 from dns.rcode import Rcode
 from dns.rdatatype import OPT, SRV, TXT
@@ -69,6 +68,9 @@ _QUESTION_POINTER = (_POINTER | HEADER_BYTES).to_bytes(2)
 
 #: An extended DNS error with the code "other" and a text (RFC 8914). Any response may have one.
 _FAILING_OPEN = b"\0\0failing open"
+
+#: The EDNS options for the client's subnet (RFC 7871) and for an extended error (RFC 8914).
+ECS, EDE = 8, 15
 
 # Plain integers: each operator of `dns.flags.Flag` is a call in Python.
 _QR, _AA, _TC, _RD, _RA, _CD = (

@@ -66,6 +66,14 @@ async def _over_either(*arguments: Any) -> Message:
         return await _over_tcp(*arguments)
 
 
+def decode(packet: bytes) -> Message | None:
+    """Return a client's message, or None if it is malformed."""
+    try:
+        return dns.message.from_wire(packet, keyring=False, ignore_trailing=True)
+    except Exception:  # every decoding error is caused by the client's packet
+        return None
+
+
 async def forward(request: Message, rules: Rules, *, over_tcp: bool) -> Message | None:
     """Forward a client's question. Return the response, or None if no recursor answers."""
     query = QueryMessage()  # has a random id of its own: the client's id may be guessed

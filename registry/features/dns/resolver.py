@@ -89,8 +89,7 @@ _NODE_TYPES = (RdataType.A, RdataType.AAAA, RdataType.ANY, RdataType.CNAME, Rdat
 _TRANSFERS = (RdataType.AXFR, RdataType.IXFR)
 
 
-@dataclass(frozen=True, slots=True)
-class Question:
+class Question(msgspec.Struct, frozen=True):
     """One DNS question.
 
     `subnet` is the client subnet that a resolver reports, or "" (RFC 7871). A reply that is
@@ -105,8 +104,7 @@ class Question:
     records_max: int = RECORDS_MAX
 
 
-@dataclass(frozen=True, slots=True)
-class Read:
+class Read(msgspec.Struct, frozen=True):
     """Step: run `query` on the state of a datacenter ("" for the local one). Result: its value."""
 
     query: Query
@@ -115,8 +113,7 @@ class Read:
     is_optional: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Find:
+class Find(msgspec.Struct, frozen=True):
     """Step: run the lookup of a kind of name, such as "query". Result: `LookupResult`."""
 
     kind: str
@@ -124,16 +121,14 @@ class Find:
     datacenter: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Recurse:
+class Recurse(msgspec.Struct, frozen=True):
     """Step: look up a name with a recursor. Result: `Reply`, empty on failure."""
 
     name: Name
     rdtype: int
 
 
-@dataclass(frozen=True, slots=True)
-class MayKeep:
+class MayKeep(msgspec.Struct, frozen=True):
     """Step: ask whether a reply from the reads so far can be kept. Result: a bool."""
 
 
@@ -576,7 +571,7 @@ class _Search:
         if zone is None:
             reply = yield Recurse(name, rdtype)
         elif self.depth < ALIAS_DEPTH_MAX:
-            question = replace(self.question, name=name, rdtype=rdtype)
+            question = structs.replace(self.question, name=name, rdtype=rdtype)
             search = replace(self, question=question, zone=zone, depth=self.depth + 1)
             reply = yield from search.reply()
         self.target = reply

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+import msgspec
 from dns.name import Name
 
 from registry.config.values import AgentConfig, DnsConfig, Soa
@@ -16,8 +15,7 @@ from registry.values.durations import SECOND
 UDP_RECORDS_MAX = 8
 
 
-@dataclass(frozen=True, slots=True)
-class Rules:
+class Rules(msgspec.Struct, frozen=True):
     """TTLs are in seconds.
 
     `age_max_s` is the age up to which a view or a follower may answer. If it is None, only the

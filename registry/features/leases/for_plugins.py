@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import msgspec
 
 from registry.agent.api.actor import Actor
 from registry.agent.api.catalog import require_service_write
@@ -14,8 +14,7 @@ from registry.values.catalog import Service
 from registry.values.leases import REMOVE_AFTER_MS, Lease
 
 
-@dataclass(frozen=True, slots=True)
-class AgentLeases:
+class AgentLeases(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.Leases`."""
 
     _actor: Actor

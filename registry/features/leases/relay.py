@@ -163,8 +163,7 @@ def _in_turns(entries: Iterable[tuple[Key, _Entry]]) -> Iterator[tuple[Key, _Ent
     return iter(sorted(by_service, key=lambda each: next(of_token[each[1].token])))
 
 
-@dataclass(frozen=True, slots=True)
-class RestoreLeases:
+class RestoreLeases(msgspec.Struct, frozen=True):
     """A `SyncStep`."""
 
     agent: Callable[[], AgentFacade]

@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 from functools import partial
 from itertools import islice
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -26,10 +27,12 @@ from registry.errors import NoPath, PermissionDenied, RegistryError, Unavailable
 from registry.features.queries.access import HIDDEN_TOKEN, without_token
 from registry.features.queries.definitions import Failover, PreparedQuery
 from registry.features.queries.state import ExecuteQuery, Execution, RunQuery, resolve
-from registry.server.host import ReplicatedState
 from registry.state.acl.declarations import any_token
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.queries import FindAddress
+
+if TYPE_CHECKING:  # client agents do not load the server
+    from registry.server.host import ReplicatedState
 
 logger = logging.getLogger("registry.agent")
 

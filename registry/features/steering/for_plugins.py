@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any
 
+import msgspec
 from msgspec.structs import asdict
 
 from registry.agent.api.actor import Actor
@@ -22,8 +22,7 @@ from registry.plugin_api import Read
 from registry.values.steering import Drain, Target
 
 
-@dataclass(frozen=True, slots=True)
-class AgentDrains:
+class AgentDrains(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.Drains`."""
 
     _actor: Actor

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
+
+import msgspec
 
 from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import strings
@@ -22,8 +23,7 @@ from registry.features.timeline.storage import Entry
 from registry.plugin_api import Read, TimelineEntries, TimelineEntry
 
 
-@dataclass(frozen=True, slots=True)
-class AgentTimeline:
+class AgentTimeline(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.Timeline`."""
 
     _actor: Actor

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -14,9 +14,11 @@ from registry.agent.reading import read_shared
 from registry.http.api import ApiRequest, ApiResponse
 from registry.http.formatting import accepts_gzip
 from registry.http.params import PRETTY
-from registry.server.reading.reads import Reads
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.machine import encode_query
+
+if TYPE_CHECKING:  # client agents do not load the server
+    from registry.server.reading.reads import Reads
 
 #: How long the read of a group blocks before it starts again. Each request has its own wait time.
 _GROUP_WAIT_MS = 300_000

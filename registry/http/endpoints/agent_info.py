@@ -64,7 +64,6 @@ from registry.http.params import FILTER
 from registry.http.reads import apply_filter, filter_of
 from registry.http.schemas.body_readers import fields, read_body, text
 from registry.http.schemas.debug_config import debug_config, render_config
-from registry.http.schemas.host_facts import host_facts
 from registry.http.schemas.objects import ApiObject, derived_from
 from registry.plugins.redacted_settings import redacted_unread
 from registry.values.members import Member
@@ -457,4 +456,10 @@ async def _lines(tap: LogTap, level: int, *, as_json: bool, is_bare: bool) -> As
 async def host(request: ApiRequest) -> dict[str, Any]:
     """Return facts about the agent's host."""
     path = request.agent.config.data_dir or "/"
-    return await asyncio.to_thread(host_facts, path)
+    return await asyncio.to_thread(_host_facts, path)
+
+
+def _host_facts(path: str) -> dict[str, Any]:
+    from registry.http.schemas.host_facts import host_facts  # loads psutil, in this thread
+
+    return host_facts(path)

@@ -9,7 +9,6 @@ from typing import Any, TypedDict
 import msgspec
 
 from registry.agent.facade import AgentFacade
-from registry.agent.telemetry.host import measure_process
 from registry.agent.telemetry.metrics import INTERVAL_S, Hides, Metrics
 from registry.agent.telemetry.prometheus import CONTENT_TYPE, render, render_process
 from registry.http.api import JSON_TYPE, ApiRequest, ApiResponse, Routes, json_response
@@ -98,6 +97,8 @@ async def _before_rendering() -> None:
 
 
 def _process_text() -> str:
+    from registry.agent.telemetry.host import measure_process  # loads psutil, in this thread
+
     return render_process(measure_process())
 
 

@@ -12,7 +12,7 @@ import base64
 import sys
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Final, get_args, get_origin, get_type_hints
+from typing import Any, Final, get_args, get_origin
 
 import msgspec
 
@@ -34,6 +34,7 @@ from registry.values.decoding import (
     ObjectKind,
 )
 from registry.values.durations import DURATION, parse_duration
+from registry.values.struct_fields import struct_fields
 
 
 class BodyError(ValueError):
@@ -210,7 +211,7 @@ def record(kind: type[msgspec.Struct], *without: str, **stated: Kind) -> ObjectK
     """
     table = fields_of(kind, *without, **stated)
     empty = {name: _PLAIN[hint][1] for name, hint in _hints(kind).items() if hint in _PLAIN}
-    required = {field.name for field in msgspec.structs.fields(kind) if field.required}
+    required = {field.name for field in struct_fields(kind) if field.required}
     for field in table.values():
         if field.target in required - empty.keys():
             empty[field.target] = STRICT_BODY.read(field.kind, {}, "")
@@ -219,8 +220,8 @@ def record(kind: type[msgspec.Struct], *without: str, **stated: Kind) -> ObjectK
 
 def _hints(kind: type[msgspec.Struct]) -> dict[str, Any]:
     """Return the annotations of a record, without the fields that only the leader sets."""
-    hints, of_leader = get_type_hints(kind, include_extras=True), Command.__struct_fields__
-    return {name: hints[name] for name in kind.__struct_fields__ if name not in of_leader}
+    of_leader = Command.__struct_fields__
+    return {each.name: each.type for each in struct_fields(kind) if each.name not in of_leader}
 
 
 def _kind_of(hint: Any) -> Kind:

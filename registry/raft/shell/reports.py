@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import logging
 import time
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from registry.errors import EngineUnavailable
 from registry.hooks import EngineDescription
-from registry.raft.core import RaftCore
-from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.membership import voter_ids
 from registry.raft.messages import Configuration, EngineCondition, VotingRole
 from registry.raft.ready import RaftRole
-from registry.raft.shell.disk import DiskLog
 from registry.values.publisher import Publisher
+
+if TYPE_CHECKING:  # client agents read these reports, and do not load the cores
+    from registry.raft.core import RaftCore
+    from registry.raft.external_log.core import ExternalLogCore
+    from registry.raft.shell.disk import DiskLog
 
 logger = logging.getLogger("registry.raft")
 

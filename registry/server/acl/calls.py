@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import Any, TypeVar
+
+import msgspec
 
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.calls.base import Call, CallHandlers, LeaderCall
@@ -19,8 +20,7 @@ from registry.state.base import Query, ReadOptions, ReadResult
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CheckedCalls:
+class CheckedCalls(msgspec.Struct, frozen=True, kw_only=True):
     """Implements `registry.server.routing.LocalCalls`."""
 
     consensus: Consensus

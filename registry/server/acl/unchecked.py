@@ -6,8 +6,9 @@ Tokens are ignored, unless other servers of the cluster check them (`mixed`).
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from dataclasses import dataclass
 from typing import TypeVar
+
+import msgspec
 
 from registry.calls.base import Call, CallHandlers
 from registry.server.acl.mixed import AclModeCheck
@@ -15,8 +16,7 @@ from registry.server.acl.mixed import AclModeCheck
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
-class UncheckedCalls:
+class UncheckedCalls(msgspec.Struct, frozen=True):
     """Implements `registry.server.routing.LocalCalls`."""
 
     others: AclModeCheck

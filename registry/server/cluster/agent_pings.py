@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
+
+import msgspec
 
 from registry.calls.cluster import PingAgentsCall
 from registry.errors import RegistryError
@@ -22,8 +23,7 @@ PING_TIMEOUT_S, SERVER_TIMEOUT_S = 0.75, 2.0
 AGENTS_PER_CALL = 1000
 
 
-@dataclass(frozen=True, slots=True)
-class AgentPings:
+class AgentPings(msgspec.Struct, frozen=True):
     consensus: ClusterConsensus
     peers: Peers
     rpc: RpcServer

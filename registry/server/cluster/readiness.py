@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -24,9 +24,11 @@ from registry.errors import NotLeader, RegistryError
 from registry.raft.membership import voter_ids
 from registry.raft.quorum import majority
 from registry.server.consensus import ClusterConsensus, log_status
-from registry.server.peers.peers import Peers
 from registry.state.base import ReadOptions
 from registry.values.findings import SERVERS, Finding
+
+if TYPE_CHECKING:  # client agents do not load the server
+    from registry.server.peers.peers import Peers
 
 #: Time limits of a voter's question to another one, and of the leader's question that includes it.
 REACH_S, ANSWER_S = 1.5, 3.0
@@ -45,8 +47,7 @@ class Verdict(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class ReadinessProbe:
+class ReadinessProbe(msgspec.Struct, frozen=True):
     """One server's part, as the leader or as a voter."""
 
     consensus: ClusterConsensus

@@ -28,6 +28,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.calls.cluster import AbsentNode, AbsentNodesCall
@@ -91,8 +92,7 @@ EVENTS_MAX = 4096
 _MEMBERS_AT_ONCE = 64
 
 
-@dataclass(frozen=True, slots=True)
-class LocalServerFacts:
+class LocalServerFacts(msgspec.Struct, frozen=True):
     """The identity of this server as the catalog shows it."""
 
     node_id: str
@@ -100,8 +100,8 @@ class LocalServerFacts:
     address: str  # IP address without port
     datacenter: str
     server_port: int
-    tagged_addresses: Mapping[str, str] = field(default_factory=dict)
-    node_meta: Mapping[str, str] = field(default_factory=dict)
+    tagged_addresses: Mapping[str, str] = msgspec.field(default_factory=dict)
+    node_meta: Mapping[str, str] = msgspec.field(default_factory=dict)
     feature_level: int = FEATURE_LEVEL
 
     def as_member(self) -> Member:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.errors import ConfigError
 from registry.membership.addresses import format_address
@@ -31,8 +31,7 @@ from registry.values.recorder import Recorder
 RAFT_BACKOFF_MAX_S = 2.0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NetworkSettings:
+class NetworkSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Where a server listens and how it identifies itself. Peers dial the IP `advertise_host`."""
 
     datacenter: str
@@ -41,8 +40,8 @@ class NetworkSettings:
     bind_host: str
     port: int
     advertise_host: str
-    rpc: RpcServerSettings = field(default_factory=RpcServerSettings)
-    pool: RpcPoolSettings = field(default_factory=RpcPoolSettings)
+    rpc: RpcServerSettings = msgspec.field(default_factory=RpcServerSettings)
+    pool: RpcPoolSettings = msgspec.field(default_factory=RpcPoolSettings)
 
 
 class ServerNetwork:

@@ -7,16 +7,18 @@ If a check fails here, the request runs as an ordinary read, which waits, forwar
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from registry.errors import TokenNotFound
-from registry.server.acl.authorizer import Authorizer
-from registry.server.reading.reads import Reads
 from registry.state.base import Query, ReadOptions
 from registry.state.kv import REAPED_TOPIC
 from registry.state.machine import StateMachine
 from registry.state.topics import Topic, kv_prefix_topic
 from registry.storage.store import Reader
+
+if TYPE_CHECKING:  # client agents do not load the server
+    from registry.server.acl.authorizer import Authorizer
+    from registry.server.reading.reads import Reads
 
 #: Each written key is looked up once for each length of a cached prefix, and any client can add
 #: lengths. So a longer prefix is dropped by the changes under its first bytes.

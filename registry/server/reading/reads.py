@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from registry.acl.filtering import Filtered, FilteringPermissions
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.calls.syncs import OWN_CHECKS_WAIT_S
 from registry.errors import CatalogCold, NoLeader, NotLeader, RegistryError, StorageError, TooLarge
 from registry.raft.shell.reports import NEVER_MS
 from registry.runtime.background import in_background
@@ -49,9 +50,6 @@ from registry.state.topics import Topic, Waiter
 from registry.values import limits
 from registry.values.consul_report import HANDOVER_KEY
 from registry.values.publisher import Publisher
-
-#: After a reboot, how long reads of health wait until the catalog has the agent's own checks.
-OWN_CHECKS_WAIT_S = 2.0
 
 #: How long a read waits whose index the cluster has not reached: that index is of a lost state.
 #: The read is not answered at once, because a client that keeps its index would spin.

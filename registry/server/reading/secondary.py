@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from dataclasses import dataclass
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.errors import RegistryError, Unavailable
@@ -18,8 +18,7 @@ from registry.state.acl.tables import AclQuery
 from registry.state.base import Query, ReadOptions, ReadResult
 
 
-@dataclass(frozen=True, slots=True)
-class SecondaryReads:
+class SecondaryReads(msgspec.Struct, frozen=True):
     """Implements `registry.server.routing.LocalReads`."""
 
     reads: Reads

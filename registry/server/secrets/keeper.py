@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from registry.acl.permissions import Permissions
 from registry.hooks import KeyService
@@ -15,8 +16,7 @@ from registry.state.secret_rows import SecretValue
 _DECRYPTED_PER_ITERATION: Final = 16
 
 
-@dataclass(frozen=True, slots=True)
-class SecretSettings:
+class SecretSettings(msgspec.Struct, frozen=True):
     """The services that wrap the data keys of secrets."""
 
     services: Sequence[KeyService] = ()

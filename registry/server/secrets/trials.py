@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.calls.base import CallHandlers
@@ -32,8 +32,7 @@ logger = logging.getLogger("registry.server.secrets")
 _NO_ACL = "secrets need access control; set acl.enabled and secrets.key_file"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class KeyTrials:
+class KeyTrials(msgspec.Struct, frozen=True, kw_only=True):
     """One server's part, as the leader or as the server that is asked."""
 
     consensus: ClusterConsensus
@@ -42,7 +41,7 @@ class KeyTrials:
     token: str
     census: StateCensus
     keeper: SecretKeeper | None  # None while access control is off
-    _log: LogLimiter = field(default_factory=lambda: LogLimiter(lines_max=8))
+    _log: LogLimiter = msgspec.field(default_factory=lambda: LogLimiter(lines_max=8))
 
     def handlers(self) -> CallHandlers:
         return {KeyReportCall: self._report, TryKeysCall: self._try_keys}

@@ -6,9 +6,9 @@ Only the leader decides, because only its state is certainly current.
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from dataclasses import dataclass
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.server.acl.authorizer import Authorizer, ResolvedToken
@@ -25,8 +25,7 @@ from registry.state.txn import (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Authorization:
+class Authorization(msgspec.Struct, frozen=True):
     """The first step of a server with access control."""
 
     consensus: Consensus

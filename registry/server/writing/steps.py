@@ -7,7 +7,6 @@ until the write is applied, or change the result.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -49,8 +48,7 @@ class Write(msgspec.Struct, frozen=True):
 Proceed = Callable[[Write], Awaitable[Any]]
 
 
-@dataclass(frozen=True, slots=True)
-class WriteStep:
+class WriteStep(msgspec.Struct, frozen=True):
     """One step. A write passes it only if its command is an instance of one of `commands`.
 
     `run(write, proceed)` returns a `Refused`, raises a `RegistryError`, or returns the result of

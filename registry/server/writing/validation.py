@@ -8,8 +8,9 @@ this is replicated: the log contains only the accepted writes.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass
 from typing import Any
+
+import msgspec
 
 from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused
 from registry.server.writing.steps import Proceed, Write, WriteStep
@@ -23,8 +24,7 @@ _KINDS = {400: "bad-request", 403: "forbidden"}
 DELETE_TREE = "delete-tree"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Validation:
+class Validation(msgspec.Struct, frozen=True, kw_only=True):
     """Shows the `key_writes` of each command to the validators. It holds no lock meanwhile."""
 
     #: A reload of plugins may change them.

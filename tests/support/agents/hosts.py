@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.agent.extensions import agent_hook
 from registry.agent.gossip.consul_servers import CONSUL_SERVERS

@@ -10,13 +10,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import chdir
-from dataclasses import replace
 from fnmatch import fnmatchcase
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from registry.agent.autopilot import configured_autopilot
 from registry.agent.gossip.joining import join_plans

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
+from msgspec.structs import replace
 
 from registry.calls.cluster import AutopilotCall, FactsCall, PeersCall
 from registry.calls.dumps import DumpCall
@@ -50,8 +50,8 @@ def make_server(store: MemoryStore, *, started_at: str = "10.0.0.1:8300", **of_h
 def server_on(store: MemoryStore, **of_host: Any) -> Server:
     """A server that continues with the data in `store`."""
     settings = settings_of("a", ME, "10.0.0.1:8300", raft=RaftSettings(election_timeout_ms=200))
-    network = dataclasses.replace(settings.network, bind_host="127.0.0.1", port=0)
-    server = server_without_agent(dataclasses.replace(settings, network=network), store, **of_host)
+    network = replace(settings.network, bind_host="127.0.0.1", port=0)
+    server = server_without_agent(replace(settings, network=network), store, **of_host)
     # The other servers do not exist.
     server.network.transport.set_peers = server.network.transport.send = lambda _: None
     server.reconciler.change_error = lambda change: None

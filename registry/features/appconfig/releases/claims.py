@@ -8,8 +8,9 @@ another repository. So a repository that has lost an application is never blocke
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from registry.features.appconfig.files.content import MANIFEST, is_name
 from registry.features.appconfig.files.tree import Tree
@@ -26,8 +27,7 @@ WITHOUT_FILE_MAX: Final = 100
 _NAMED_MAX: Final = 5
 
 
-@dataclass(frozen=True, slots=True)
-class Ownership:
+class Ownership(msgspec.Struct, frozen=True):
     """What a release makes of the claims of one repository."""
 
     repository: str

@@ -6,13 +6,12 @@ they are for. So each call plans first, and compares the plan with the declared 
 
 from __future__ import annotations
 
-import dataclasses
 import hashlib
 from collections.abc import Mapping
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.agent.api.actor import Actor
@@ -41,8 +40,7 @@ from registry.state.base import WriteOrigin
 _RETRIES_MAX: Final = 3
 
 
-@dataclass(frozen=True, slots=True)
-class AgentReleases:
+class AgentReleases(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.Releases`."""
 
     _actor: Actor
@@ -79,7 +77,7 @@ class AgentReleases:
         actor.reaches("path", "/v1/release/")
         actor.require_some("key", ROOT.decode())
         origin = replace(actor.origin or WriteOrigin(), is_dry_run=True)
-        planner, sent = dataclasses.replace(actor, origin=origin), {MANIFEST}
+        planner, sent = replace(actor, origin=origin), {MANIFEST}
         while True:
             proposal = Proposal(
                 repository=wanted.repository,

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
+
+import msgspec
 
 from registry.acl.permissions import Permissions
 from registry.agent.api.actor import Actor
@@ -40,8 +41,7 @@ class _Waits(SingleFlight):
     """The blocking reads that the plugins of one agent share."""
 
 
-@dataclass(frozen=True, slots=True)
-class AgentConfigurations:
+class AgentConfigurations(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.Configurations`."""
 
     _actor: Actor

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from registry.server.host import ReplicatedState
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state.base import Refused
 from registry.state.kv import KeyCommand, KeyWrite, get_entry, list_entries
 from registry.storage.store import Reader
 from registry.values.quote import quote
+
+if TYPE_CHECKING:  # client agents do not load the server
+    from registry.server.host import ReplicatedState
 
 PREFIX: Final = "_appconfig/"
 

@@ -25,8 +25,7 @@ from registry.values.quote import quote
 _Record = TypeVar("_Record", bound=msgspec.Struct)
 
 
-@dataclass(frozen=True, slots=True)
-class Destination:
+class Destination(msgspec.Struct, frozen=True):
     """The cluster for which a snapshot is converted."""
 
     #: For nodes without one: old versions of Consul do not save it.
@@ -124,8 +123,7 @@ def _validate_scopes(fields: Fields) -> None:
         )
 
 
-@dataclass(frozen=True, slots=True)
-class ConsulRecords:
+class ConsulRecords(msgspec.Struct, frozen=True):
     """The types of Consul's records that a module of the schema converts."""
 
     #: Type of a record -> the function that converts its decoded value. It may raise `BadRecord`.

@@ -9,6 +9,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from registry.agent.encryption import auto_encrypt, issuer
@@ -31,7 +32,7 @@ ISSUING = VERIFY | {"auto_encrypt": {"allow_tls": True}}
 
 def dialling_for(purpose: TlsPurpose, keys: dict[str, Any]) -> RpcSecurity:
     security = security_of(keys | VERIFY)
-    return replace(security, rules=replace(security.rules, purpose=purpose))
+    return replace(security, rules=msgspec.structs.replace(security.rules, purpose=purpose))
 
 
 def application(node: str, *names: str) -> CertificateCall:

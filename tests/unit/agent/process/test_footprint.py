@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -30,17 +30,41 @@ from support.gossip.swim import SwimPool
 #: Large libraries that a server without security, checks and plugins does not need.
 UNUSED = {"cryptography", "dns.asyncquery", "grpc", "httpx", "jwt", "lark", "oauthlib", "re2"}
 UNUSED |= {"dns._asyncio_backend"}  # it loads an HTTP client, if one is installed
+UNUSED |= {"h11", "uvicorn"}  # only for `http_config.protocol`
+
+#: Code that a plain client agent does not need either.
+UNUSED_BY_CLIENTS = {"dns.message", "psutil", "rocksdict", "registry.raft.core"}
+UNUSED_BY_CLIENTS |= {"registry.server.host", "registry.server.reading.reads"}
+
+#: The time of a start grows with the number of modules. These limits are a twentieth above the
+#: number of our own, so a new module fits, and a new import of a whole subsystem does not.
+SERVER_MODULES_MAX, CLIENT_MODULES_MAX = 970, 800
 
 
-def test_a_plain_agent_loads_no_large_library(tmp_path: Path) -> None:
-    agent = AgentProcess(tmp_path, prefix=("env", "PYTHONVERBOSE=1"))
-    try:
-        assert agent.start().client.kv_put("a", b"b")
-    finally:
-        agent.kill()
-    loaded = set(re.findall(r"import '([\w.]+)' #", agent.log_path.read_text()))
-    assert "rocksdict" in loaded
-    assert not loaded & UNUSED
+def loaded_modules(agent: AgentProcess) -> set[str]:
+    return set(re.findall(r"import '([\w.]+)' #", agent.log_path.read_text()))
+
+
+def count_own(modules: set[str]) -> int:
+    return sum(name.startswith("registry.") for name in modules)
+
+
+def test_a_plain_agent_loads_only_what_its_role_needs(tmp_path: Path) -> None:
+    verbose = ("env", "PYTHONVERBOSE=1")
+    with ExitStack() as stack:
+        server = AgentProcess(tmp_path / "server", prefix=verbose)
+        stack.callback(server.kill)
+        server.start()
+        joining = ("-retry-join", f"{server.address}:{server.ports['serf_lan']}")
+        client = AgentProcess(tmp_path / "client", arguments=joining, name="c", prefix=verbose)
+        stack.callback(client.kill)
+        assert client.start().client.kv_put("a", b"b")
+    of_server, of_client = loaded_modules(server), loaded_modules(client)
+    assert {"rocksdict", "registry.raft.core"} <= of_server
+    assert not of_server & UNUSED
+    assert not of_client & (UNUSED | UNUSED_BY_CLIENTS)
+    assert count_own(of_server) <= SERVER_MODULES_MAX
+    assert count_own(of_client) <= CLIENT_MODULES_MAX
 
 
 @pytest.mark.parametrize(("members", "timers_max"), [(1, 6), (3, 70)])

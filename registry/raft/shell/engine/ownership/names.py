@@ -8,7 +8,6 @@ log which its cluster has left. All calls raise `EngineUnavailable`.
 from __future__ import annotations
 
 from contextlib import aclosing, suppress
-from dataclasses import dataclass
 
 import msgspec
 
@@ -38,8 +37,7 @@ class _AnyNameRecord(NameRecord, frozen=True):
     format: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class LogEnd:
+class LogEnd(msgspec.Struct, frozen=True):
     """The last record of a log, and the configuration that is in force after it."""
 
     position: int

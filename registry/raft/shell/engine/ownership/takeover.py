@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from dataclasses import dataclass
+
+import msgspec
 
 from registry.errors import Rejected
 from registry.hooks import AppendRefused, LogTrimmed
@@ -44,8 +45,7 @@ def listed(servers: list[Presence]) -> str:
     return ", ".join(sorted({f"{each.name or each.id} at {each.address}" for each in servers}))
 
 
-@dataclass(frozen=True, slots=True)
-class Takeover:
+class Takeover(msgspec.Struct, frozen=True):
     """The takeover of one log by this server's cluster."""
 
     engine: LogConnection
