@@ -3,7 +3,7 @@
 A row or page that the server caches (`list_cache` and `paged_cache` in `registry.server.reading`)
 is encoded only once.
 
-`Pages` are encoded in parts and in the background. Each part is a JSON array of its own.
+`Pages` are encoded in the background. Each page becomes a JSON array of its own.
 `registry.http.formatting` joins them when it formats and compresses the response.
 """
 
@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from registry.http.api import ApiResponse, encode_json
-from registry.http.formatting import SharedPiece, batches
+from registry.http.formatting import SharedPiece
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.pacing.admission import run_long
 from registry.server.reading.list_cache import CachedRow, SharedRows
@@ -25,9 +25,6 @@ from registry.server.reading.paged_cache import SharedPages
 from registry.state.pages import Pages
 
 T = TypeVar("T")
-
-#: Approximate size of a part. Escaping and compressing it takes less than a millisecond.
-PIECE_BYTES: Final = 32 * 1024
 
 #: How long a list is encoded before other tasks may run.
 SLICE_S: Final = 0.003
@@ -62,7 +59,7 @@ async def set_list(
     elif isinstance(rows, Pages):
         response.body = b""
         response.pieces = await in_background(
-            lambda throttle: deque(_arrays(map(encode_json, views(throttle.through(rows.rows())))))
+            lambda throttle: deque(_arrays(throttle, rows, views))
         )
     elif isinstance(rows, SharedRows) and fits is None:
         response.body = b"[%b]" % b",".join(await _cached_json(rows.cached, show))
@@ -105,5 +102,11 @@ async def in_slices(rows: list[T]) -> AsyncIterator[list[T]]:
         yield rows[at : at + _ROWS_PER_LOOK]
 
 
-def _arrays(items: Iterator[bytes]) -> Iterator[bytes]:
-    return (b"[%b]" % b",".join(batch) for batch in batches(items, PIECE_BYTES))
+def _arrays(
+    throttle: Throttle, pages: Pages, views: Callable[[Iterable[Any]], Iterator[object]]
+) -> Iterator[bytes]:
+    """One array for each page that has a view. Each page is freed after it was read."""
+    while pages:
+        if shown := list(views(throttle.through(pages.decode(pages.pieces.popleft())))):
+            yield encode_json(shown)
+        throttle.step()

@@ -148,7 +148,7 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
         rows = rows_under(reader, ENTRIES, self.prefix)
         while row := next(rows, None):
             key, raw = row
-            name = self._cut(key)
+            name = self._cut(key) if self.separator else key
             if (reads_all or permissions.allows("key", key, "read")) and name != last:
                 yield name
                 last, repeats = name, 0
@@ -163,8 +163,6 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
         )
 
     def _cut(self, key: bytes) -> bytes:
-        if not self.separator:
-            return key
         at = key.find(self.separator, len(self.prefix))
         return key if at < 0 else key[: at + len(self.separator)]
 

@@ -67,6 +67,13 @@ async def body_of(rows: Any, show: Any) -> bytes:
     return response.body
 
 
+async def after_first_read(replica: Replica, reader: CountedSlice) -> ListCache:
+    """A cache that keeps the list of all keys from the next read on."""
+    lists = ListCache(replica.machine, reader)
+    assert await lists.find(KvList(), ALL_PERMISSIONS) is None
+    return lists
+
+
 def filled(count: int) -> Replica:
     """A replica with this number of keys and of instances. Each node has four instances."""
     replica = Replica()
@@ -142,7 +149,7 @@ async def test_only_the_changed_row_is_encoded_again(
         ),
         shown.append,
     )
-    for version, count in ((1, 20), (2, 21), (2, 21)):
+    for version, count in ((1, 20), (1, 40), (2, 41), (2, 41)):  # the first read keeps nothing
         write(replica, 7, version)
         await body_of((await reads.read(query, ReadOptions(takes_pages=True))).value, show)
         assert len(shown) == count
@@ -150,7 +157,7 @@ async def test_only_the_changed_row_is_encoded_again(
 
 async def test_the_next_read_continues_after_the_end_of_a_slice() -> None:
     replica = filled(200)
-    lists = ListCache(replica.machine, reader := CountedSlice(replica.machine.reader))
+    lists = await after_first_read(replica, reader := CountedSlice(replica.machine.reader))
     reader.looks = 4
     with pytest.raises(TakesLong):
         await lists.find(KvList(), ALL_PERMISSIONS)
@@ -160,7 +167,7 @@ async def test_the_next_read_continues_after_the_end_of_a_slice() -> None:
 
 async def test_a_long_list_is_not_cached_until_it_is_short_again() -> None:
     replica = filled(1)
-    lists = ListCache(replica.machine, CountedSlice(replica.machine.reader))
+    lists = await after_first_read(replica, CountedSlice(replica.machine.reader))
     assert await lists.find(KvList(), ALL_PERMISSIONS)
     size = lists.size
     value = bytes(list_cache.LIST_BYTES_MAX // 4)
@@ -180,7 +187,7 @@ async def test_an_answer_does_not_change_while_its_encoding_pauses(
 ) -> None:
     monkeypatch.setattr(long_responses, "SLICE_S", -1.0)
     replica = filled(100)
-    lists = ListCache(replica.machine, CountedSlice(replica.machine.reader))
+    lists = await after_first_read(replica, CountedSlice(replica.machine.reader))
     async with asyncio.TaskGroup() as group:
         bodies = {}
         for version, show in enumerate((repr, len), 2):
