@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
+from registry.runtime.tasks import result_within
+
 T = TypeVar("T")
 
 #: Callers that get the result in one iteration of the event loop. Each then does some work.
@@ -54,8 +56,7 @@ class SingleFlight:
         result: asyncio.Future[T] = loop.create_future()
         flight.callers[result] = on_result
         try:
-            async with asyncio.timeout(timeout_s):
-                return await result
+            return await result_within(result, timeout_s)
         except TimeoutError:
             self._close(key, flight)
             raise

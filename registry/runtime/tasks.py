@@ -93,6 +93,22 @@ async def is_set_within(event: asyncio.Event, seconds: float | None) -> bool:
         return False
 
 
+async def result_within(future: asyncio.Future[T], seconds: float | None) -> T:
+    """Await a future that has no other waiter. It gets a `TimeoutError` if `seconds` pass first."""
+    if seconds is None:
+        return await future
+
+    def time_out() -> None:
+        if not future.done():
+            future.set_exception(TimeoutError)
+
+    timer = future.get_loop().call_later(seconds, time_out)
+    try:
+        return await future
+    finally:
+        timer.cancel()
+
+
 def shielded(work: asyncio.Future[T]) -> asyncio.Future[T]:
     """Return a future with the outcome of `work`. Cancelling it does not cancel `work`.
 

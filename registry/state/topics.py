@@ -14,8 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 T = TypeVar("T")
 
@@ -61,13 +60,20 @@ def feed_topic(name: str) -> Topic:
 
 
 class Waiter:
-    """Waits for any number of topics. `event` is set when one of them is published."""
+    """Waits for topics during a `with` block. `event` is set when one of them is published."""
 
-    __slots__ = ("event", "topics")
+    __slots__ = ("_waiters", "event", "topics")
 
-    def __init__(self, topics: tuple[Topic, ...]) -> None:
-        self.topics = topics
+    def __init__(self, waiters: TopicIndex[Waiter], topics: tuple[Topic, ...]) -> None:
+        self._waiters, self.topics = waiters, topics
         self.event = asyncio.Event()
+
+    def __enter__(self) -> Self:
+        self._waiters.add(self, self.topics)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._waiters.remove(self, self.topics)
 
 
 class TopicIndex(Generic[T]):
@@ -164,18 +170,12 @@ class TopicHub:
         self.indexes: list[TopicIndex[Any]] = [self._waiters]
         self._listeners: list[Callable[[frozenset[Topic]], None]] = []
 
-    @contextmanager
-    def waiting(self, topics: Iterable[Topic]) -> Iterator[Waiter]:
+    def waiting(self, topics: Iterable[Topic]) -> Waiter:
         """Wait for topics.
 
         Enter this before you read the state, so that no change is missed in between.
         """
-        waiter = Waiter(tuple(dict.fromkeys(topics)))
-        self._waiters.add(waiter, waiter.topics)
-        try:
-            yield waiter
-        finally:
-            self._waiters.remove(waiter, waiter.topics)
+        return Waiter(self._waiters, tuple(dict.fromkeys(topics)))
 
     def count(self, topic: Topic) -> int:
         """Return the number of waiters for a topic."""

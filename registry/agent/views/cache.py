@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import time
 from typing import Final, Generic, TypeVar
@@ -41,8 +42,8 @@ class CachedView(View):
         super().__init__(views, query, key[1], result)
         self.key = key
         self.is_dropped = False
-        #: Callers of `changed`. Their view is not idle.
-        self.waiters = 0
+        #: A future for each caller of `changed`. Their view is not idle.
+        self.waiters: dict[asyncio.Future[None], None] = {}
 
 
 V = TypeVar("V", bound=CachedView)

@@ -17,6 +17,7 @@ import logging
 import math
 import random
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -33,7 +34,8 @@ from registry.config.values import Acl
 from registry.errors import NotFound, PermissionDenied, RegistryError, TokenNotFound
 from registry.rpc.faults import error_of
 from registry.runtime.backoff import Backoff
-from registry.runtime.single_flight import SingleFlight
+from registry.runtime.single_flight import WOKEN_AT_ONCE
+from registry.runtime.tasks import result_within
 from registry.server.views.messages import Current, Follow, OwnHealth, Piece, TokenTerms, Updates
 from registry.server.views.rows import Version
 from registry.state.acl.grants import ResolveToken
@@ -60,6 +62,15 @@ class _TakenForDead(Exception):
     """The leader has failed this agent's node since the last update."""
 
 
+def _wake(waiters: deque[asyncio.Future[None]]) -> None:
+    """Wake a few in each iteration of the event loop, because each then sends a response."""
+    for _ in range(min(len(waiters), WOKEN_AT_ONCE)):
+        if not (waiter := waiters.popleft()).done():
+            waiter.set_result(None)
+    if waiters:
+        asyncio.get_running_loop().call_soon(_wake, waiters)
+
+
 class RemoteView(CachedView):
     _views: RemoteViews
 
@@ -83,7 +94,6 @@ class RemoteView(CachedView):
         #: The id of the cluster from which `received` came; "" if unknown.
         self.cluster = views.cluster_id()
         self.draft: Draft | None = None
-        self._updated = asyncio.Event()
 
     def _unconfirmed_s(self) -> float:
         since_s = time.monotonic() - self._current_at_s
@@ -117,20 +127,19 @@ class RemoteView(CachedView):
 
     async def wait_for_update(self, limit_s: float | None) -> bool:
         """Wait until the view is confirmed, changed, dropped or cut off. False on a timeout."""
-        self.waiters += 1
+        waiter = asyncio.get_running_loop().create_future()
+        self.waiters[waiter] = None
         try:
-            await self._views.waits.join(self._updated, self._updated.wait, limit_s)
+            await result_within(waiter, limit_s)
         except TimeoutError:
             return False
         else:
             return True
         finally:
-            self.waiters -= 1
+            del self.waiters[waiter]
 
     def wake_waiters(self) -> None:
-        if self.waiters:
-            self._updated.set()
-            self._updated = asyncio.Event()
+        _wake(deque(self.waiters))
 
     @property
     def is_of_former_cluster(self) -> bool:
@@ -179,8 +188,6 @@ class RemoteViews(ViewCache[RemoteView]):
         self.cluster_id: Callable[[], str] = str
         #: The highest age at which a view is served, for tokens without and with roles.
         self.ages_s_max = _ages_s_max(acl or Acl())
-        #: Wakes the many waiters of one view over several iterations of the event loop.
-        self.waits = SingleFlight()
         self._numbers = itertools.count()
         self._by_number: dict[int, RemoteView] = {}
         self._terms = BoundedDict[str, TokenTerms](_TERMS_MAX)

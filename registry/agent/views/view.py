@@ -43,6 +43,8 @@ class View:
 
     #: Rises when a server finds that a waiting caller has the index of a lost state.
     index_resets = 0
+    #: Equal for views with equal results, whatever their tokens are. Empty if it is unknown.
+    digest = b""
     _comparison = _Comparison(began_s=0.0, view_index=-1, is_equal=False)
 
     def __init__(self, views: Views, query: Query, token: str, result: ReadResult) -> None:

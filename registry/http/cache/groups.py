@@ -65,9 +65,6 @@ class GroupWait:
         self._deadline_s = time.monotonic() + options.wait_ms / 1000
         self.is_over = not options.min_index
 
-    def has_group(self, query: Query, index: int) -> bool:
-        return self._name(query, index) in self._request.shared
-
     async def for_news(
         self,
         query: Query,

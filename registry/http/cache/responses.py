@@ -5,7 +5,7 @@
     a later use                           `_current`, after the pipeline's rules and the plugins
     another server has to answer          `_current`: equal reads of one iteration share one call
     a blocking read                       `_watch`: equal ones share a `GroupWait`
-    a view has the result                 `respond_from_view`: one encoding for each result
+    a view has the result                 `respond_from_view`: equal results share one encoding
 
 One object serves one configuration. The pipeline replaces it after a reload, so a request that
 began before cannot leave an outdated response behind.
@@ -56,8 +56,8 @@ class ResponseCache:
         self._validator = agent.cache_validator
         self._table = ResponseTable(agent.config.performance.response_cache_mb << 20)
         self._shared = SingleFlight()
-        #: Cache key and index of each blocking read that runs by itself.
-        self._first_watchers: set[tuple[CacheKey, int]] = set()
+        #: The number of blocking reads for each cache key and index.
+        self._watchers: dict[tuple[CacheKey, int], int] = {}
         self._misses = 0
         self.keys = self._table.by_key.keys()
         #: Returns the response of a key if it may be sent now. That counts as a use.
@@ -106,21 +106,23 @@ class ResponseCache:
         """Return `render` of the view's result. If it `is_hit`, the short path gets it too."""
         parameters = request.query.unblocked + (b"" if is_hit else _FROM_VIEW)
         key = cache_key(request.raw_target[0], parameters, request.token, request.headers)
-        if (cached := self.find(key)) is None:
-            read = _Read(request, view.query, render, key)
-            cached = await self._shared.together((view, key), lambda: self._store_view(read, view))
-        return cached.response
-
-    async def _store_view(self, read: _Read, view: View) -> CachedResponse:
-        self._misses += 1
-        options = read.request.options
-        result = view.result_now(options.mode)
-        source = FromView(view, Demand.of(options, is_cached=True), result.last_contact_ms // 1000)
-        cached = await _rendered(read, result)
-        if source.use():
+        if (cached := self.find(key)) is not None:
+            return cached.response
+        result = view.result_now(request.options.mode)
+        demand = Demand.of(request.options, is_cached=True)
+        source = FromView(view, demand, result.last_contact_ms // 1000)
+        # The watchers of a service have many tokens, and most of those see the same rows.
+        path, parameters, _, gzip = key
+        content = view.digest or id(result.value), result.index, result.filtered
+        name = content, result.last_contact_ms, path, parameters, gzip
+        read = _Read(request, view.query, render, key)
+        cached = await self._shared.join(name, partial(_rendered, read, result))
+        entry = self._table.by_key.get(key)
+        if not (entry and entry.value is cached) and source.use():
+            self._misses += 1
             cached.response.headers.clear()  # saves memory: `head` has them
-            self._table.put(read.key, cached, source, size_of(read.key, cached.response))
-        return cached
+            self._table.put(key, cached, source, size_of(key, cached.response))
+        return cached.response
 
     async def _share(self, read: _Read, options: ReadOptions) -> ApiResponse:
         """Return a response that other requests may get too."""
@@ -183,14 +185,16 @@ class ResponseCache:
 
     async def _watch(self, read: _Read, options: ReadOptions) -> CachedResponse:
         """Answer a blocking read. Most things have one watcher, so the first forms no group."""
+        name = read.key, options.min_index
+        self._watchers[name] = watchers = self._watchers.get(name, 0) + 1
+        try:
+            return await (_read_uncached if watchers == 1 else self._watch_in_group)(read, options)
+        finally:
+            if left := self._watchers.pop(name) - 1:
+                self._watchers[name] = left
+
+    async def _watch_in_group(self, read: _Read, options: ReadOptions) -> CachedResponse:
         index, wait = options.min_index, GroupWait(read.request, options, read.key)
-        name = read.key, index
-        if name not in self._first_watchers and not wait.has_group(read.query, index):
-            self._first_watchers.add(name)
-            try:
-                return await _read_uncached(read, options)
-            finally:
-                self._first_watchers.remove(name)
         at_once = replace(options, min_index=0, wait_ms=0)
         current = await self._current(read, at_once)
         is_newer = current.index > index

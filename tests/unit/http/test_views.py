@@ -233,7 +233,7 @@ async def test_a_view_that_wakes_its_read_for_nothing_does_not_stop_the_loop() -
 async def test_watchers_cost_the_server_no_reads(scene: Scene, mode: str) -> None:
     view = await scene.view()
     async with scene.watching(f"{WEB}?{mode}&index={view.result.index}", 5) as responses:
-        await until(lambda: view.waiters == 5)
+        await until(lambda: len(view.waiters) == 5)
         await scene.register(2)
     assert ([port_in(each) for each in responses], scene.calls) == ([2] * 5, [])
     assert {each.headers["X-Consul-Index"] for each in responses} == {str(view.result.index)}
@@ -243,7 +243,7 @@ async def test_watchers_cost_the_server_no_reads(scene: Scene, mode: str) -> Non
 async def test_other_modes_wait_on_the_view_and_then_ask(scene: Scene, mode: str) -> None:
     view = await scene.view()
     async with scene.watching(f"{WEB}?{mode}&index={view.result.index}") as responses:
-        await until(lambda: view.waiters == 1)
+        await until(lambda: len(view.waiters) == 1)
         assert scene.calls == []
         await scene.register(2)
     assert (port_in(responses[0]), len(scene.calls)) == (2, 1)
@@ -281,7 +281,7 @@ async def test_a_watcher_leaves_a_view_that_is_cut_off(
         monkeypatch.setattr(f"registry.agent.views.{module}.AGE_S_MIN", 0.01)
     view = await scene.view()
     async with scene.watching(f"{WEB}?index={view.result.index}") as responses:
-        await until(lambda: view.waiters == 1)
+        await until(lambda: len(view.waiters) == 1)
         await scene.cluster.kill(scene.member)
         await until(lambda: scene.calls)
         scene.cluster.restart(scene.member)

@@ -34,7 +34,6 @@ from registry.errors import (
 from registry.rpc.connection import Connection, dial
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
-from registry.runtime.single_flight import SingleFlight
 from registry.server.acl.authorizer import Authorizer
 from registry.server.acl.stored_grants import StoredGrants
 from registry.server.reading.reads import Reads
@@ -384,7 +383,7 @@ async def test_a_server_judges_a_cached_watch_that_is_ahead_of_its_view(
 
 
 async def test_the_end_of_an_outage_wakes_a_watch_that_is_ahead_of_its_view() -> None:
-    views = Mock(waits=SingleFlight(), silence_s=lambda: 0)
+    views = Mock(silence_s=lambda: 0)
     old = ReadResult(index=5, value=None, last_contact_ms=60_000)
     view = RemoteView(views, 0, KEY, (b"", ""), old, Mock(), TokenTerms(), 0)
     async with asyncio.TaskGroup() as group:
