@@ -6,6 +6,7 @@ from registry.agent.result_cache import ResultCache
 from registry.agent.views.remote import RemoteViews
 from registry.agent.views.renderings import Renderings
 from registry.agent.views.table import _Segment
+from registry.http.cache.responses import ResponseCache
 from registry.http.cache.validity import FromState
 from registry.server.reading.folder_listings import FolderListings
 from registry.server.views.results import SharedResults
@@ -45,6 +46,11 @@ VIEW_RULES = {
         "other tokens push out the views that DNS needs in an outage",
         [(_Segment.unprotected, "self.reserved.cost > self.cost_max // 2", "True")],
         "features/dns/test_reply_cache.py::test_many_tokens_do_not_displace_the_views_of_dns",
+    ),
+    "shared-encoding": Rule(
+        "a watcher gets the rows of another token",
+        [(ResponseCache.respond_from_view, "view.digest or id(result.value)", "None")],
+        "http/test_views.py::test_tokens_share_an_encoding_only_if_they_see_the_same_rows",
     ),
     "kept-rendering": Rule(
         "a DNS reply or a response is sent although its result has changed",

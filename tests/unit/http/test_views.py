@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, cast
 
 import httpx
@@ -21,6 +22,7 @@ from registry.agent.watches.sources import results
 from registry.config.definitions import WatchDefinition
 from registry.config.values import AgentConfig
 from registry.http.endpoints import health
+from registry.http.long_responses import set_list
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import ServiceHealth
@@ -30,7 +32,7 @@ from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade, serving
 from registry.values.catalog import Service
 from registry.values.recorder import NullRecorder
-from support.access.guarded import guarded_agent, rules
+from support.access.guarded import ROOT, guarded_agent, rules
 from support.agents.servers import LocalCluster, LocalServer, client_of, cluster_of
 from support.timing.waiting import until
 
@@ -237,6 +239,40 @@ async def test_watchers_cost_the_server_no_reads(scene: Scene, mode: str) -> Non
         await scene.register(2)
     assert ([port_in(each) for each in responses], scene.calls) == ([2] * 5, [])
     assert {each.headers["X-Consul-Index"] for each in responses} == {str(view.result.index)}
+
+
+async def test_tokens_share_an_encoding_only_if_they_see_the_same_rows(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shown: list[object] = []
+    waiting: set[RemoteView] = set()
+    show, changed = health.instance_object, RemoteView.changed
+    monkeypatch.setattr(health, "instance_object", lambda row: shown.append(row) or show(row))
+    monkeypatch.setattr(RemoteView, "changed", lambda it, at: waiting.add(it) or changed(it, at))
+
+    async def when_all_are_awake(*arguments: Any) -> None:
+        await until(lambda: not any(view.waiters for view in waiting))
+        await set_list(*arguments)
+
+    monkeypatch.setattr("registry.http.reads.set_list", when_all_are_awake)
+    async with guarded_agent() as leader:
+        for node in ("a1", "b1"):
+            await leader.register(node, "web")
+        tokens = [await leader.token(service=":read", node=f"{it}:read") for it in ("a", "a1", "b")]
+        arguments = (f"-join=127.0.0.1:{leader.ports.serf_lan}", "-node=here")
+        async with guarded_agent(None, arguments, tmp_path, {}, {"agent": ROOT}) as client:
+            await client.until("health/node/here?stale")
+            index = (await client.send(f"GET {WEB}?stale")).headers["X-Consul-Index"]
+            async with asyncio.TaskGroup() as group:
+                watches = []
+                for count, token in enumerate(tokens, 1):
+                    line = f"GET {WEB}?stale&index={index}"
+                    watches.append(group.create_task(client.ok(line, token)))
+                    await until(lambda count=count: len(waiting) == count)
+                shown.clear()
+                await leader.register("c1", "web")
+    seen = [[row["Node"]["Node"] for row in each.result()] for each in watches]
+    assert (seen, len(shown)) == ([["a1"], ["a1"], ["b1"]], 2)
 
 
 @pytest.mark.parametrize("mode", ["leader", "max_stale=1h"])
