@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
@@ -35,8 +36,11 @@ from registry.values.recorder import Recorder
 
 logger = logging.getLogger("registry.server")
 
-#: Reads in one iteration of the event loop. Most take less than a millisecond.
+#: Turns in one iteration of the event loop. Most have one read, of less than a millisecond.
 _TURNS_PER_ITERATION: Final = 4
+#: A turn reads for further audiences during this time. So an agent usually gets the updates of all
+#: its tokens in one answer.
+_TURN_S: Final = 0.005
 
 #: After a read, changes gather for as long as it took, and for a time per follower, within these
 #: limits. So one busy result cannot take all the time of a server.
@@ -241,10 +245,12 @@ class SharedResults:
     async def _update_due(self, result: SharedResult) -> None:
         due, result.due = result.due, {}
         diffs: _Diffs = {}
-        for number, audience in enumerate(due):
-            if number:  # the first has the turn in which this task started
+        began_s = time.perf_counter()  # of the turn in which this task started
+        for audience in due:
+            if time.perf_counter() - began_s > _TURN_S:
                 self._turns.add(turn := asyncio.Event(), result.callers())
                 await turn.wait()
+                began_s = time.perf_counter()
             if not audience.followers:
                 continue  # they have left meanwhile
             try:
