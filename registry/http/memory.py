@@ -39,22 +39,22 @@ class ConnectionMemory:
 
     def __init__(self, shared: ClientMemory, caller: CallerPath) -> None:
         self._shared, self._caller = shared, caller
-        self._requests: Claim | None = None
+        self.requests: Claim | None = None
         self._response: Claim | None = None
         #: The `id` and the size of the last body, and the `id` under which `_response` is counted.
         self._body_id = self._body_bytes = self._counted_id = 0
 
     def hold_requests(self, size: int, drop: Callable[[], None]) -> None:
         if size > FREE_BYTES:
-            self._requests = self._requests or Claim(self._shared.requests, self._caller, drop)
-            self._requests.resize(size)
-        elif self._requests is not None:
+            self.requests = self.requests or Claim(self._shared.requests, self._caller, drop)
+            self.requests.resize(size)
+        elif self.requests is not None:
             self.release_requests()
 
     def release_requests(self) -> None:
-        if self._requests is not None:
-            self._requests.release()
-            self._requests = None
+        if self.requests is not None:
+            self.requests.release()
+            self.requests = None
 
     def begin_response(self, response: ApiResponse) -> None:
         """Note the response that is sent next."""

@@ -2,11 +2,11 @@
 
     transport -> httptools -> queue of `_Exchange` -> `RequestPipeline` -> transport
 
-httptools parses requests as they arrive, and each one joins the queue with its head. The first in
-the queue runs in a task. The others wait, so responses leave in the order of their requests. A
-request to an endpoint of the core goes straight to the pipeline, any other to the Starlette
-application. If the pipeline has a cached response, the request needs no task. Otherwise it may have
-to wait for its task, or be refused (`registry.runtime.pacing.admission`).
+httptools parses requests as they arrive, and each one joins the queue with its head. Only the first
+in the queue is served, so responses leave in the order of their requests. If the pipeline has a
+cached response, it is sent at once. Otherwise `Admission.enter` starts the request now, starts it
+later, or refuses it. A request that starts runs in a task: in the pipeline if it is for an endpoint
+of the core, otherwise in the Starlette application.
 
 uvicorn's own protocol class serves the same application (`http_config.protocol`), but it is slower,
 and limits neither the number of a client's connections nor their time and memory.
@@ -18,9 +18,9 @@ import asyncio
 import logging
 import math
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import AsyncIterator
-from dataclasses import dataclass, field
+from contextvars import copy_context
 from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
@@ -29,6 +29,7 @@ import msgspec
 from starlette.types import ASGIApp, Message, Scope
 
 from registry.agent.acl.revocation import PermissionsChanged
+from registry.http.admission import Admission
 from registry.http.api import TEXT_TYPE, ApiResponse, decode_path
 from registry.http.asgi import FINISHED_RESPONSE, encode_headers, http_date, split_target
 from registry.http.deadlines import Deadlines
@@ -37,14 +38,9 @@ from registry.http.host_header import host_of
 from registry.http.memory import FREE_BYTES, ClientMemory, ConnectionMemory
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.http.routing import Match
-from registry.http.screening import VITAL_REQUEST, classify
-from registry.http.urgency import flow_of, urgency_of
-from registry.runtime.fair_queue import Flow, Ticket
 from registry.runtime.listener import Accepted
-from registry.runtime.pacing.admission import Lane, Lanes
-from registry.runtime.pacing.bursts import WAITING_MAX, BurstQueue
 from registry.runtime.pacing.step_queue import call_in_turn, take_turn
-from registry.runtime.shares import Urgency, current_caller
+from registry.runtime.shares import current_caller
 from registry.values import limits
 
 logger = logging.getLogger("registry.http")
@@ -57,10 +53,6 @@ UNREAD_BYTES_MAX = 512 * 1024
 #: A packet with more lines (headers, chunks or requests) takes over a millisecond to parse, and a
 #: longer URL to decode. They wait for their turn (`registry.runtime.pacing.step_queue`).
 _LINES_MAX, _SHORT_URL_BYTES = 1024, 4096
-
-#: An address may have this many connections more than its limit without a request, or waiting for
-#: the error response. (Consul resets them.) A further one displaces the oldest of them.
-REFUSED_AT_ONCE_MAX = 64
 
 #: How long to discard further input of a rejected client, in seconds.
 LINGER_S = 1.0
@@ -79,41 +71,8 @@ _BUFFERED_BODY_BYTES_MAX = 8 << 20
 
 RETRY_AFTER = "Retry-After: 1\r\n"
 
-#: TCP does not tell a half-close from a disconnect. A client that ends its input this soon after
-#: its request has not given up, so it gets the response if that takes less than the second time.
-HALF_CLOSE_S, HALF_CLOSED_S_MAX = 0.1, 2.0
-
-
-@dataclass(slots=True)
-class ConnectionLimit:
-    """Counts connections by client address, HTTP and HTTPS together. Unix sockets have no limit.
-
-    A connection counts here from its first request, so silent ones do not lock their address out.
-    """
-
-    maximum: int  # 0 or less: no limit; may change at run time
-    counts: Counter[str] = field(default_factory=Counter)
-
-    def enter(self, address: str) -> int:
-        """Count a connection. Return 0 if it is allowed, else the client's connections."""
-        self.counts[address] += 1
-        count = self.counts[address]
-        return count if address and 0 < self.maximum < count else 0
-
-    def leave(self, address: str) -> None:
-        self.counts[address] -= 1
-        if not self.counts[address]:
-            del self.counts[address]
-
-    def refusal(self, count: int) -> str:
-        return (
-            f"Too many connections from this address: {count} are open, "
-            f"the limit is {self.maximum} (limits.http_max_conns_per_client)"
-        )
-
-    def opening_max(self) -> int:
-        """Return how many connections without an accepted request an address may have; 0: any."""
-        return self.maximum + REFUSED_AT_ONCE_MAX if self.maximum > 0 else 0
+#: A client that has closed only its own side gets its response if that takes less than this.
+HALF_CLOSED_S_MAX = 2.0
 
 
 def last_response(status: int, text: str, headers: str) -> bytes:
@@ -129,20 +88,22 @@ class _Exchange(msgspec.Struct):
     """One request and its response."""
 
     method: str
-    target: bytes
+    has_long_url: bool
     version: str
     headers: dict[str, str]
     keep_alive: bool
     expects_continue: bool
+    path: bytes
+    query: bytes
+    match: Match | None = None  # the endpoint of the core that serves it
+    cached: ApiResponse | None = None  # if it could not be sent at once
     unread: list[bytes] = []  # parts of the request's body
     body_begun_s: float = 0.0
     body_bytes: int = 0
     timed_bytes: int = 0  # `body_bytes` when the deadline was last extended
     has_started: bool = False  # whether the head of the response is written
     is_answered: bool = False
-    is_excess: bool = False  # its body is discarded, and then it is refused
     held_bytes: int = 0  # its part of `ApiProtocol._queued_bytes`
-    half_closes_until_s: float = 0.0  # see `HALF_CLOSE_S`
 
 
 class ServerState(NamedTuple):
@@ -160,25 +121,21 @@ class ApiProtocol(asyncio.Protocol):
     def __init__(
         self,
         pipeline: RequestPipeline,
-        limit: ConnectionLimit,
         deadlines: Deadlines,
         head_limit: limits.Limit,
-        bursts: BurstQueue,
-        lanes: Lanes,
         memory: ClientMemory,
         accepted: Accepted,
+        admission: Admission,
         app: ASGIApp,
         server_state: ServerState,
     ) -> None:
-        self._limit, self._deadlines, self._bursts = limit, deadlines, bursts
-        self._head_limit, self._lanes, self._usual = head_limit, lanes, lanes[Urgency.USUAL]
-        self._pipeline = pipeline
+        self._pipeline, self._deadlines, self._head_limit = pipeline, deadlines, head_limit
         self._app = app
-        self._server, self._shared_memory, self._accepted = server_state, memory, accepted
-        self._is_counted = False  # by `_limit`
-        self._over_limit = 0
-        #: The first request is vital and has not started. It does not wait in `_bursts`.
-        self._is_probe = False
+        self._server, self._client, self.admission = server_state, accepted.peer, admission
+        self._memory = ConnectionMemory(memory, accepted.caller)
+        #: Each request gets a copy, so it inherits nothing from the one before.
+        self._context = copy_context()
+        self._context.run(current_caller.set, accepted.caller)
         self._queued_bytes = 0  # of the requests in `_queue`
         self._loop = asyncio.get_running_loop()
         self._parser = httptools.HttpRequestParser(self)
@@ -186,7 +143,7 @@ class ApiProtocol(asyncio.Protocol):
         self._url = b""
         self._headers: list[tuple[str, str]] = []
         self._is_parsing = False
-        self._held = b""  # a packet that waits in `_bursts`
+        self._held = b""  # a packet that waits for `Admission.pace`
         self._postponed = b""  # packets with many lines; reading pauses until they are parsed
         self._head_bytes = 0  # received since the end of a head, or the last part of a body
         self._header_bytes = self._header_count = 0  # of this request, with its trailers
@@ -196,8 +153,6 @@ class ApiProtocol(asyncio.Protocol):
         #: Requests without a complete response. `_task` answers the first.
         self._queue: deque[_Exchange] = deque()
         self._task: asyncio.Task[None] | None = None
-        self._ticket: Ticket | None = None  # while the first waits for its task
-        self._admitted: tuple[Lane, Flow] | None = None  # of the first
         #: What to write after the last response, before closing. Once set, input is discarded.
         self._farewell: bytes | None = None
         self._reading_paused = self._writing_paused = False
@@ -214,8 +169,6 @@ class ApiProtocol(asyncio.Protocol):
 
     def connection_made(self, transport: Any) -> None:
         self.transport, self.is_open = transport, True
-        self._client = self._accepted.peer
-        self._memory = ConnectionMemory(self._shared_memory, self._accepted.caller)
         self._server.connections.add(self)
         self.deadline_s = self._loop.time() + self._deadlines.head_s
         self._is_tls = not transport.can_write_eof()
@@ -229,69 +182,41 @@ class ApiProtocol(asyncio.Protocol):
         """
         self.is_open = False
         self._server.connections.discard(self)
-        self._accepted.release()
         self._memory.release_response()
-        if self._is_counted:
-            self._limit.leave(self._client[0])
         self._abandon_requests()
+        self.admission.close()
         del self._parser  # it refers back to this object
 
     def data_received(self, data: bytes) -> None:
-        if not self._is_counted and b"\r\n\r\n" in data:
-            self._count_connection()
-            self._is_probe = not self._is_parsing and bool(VITAL_REQUEST.match(data))
         if self._held:
-            self._release_held()
-        elif self._usual.limits and self._is_excess(data):
-            refusal = self._pipeline.waited_too_long
-            self.transport.write(b"%b\r\n%b" % (refusal.head, refusal.body))
-            self.deadline_s = self._loop.time() + self._deadlines.idle_s
-            return
-        elif len(self._bursts.waiting) > WAITING_MAX and not (self._is_parsing or self._is_probe):
-            self._held = data
-            self._usual.yield_to_input()
-            self._bursts.run(self._release_held)
+            self._take_packet()
+        self._held = data
+        self.admission.pace(self._take_packet, data)
+        if self._held:
             self._count_requests(len(data))
-            return
-        self._take_packet(data)
 
-    def _is_excess(self, data: bytes) -> bool:
-        """Whether the packet is a request of a flow that backs off, and can be refused unparsed."""
-        is_busy = self._queue or self._is_parsing or self._postponed or self._writing_paused
-        if is_busy or self._over_limit or self._farewell is not None:
-            return False
-        if (kind := classify(self._pipeline, self._accepted.caller, data)) is None:
-            return False
-        urgency, flow, keep_alive = kind
-        return keep_alive and self._lanes[urgency].refuses(flow, len(self._bursts.waiting))
-
-    def _count_connection(self) -> None:
-        """Count the connection when the head of its first request has arrived."""
-        self._is_counted = True
-        self._over_limit = self._limit.enter(self._client[0])
-        if not self._over_limit:
-            self._accepted.establish()
-
-    def _release_held(self) -> None:
+    def _take_packet(self) -> None:
         data, self._held = self._held, b""
-        if data and not self.transport.is_closing():
-            self._take_packet(data)
-
-    def _take_packet(self, data: bytes) -> None:
+        if not data or self.transport.is_closing():
+            return
         if self._postponed:
             self._postponed += data
-        elif self._farewell is not None or self._is_body(data) or data.count(b"\n") <= _LINES_MAX:
+        elif len(data) <= _LINES_MAX or not self._has_many_lines(data):
             self._parse_packet(data)
         else:
             self._postponed = data
             call_in_turn(len(data), self._parse_postponed)
             self._regulate_reading()
 
-    def _is_body(self, data: bytes) -> bool:
-        """Whether the packet lies within a body of known length, whose lines cost nothing."""
-        if (exchange := self._receiving) is None or not self._queue:
+    def _has_many_lines(self, data: bytes) -> bool:
+        """Lines cost nothing if they are discarded, or lie within a body of known length."""
+        if self._farewell is not None:
             return False
-        return exchange.body_bytes + len(data) <= int(exchange.headers.get("content-length", 0))
+        if (exchange := self._receiving) is not None and self._queue:
+            left_bytes = int(exchange.headers.get("content-length", 0)) - exchange.body_bytes
+            if len(data) <= left_bytes:
+                return False
+        return data.count(b"\n") > _LINES_MAX
 
     def _parse_postponed(self) -> None:
         data, self._postponed = self._postponed, b""
@@ -315,18 +240,16 @@ class ApiProtocol(asyncio.Protocol):
         self._regulate_reading()
         is_in_head = self._is_parsing and self._receiving is None
         self._count_requests(max(self._head_bytes, len(data)) if is_in_head else 0)
-        is_probe, self._is_probe = self._is_probe, False
-        if was_idle and is_probe:
+        if was_idle:
             self._start()
-        elif was_idle and self._queue:
-            self._bursts.run(self._start)
-        elif self._queue and self._queue[0].is_excess and self._queue[0] is not self._receiving:
-            self._shed()
 
     def _count_requests(self, head_bytes: int) -> None:
         """Count the memory of the queued requests, and of a head that is not complete."""
+        size = self._queued_bytes + head_bytes
+        if size <= FREE_BYTES and self._memory.requests is None:
+            return
         if not self.transport.is_closing() and (self._queue or self._farewell is None):
-            self._memory.hold_requests(self._queued_bytes + head_bytes, self._displace_requests)
+            self._memory.hold_requests(size, self._displace_requests)
 
     def _displace_requests(self) -> None:
         """Drop the requests. Only one that is still arriving has certainly had no effect."""
@@ -340,27 +263,18 @@ class ApiProtocol(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """Queue the close: thousands of clients may disconnect at once. TLS closes by itself."""
-        self._bursts.run(self._end_input)
+        self.admission.pace(self._end_input)
         return self.transport.can_write_eof()
 
     def _end_input(self) -> None:
-        if self._is_half_closed():
+        if self._queue:
             self._queue[-1].keep_alive = False
-            self.deadline_s = self._loop.time() + HALF_CLOSED_S_MAX
-            return
-        if self._ticket is not None:
-            self._queue[0].keep_alive = False  # or the request behind it would start
-            self._leave_lane(was_refused=self._ticket.queue.is_overloaded)
-            self._shed()
+            awaits_response = not (self._is_parsing or self._queue[0].has_started)
+            if awaits_response and self.admission.is_half_close():
+                self.deadline_s = self._loop.time() + HALF_CLOSED_S_MAX
+                return
+            self.admission.give_up()
         self.transport.close()
-
-    def _is_half_closed(self) -> bool:
-        if not self._queue or self._is_parsing or self._queue[0].has_started:
-            return False
-        # Under overload, the client may have given up before its connection was accepted.
-        if self._ticket is not None and self._ticket.queue.is_overloaded:
-            return False
-        return self._loop.time() < self._queue[0].half_closes_until_s
 
     def pause_writing(self) -> None:
         self._writing_paused = True
@@ -424,11 +338,8 @@ class ApiProtocol(asyncio.Protocol):
         self._headers.append((name.lower().decode(), text))
 
     def on_headers_complete(self) -> None:
-        if not self._is_counted:
-            self._count_connection()
-        # A probe gets one response beyond the limit. `opening_max` bounds such connections.
-        if self._over_limit and not self._is_probe:
-            self._reject(429, self._limit.refusal(self._over_limit), RETRY_AFTER)
+        if not self.admission.is_established and (refusal := self.admission.establish()):
+            self._reject(429, refusal, RETRY_AFTER)
         parser = self._parser
         method, version = parser.get_method().decode(), parser.get_http_version()
         if self._farewell is not None or (parser.should_upgrade() and method != "CONNECT"):
@@ -441,11 +352,15 @@ class ApiProtocol(asyncio.Protocol):
             self._reject(400, f"400 Bad Request: {error}")
             return
         keep_alive = version == "1.1" and method != "CONNECT" and parser.should_keep_alive()
-        keep_alive = keep_alive and not self._over_limit
+        keep_alive = keep_alive and self.admission.is_established
         if length := headers.get("content-length"):
             headers["content-length"] = length.lstrip("0") or "0"  # `int` rejects very many digits
         continues = "expect" in headers and headers["expect"].lower() == "100-continue"
-        self._receiving = _Exchange(method, self._url, version, headers, keep_alive, continues)
+        path, query = split_target(self._url)
+        is_long = len(self._url) > _SHORT_URL_BYTES
+        self._receiving = _Exchange(
+            method, is_long, version, headers, keep_alive, continues, path, query
+        )
         self._queue.append(self._receiving)
         if self._head_bytes > FREE_BYTES:  # the packet may have had much more than this head
             self._head_bytes = len(self._url) + sum(len(a) + len(b) for a, b in self._headers)
@@ -460,8 +375,6 @@ class ApiProtocol(asyncio.Protocol):
         if exchange is None or not self._queue:
             return  # the request is rejected, or answered without its body
         exchange.body_bytes += len(part)
-        if exchange.is_excess:
-            return
         exchange.unread.append(part)
         self._unread_bytes += len(part)
         self._progress.set()
@@ -491,118 +404,52 @@ class ApiProtocol(asyncio.Protocol):
     # Responding
 
     def _start(self) -> None:
-        """Answer the first request of the queue, or start its task.
-
-        The server cancels that task when it stops.
-        """
-        if not self._queue:
+        """Answer the first request of the queue from the cache, or ask for its admission."""
+        if not self._queue or self.transport.is_closing():
             return
         exchange = self._queue[0]
-        path, query = split_target(exchange.target)
-        cached = None
-        if self._is_alone(exchange) and len(exchange.target) <= _SHORT_URL_BYTES:
-            cached = self._pipeline.cached_response(exchange.method, path, query, exchange.headers)
-        if cached is not None and self._send_at_once(cached):
-            exchange.is_answered = True
-            self._finish(self._queue.popleft())
-        else:
-            self._admit(exchange, path, query, cached)
+        method, query, headers = exchange.method, exchange.query, exchange.headers
+        is_whole = exchange is not self._receiving
+        if not exchange.has_long_url:
+            if is_whole:
+                exchange.cached = self._pipeline.cached_response(
+                    method, exchange.path, query, headers
+                )
+            if exchange.cached is not None and self._send_at_once(exchange.cached):
+                exchange.is_answered = True
+                self._finish()
+                return
+            exchange.match = self._pipeline.router.route(method, exchange.path)
+        pattern = exchange.match.endpoint.pattern if exchange.match else ""
+        size = exchange.body_bytes if is_whole else float(headers.get("content-length", math.inf))
+        query = query[:_SHORT_URL_BYTES]
+        self.admission.enter(method, pattern, query, headers, size, self._create_task, self._refuse)
+        if self._task is None:
+            exchange.cached = None  # it may be outdated when the request starts
 
-    def _is_alone(self, exchange: _Exchange) -> bool:
-        """Whether `_start` may answer. With more requests, `_finish` would call it to any depth."""
-        return len(self._queue) == 1 and exchange is not self._receiving
-
-    def _admit(
-        self, exchange: _Exchange, path: bytes, query: bytes, cached: ApiResponse | None
-    ) -> None:
-        """Create the task of a request, now or when it is its turn, or refuse it."""
-        method, match, pattern, urgency = exchange.method, None, "", Urgency.USUAL
-        if len(exchange.target) <= _SHORT_URL_BYTES:
-            match = self._pipeline.router.route(method, path)
-            pattern = match.endpoint.pattern if match else ""
-            urgency = urgency_of(method, pattern, query, self._body_size(exchange))
-        lane, caller = self._lanes[urgency], self._accepted.caller
-        flow = flow_of(caller, method, pattern, query[:_SHORT_URL_BYTES], exchange.headers)
-        # The routes of all plugins are one flow. One of them must not shut out the others.
-        if match and self._can_refuse_early(exchange) and lane.refuses(flow):
-            if exchange is self._receiving:
-                exchange.is_excess = True
-                self._take_body(exchange)
-            else:
-                self._shed()
-            return
-        self._admitted = lane, flow
-        start = partial(self._create_task, exchange, path, query, match, cached)
-        self._ticket = lane.enter(flow, start, self._shed)
-        # A read that starts at once is answered before the end of input is seen, unless it waits.
-        if method != "GET" or (self._ticket and urgency is not Urgency.BLOCKING):
-            exchange.half_closes_until_s = self._loop.time() + HALF_CLOSE_S
-        if self._bursts.has_ended:
-            self.start_waiting()
-
-    def _can_refuse_early(self, exchange: _Exchange) -> bool:
-        if exchange is not self._receiving:
-            return self._is_alone(exchange)
-        is_bounded = self._body_size(exchange) <= _BUFFERED_BODY_BYTES_MAX
-        return is_bounded and not exchange.expects_continue
-
-    def _body_size(self, exchange: _Exchange) -> float:
-        if exchange is not self._receiving:
-            return exchange.body_bytes
-        return float(exchange.headers.get("content-length", math.inf))
-
-    def _create_task(
-        self,
-        exchange: _Exchange,
-        path: bytes,
-        query: bytes,
-        match: Match | None,
-        cached: ApiResponse | None,
-    ) -> None:
-        if self._ticket is not None:
-            cached = None  # it may be outdated by now
-            self._end_wait()
-        self._task = self._loop.create_task(self._serve(exchange, path, query, match, cached))
+    def _create_task(self) -> None:
+        """Serve the first request. The server cancels the task when it stops."""
+        serving = self._serve(self._queue[0])
+        self._task = self._loop.create_task(serving, context=self._context.copy())
         self._server.tasks.add(self._task)
 
-    def _end_wait(self) -> None:
-        if self._ticket is not None:
-            self._ticket.withdraw()
-            self._ticket = None
-
-    def _leave_lane(self, *, was_refused: bool = False) -> None:
-        if self._admitted is not None:
-            self._end_wait()
-            (lane, flow), self._admitted = self._admitted, None
-            lane.leave(flow, was_refused=was_refused)
-
-    def _shed(self) -> None:
-        """Refuse the first request. The connection stays, because a new one would cost more."""
-        self._leave_lane(was_refused=True)
+    def _refuse(self) -> None:
+        """Refuse the first request. The connection stays, unless the body is still arriving."""
+        self.admission.leave(was_refused=True)
         exchange = self._queue[0]
         if exchange is self._receiving:
             exchange.keep_alive = False
         exchange.is_answered = self._send_at_once(self._pipeline.waited_too_long)
-        self._finish(self._queue.popleft())
+        self._finish()
 
-    def _serve_next(self) -> None:
-        if self._queue:
-            self._bursts.run(self._start)
-        elif self._farewell is not None:
-            self._close_gently(self._farewell)
-        else:
-            self.deadline_s = self._loop.time() + self._deadlines.idle_s
-
-    def _incoming(
-        self, exchange: _Exchange, path: bytes, query: bytes, match: Match
-    ) -> IncomingRequest:
+    def _incoming(self, exchange: _Exchange, match: Match) -> IncomingRequest:
         is_whole = exchange is not self._receiving and not exchange.expects_continue
         body = (self._take_body(exchange) if exchange.unread else b"") if is_whole else None
         receive = partial(self._receive, exchange)
         return IncomingRequest(
             exchange.method,
-            path,
-            query,
+            exchange.path,
+            exchange.query,
             exchange.headers,
             receive,
             match,
@@ -611,7 +458,7 @@ class ApiProtocol(asyncio.Protocol):
             self._send_at_once,
         )
 
-    def _scope(self, exchange: _Exchange, path: bytes, query: bytes) -> Scope:
+    def _scope(self, exchange: _Exchange) -> Scope:
         address = self.transport.get_extra_info("sockname")
         return {
             "type": "http",
@@ -623,42 +470,34 @@ class ApiProtocol(asyncio.Protocol):
             "client": self._client if self._client[0] else None,
             "method": exchange.method,
             "root_path": "",
-            "path": decode_path(path),
-            "raw_path": path,
-            "query_string": query,
+            "path": decode_path(exchange.path),
+            "raw_path": exchange.path,
+            "query_string": exchange.query,
             "headers": encode_headers(exchange.headers.items()),
         }
 
-    async def _serve(
-        self,
-        exchange: _Exchange,
-        path: bytes,
-        query: bytes,
-        match: Match | None,
-        cached: ApiResponse | None,
-    ) -> None:
+    async def _serve(self, exchange: _Exchange) -> None:
         if not self._queue:
             return  # abandoned, perhaps for a broken body; the cancellation may come later
-        current_caller.set(self._accepted.caller)
         try:
-            if len(exchange.target) > _SHORT_URL_BYTES:
-                await take_turn(len(exchange.target))
-                match = self._pipeline.router.route(exchange.method, path)
-            if cached is not None:
-                await self._respond(exchange, cached)
-            elif match is not None:
-                incoming = self._incoming(exchange, path, query, match)
-                response = await self._pipeline.respond(incoming)
-                self._leave_lane(was_refused=response is self._pipeline.waited_too_long)
+            if exchange.has_long_url:
+                await take_turn(len(exchange.path) + len(exchange.query))
+                exchange.match = self._pipeline.router.route(exchange.method, exchange.path)
+            if exchange.cached is not None:
+                await self._respond(exchange, exchange.cached)
+            elif exchange.match is not None:
+                response = await self._pipeline.respond(self._incoming(exchange, exchange.match))
+                self.admission.leave(was_refused=response is self._pipeline.waited_too_long)
                 await self._respond(exchange, response)
             else:
                 await self._app(
-                    self._scope(exchange, path, query),
+                    self._scope(exchange),
                     partial(self._receive, exchange),
                     partial(self._send_message, exchange),
                 )
         except Exception:
-            logger.exception("Request failed: path=%s", limits.shortened(path.decode("latin-1")))
+            path = limits.shortened(exchange.path.decode("latin-1"))
+            logger.exception("Request failed: path=%s", path)
             exchange.keep_alive = False
             if not exchange.has_started:
                 failure = ApiResponse(
@@ -667,7 +506,7 @@ class ApiProtocol(asyncio.Protocol):
                 await self._send(exchange, failure.body, encode_head(failure))
         finally:
             if self._queue:  # otherwise the request was abandoned
-                self._finish(self._queue.popleft())
+                self._finish()
 
     async def _send_message(self, exchange: _Exchange, message: Message) -> None:
         """Each route sends a finished response. Any other message is Starlette's own 500, after
@@ -688,16 +527,24 @@ class ApiProtocol(asyncio.Protocol):
                 await self._send(exchange, piece)
         exchange.is_answered = True
 
-    def _finish(self, exchange: _Exchange) -> None:
-        self._leave_lane()
+    def _finish(self) -> None:
+        """Remove the first request. Then serve the next one, wait for one, or close."""
+        exchange = self._queue.popleft()
+        self.admission.leave()
         self._server.tasks.discard(self._task)
         self._task = None
         self._queued_bytes -= exchange.held_bytes
-        self._count_requests(self._head_bytes)
+        if self._memory.requests is not None:
+            self._count_requests(self._head_bytes)
         if exchange.unread:
             self._take_body(exchange)
         if exchange.is_answered and exchange.keep_alive:
-            self._serve_next()
+            if self._queue:  # not at once: `_start` may call this method
+                self._loop.call_soon(self.admission.pace, self._start)
+            elif self._farewell is not None:
+                self._close_gently(self._farewell)
+            else:
+                self.deadline_s = self._loop.time() + self._deadlines.idle_s
             self._progress.set()
             if self._reading_paused:
                 self._regulate_reading()
@@ -797,15 +644,8 @@ class ApiProtocol(asyncio.Protocol):
 
     # Closing
 
-    def start_waiting(self) -> None:
-        """Give a waiting request its task: a server that stops waits only for those."""
-        if self._ticket is not None:
-            self._ticket.start()
-
     def shutdown(self) -> None:
         """Close the connection after the requests in progress. Called when the server stops."""
-        self._release_held()
-        self.start_waiting()
         if self._queue:
             self._queue[-1].keep_alive = False
         else:
@@ -861,12 +701,12 @@ class ApiProtocol(asyncio.Protocol):
             self.transport.close()
 
     def _abandon_requests(self) -> None:
-        self._leave_lane()
+        self.admission.leave()
         self._queue.clear()
         self._farewell, self._unread_bytes, self._queued_bytes = b"", 0, 0
         self._memory.release_requests()
         self._progress.set()
         if self._task is not None:
             self._task.add_done_callback(self._server.tasks.discard)
-            self._bursts.run(self._task.cancel)
+            self.admission.pace(self._task.cancel)
             self._task = None

@@ -1,7 +1,11 @@
-"""Finds the flow of a request without the parser, so that a flood costs little.
+"""Judges a new connection by its first packet, so that a flood of connections costs little.
 
-A transport, the parser and a refusal together cost as much as a small write. So a busy agent lets
-the request of a new connection wait in its socket, and refuses the excess of a flow unparsed.
+A transport, the parser and a refusal together cost as much as a small write. Without screening, a
+renewal would wait for seconds in the kernel's backlog, behind the flood. So a busy agent lets the
+request of a new connection wait in its socket (`registry.runtime.listener`).
+
+This is no second parser: a request that is served is read again by `protocol`, and a refusal
+always closes the connection.
 """
 
 from __future__ import annotations
@@ -9,21 +13,22 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from registry.http.admission import VITAL, ConnectionLimit, flow_of, urgency_of
 from registry.http.pipeline import RequestPipeline
-from registry.http.urgency import VITAL, flow_of, urgency_of
+from registry.http.protocol import RETRY_AFTER, last_response
 from registry.runtime.fair_queue import Flow
+from registry.runtime.listener import Verdict
 from registry.runtime.shares import CallerPath, Urgency
 
 _HEAD_BYTES_MAX: Final = 4 << 10
 
 _REQUEST_LINE: Final = re.compile(r"(GET|PUT|POST|DELETE) (/[^ ?]*+)\??([^ ]*+) HTTP/1\.1\r")
 _HEADER: Final = re.compile(
-    r"\n(?i:(content-length|transfer-encoding|connection|x-consul-token|authorization)): *([^\r]*)",
+    r"\n(?i:(content-length|transfer-encoding|x-consul-token|authorization)): *([^\r]*)",
     re.ASCII,
 )
 
 _VITAL: Final = "|".join(VITAL).encode()
-VITAL_REQUEST: Final = re.compile(rb"[A-Z]++ (?:%b)" % _VITAL)
 _AREA: Final = re.compile(rb"[A-Z]++ (?!%b|/v1/stream)/v1/\w++" % _VITAL)
 
 
@@ -33,13 +38,26 @@ def area_of(packet: bytes) -> bytes | None:
     return area[0] if area and packet.find(b"index=") < 0 and packet.find(b"hash=") < 0 else None
 
 
-def classify(
-    pipeline: RequestPipeline, caller: CallerPath, packet: bytes
-) -> tuple[Urgency, Flow, bool] | None:
-    """Return the lane, the flow, and whether the connection stays after the response.
+def verdict_of(
+    pipeline: RequestPipeline, limit: ConnectionLimit, caller: CallerPath, packet: bytes
+) -> Verdict | None:
+    """Return where a connection waits and how it is refused, or None to serve it at once."""
+    kind = _classify(pipeline, caller, packet)
+    if kind is None or kind[0] is Urgency.VITAL:
+        return None
+    urgency, flow = kind
+    if 0 < limit.maximum <= (count := limit.counts[caller[-1]]):
+        return None, last_response(429, limit.refusal(count + 1), RETRY_AFTER)
+    if urgency is Urgency.BLOCKING:
+        return None
+    refusal = pipeline.waited_too_long
+    return flow, b"%bConnection: close\r\n\r\n%b" % (refusal.head, refusal.body)
 
-    Return None unless the packet is exactly one ordinary request to an endpoint of the core.
-    """
+
+def _classify(
+    pipeline: RequestPipeline, caller: CallerPath, packet: bytes
+) -> tuple[Urgency, Flow] | None:
+    """Return None unless the packet is exactly one request to an endpoint of the core."""
     end = packet.find(b"\r\n\r\n", 0, _HEAD_BYTES_MAX)
     if end < 0 or not (line := _REQUEST_LINE.match(head := packet[:end].decode("latin-1"))):
         return None
@@ -54,5 +72,4 @@ def classify(
     return (
         urgency_of(method, pattern, query, body_bytes),
         flow_of(caller, method, pattern, query, headers),
-        headers.get("connection", "keep-alive") == "keep-alive",
     )

@@ -28,27 +28,21 @@ from registry.agent.process.collector import RequestCollections
 from registry.agent.process.listening import ListenAddress, OpenSockets, open_socket
 from registry.config.tls import server_context
 from registry.errors import ConfigError
+from registry.http.admission import Admission, ConnectionLimit
 from registry.http.app import application_routes, build_routes, create_application
 from registry.http.deadlines import Deadlines
 from registry.http.extensions import HttpExtension, http_hook
 from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import (
-    RETRY_AFTER,
-    ApiProtocol,
-    ConnectionLimit,
-    ServerState,
-    last_response,
-)
+from registry.http.protocol import ApiProtocol, ServerState
 from registry.http.relay import PipelineRelay
-from registry.http.screening import area_of, classify
+from registry.http.screening import area_of, verdict_of
 from registry.http.tls import HttpsContext
 from registry.membership.addresses import format_address
-from registry.runtime.listener import Accepted, Listener, Screen, Verdict
+from registry.runtime.listener import Accepted, Listener, Screen
 from registry.runtime.open_files import BACKLOG
 from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.pacing.bursts import BurstQueue
-from registry.runtime.shares import CallerPath, Urgency
 from registry.values import limits
 from registry.values.durations import SECOND
 
@@ -101,15 +95,9 @@ class HttpServer:
         self.memory = ClientMemory()
         head_limit = _head_limit(given.max_header_bytes)
         self.application = create_application(self.request_pipeline, extensions, head_limit)
+        self._admission = partial(Admission, self.limit, self._bursts, running_lanes())
         self._protocol = partial(
-            ApiProtocol,
-            self.request_pipeline,
-            self.limit,
-            self.deadlines,
-            head_limit,
-            self._bursts,
-            running_lanes(),
-            self.memory,
+            ApiProtocol, self.request_pipeline, self.deadlines, head_limit, self.memory
         )
         self.state = ServerState(set(), set())
         self._uvicorn: uvicorn.Server | None = None
@@ -204,8 +192,10 @@ class HttpServer:
 
     def _listener(self, sock: socket.socket, context: ssl.SSLContext | None) -> Listener:
         def make(accepted: Accepted) -> ApiProtocol:
-            return self._protocol(accepted, self.application, self.state)
+            admission = self._admission(accepted)
+            return self._protocol(accepted, admission, self.application, self.state)
 
+        verdict = partial(verdict_of, self.request_pipeline, self.limit)
         return Listener(
             "HTTP",
             sock,
@@ -213,20 +203,8 @@ class HttpServer:
             opening_per_address_max=self.limit.opening_max,
             tls=context,
             handshake_s=self.agent.config.limits.https_handshake_timeout_ns / 1e9,
-            screen=None if context else Screen(self._verdict, area_of),
+            screen=None if context else Screen(verdict, area_of),
         )
-
-    def _verdict(self, caller: CallerPath, packet: bytes) -> Verdict | None:
-        kind = classify(self.request_pipeline, caller, packet)
-        if kind is None or kind[0] is Urgency.VITAL:
-            return None
-        urgency, flow, _ = kind
-        if 0 < self.limit.maximum <= (count := self.limit.counts[caller[-1]]):
-            return None, last_response(429, self.limit.refusal(count + 1), RETRY_AFTER)
-        if urgency is Urgency.BLOCKING:
-            return None
-        refusal = self.request_pipeline.waited_too_long
-        return flow, b"%bConnection: close\r\n\r\n%b" % (refusal.head, refusal.body)
 
     async def run(self) -> None:
         """Wait until cancelled. Connections run by themselves."""
@@ -239,11 +217,7 @@ class HttpServer:
         time as possible while an agent restarts. Only blocking queries take longer; `stop` cancels
         them. Endless responses end at once, which tells their clients to reconnect.
         """
-        self._bursts.end()
-        if self._uvicorn is None:
-            connections: list[Any] = list(self.state.connections)
-            for connection in connections:
-                connection.start_waiting()
+        self._start_all()
         for task in self.request_pipeline.endless:
             task.cancel()
         if under_way := set(self.state.tasks):
@@ -251,7 +225,7 @@ class HttpServer:
 
     async def stop(self) -> None:
         """Close the listeners, give the last requests `STOP_S` to finish, then cancel them."""
-        self._bursts.end()
+        self._start_all()
         if self._sweeper is not None:
             self._sweeper.cancel()
             self._sweeper = None
@@ -274,6 +248,13 @@ class HttpServer:
             connection.transport.abort()
         self._servers.clear()
         await self.request_pipeline.close()
+
+    def _start_all(self) -> None:
+        """Let no request wait from now on: a server that stops waits only for tasks."""
+        self._bursts.end()
+        if self._uvicorn is None:
+            for connection in list(self.state.connections):
+                connection.admission.start_now()
 
     def _sweep(self) -> None:
         """Close expired connections. Repeat every `sweep_s`."""

@@ -4,8 +4,8 @@ from mutations.rule import Rule, Seed
 from registry.agent.client_backend import ClientBackend
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.subscription import Subscription
+from registry.http.admission import Admission
 from registry.http.plugin_routes import PluginAgent
-from registry.http.protocol import ApiProtocol
 from registry.membership.shell.streams import Streams
 from registry.runtime.fair_queue import FairQueue
 from registry.runtime.pacing.admission import Lane
@@ -64,7 +64,7 @@ OVERLOAD_RULES = {
     ),
     "overload-half-close": Rule(
         "a client that half-closes while it waits gets no answer",
-        [(ApiProtocol._end_input, "self._shed()", "pass")],
+        [(Admission.give_up, "ticket.refuse()", "pass")],
         f"{_HTTP}test_the_write_of_a_client_that_gives_up_is_dropped",
     ),
     "overload-gossip-slot": Rule(

@@ -97,13 +97,13 @@ class Lane:
     def has_open(self, flow: Flow) -> bool:
         return flow in self._open
 
-    def refuses(self, flow: Flow, ahead: int = 0) -> bool:
-        """Whether a new request must be refused at once. `ahead` others will enter before it."""
+    def refuses(self, flow: Flow) -> bool:
+        """Whether a new request must be refused at once."""
         limits = self.limits
         while limits and next(iter(limits.values())).until_s <= time.monotonic():
             limits.popitem(last=False)
         limit = limits.get(flow) if limits else None
-        if limit is None or self._open.get(flow, 0) + ahead < limit.requests:
+        if limit is None or self._open.get(flow, 0) < limit.requests:
             return False
         limit.was_reached = True
         totals["refused"] += 1

@@ -6,30 +6,34 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
-#: For HTTP requests that start, or are cancelled, this many steps take about 4 ms.
+#: If a step parses an HTTP packet or cancels a request, this many steps take about 4 ms.
 STEPS_PER_ITERATION = 64
 
-#: While more steps than this are queued, the caller should let new input wait too.
+#: The count starts again in the iteration after it has reached this. So a light load needs no
+#: callback in each iteration.
+_STEPS_PER_RESET = STEPS_PER_ITERATION // 2
+
+#: With more steps than this in the queue, input is backed up.
 WAITING_MAX = 256
 
 
 class BurstQueue:
     """Spreads a burst over loop iterations, such as 10,000 watchers that come or go.
 
-    `after_iteration` receives the number of steps of each iteration that had some.
+    `after_iteration` receives the number of steps since its last call.
     """
 
     def __init__(self, after_iteration: Callable[[int], object]) -> None:
         self._after_iteration = after_iteration
-        self._count = 0  # of this iteration
+        self._count = 0
         self.waiting: deque[Callable[[], object]] = deque()
         self.has_ended = False
 
     def run(self, step: Callable[[], object]) -> None:
         """Call `step` now, or in a later iteration if this one is full. The order is kept."""
-        if not self._count:
-            asyncio.get_running_loop().call_soon(self._next_iteration)
         self._count += 1
+        if self._count == _STEPS_PER_RESET:
+            asyncio.get_running_loop().call_soon(self._next_iteration)
         if self._count > STEPS_PER_ITERATION and not self.has_ended:
             self.waiting.append(step)
         else:
@@ -45,8 +49,8 @@ class BurstQueue:
         self._after_iteration(min(self._count, STEPS_PER_ITERATION))
         # During a burst, work little: the loop reads all that arrives meanwhile in a single step.
         is_burst = self._count > 2 * STEPS_PER_ITERATION and len(self.waiting) > WAITING_MAX
-        self._count = 0
+        self._count = STEPS_PER_ITERATION - 1 if is_burst else 0
+        if is_burst:
+            asyncio.get_running_loop().call_soon(self._next_iteration)
         while self.waiting and self._count < STEPS_PER_ITERATION:
             self.run(self.waiting.popleft())
-            if is_burst:
-                self._count = STEPS_PER_ITERATION

@@ -8,14 +8,14 @@ import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import Mock
 
 import pytest
 
 from registry.errors import WaitedTooLong
 from registry.http import protocol
+from registry.http.admission import VITAL, flow_of, urgency_of
 from registry.http.server import HttpServer
-from registry.http.urgency import VITAL, flow_of, urgency_of
 from registry.runtime import listener
 from registry.runtime.fair_queue import FairQueue, totals
 from registry.runtime.pacing import admission
@@ -57,7 +57,7 @@ async def test_a_flow_backs_off_after_a_refusal(
     server: HttpServer, queue: FairQueue, monkeypatch: pytest.MonkeyPatch, is_from_later_queue: bool
 ) -> None:
     monkeypatch.setattr(admission, "BACK_OFF_S", math.inf)
-    monkeypatch.setattr(server.request_pipeline, "_handle", AsyncMock(side_effect=WaitedTooLong))
+    monkeypatch.setattr("registry.http.pipeline.resolve", Mock(side_effect=WaitedTooLong))
     async with connect(server.port) as first, connect(server.port) as second:
         await first.send(PUT)
         await until(lambda: len(queue.tickets) == 1, seconds=30)
@@ -132,20 +132,6 @@ async def test_the_excess_on_new_connections_is_refused_without_a_transport(
         await until(lambda: bool(queue.tickets or server.state.connections), seconds=30)
 
 
-@pytest.mark.usefixtures("backing_off")
-async def test_the_excess_on_an_open_connection_is_refused_unparsed(
-    server: HttpServer, queue: FairQueue
-) -> None:
-    async with connect(server.port) as wire:
-        assert (await wire.request(GET)).status == 404
-        assert (await wire.request(PUT.replace(b"Host", b"No name"))).status == 429
-        head = b"PUT /v1/kv/a?token=b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
-        await wire.send(head % len(PUT))
-        await until(lambda: bool(queue.tickets), seconds=30)
-        queue.start_next()
-        assert (await wire.request(PUT)).status == 200  # a body, not a request
-
-
 async def test_a_probe_overtakes_new_connections_that_wait_in_their_sockets(
     server: HttpServer, queue: FairQueue, arrive: Arrive
 ) -> None:
@@ -210,7 +196,7 @@ async def test_a_body_of_unknown_size_is_not_vital(server: HttpServer, queue: Fa
 async def test_the_write_of_a_client_that_gives_up_is_dropped(
     server: HttpServer, queue: FairQueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(protocol, "HALF_CLOSE_S", 0)
+    monkeypatch.setattr("registry.http.admission.HALF_CLOSE_S", 0)
     async with connect(server.port) as wire:
         await wire.send(PUT)
         wire.writer.write_eof()
@@ -222,7 +208,7 @@ async def test_the_write_of_a_client_that_gives_up_is_dropped(
 async def test_a_client_that_half_closes_gets_its_answer(
     server: HttpServer, queue: FairQueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(protocol, "HALF_CLOSE_S", math.inf)
+    monkeypatch.setattr("registry.http.admission.HALF_CLOSE_S", math.inf)
     monkeypatch.setattr(protocol, "HALF_CLOSED_S_MAX", math.inf)
     connections: Any = server.state.connections
     async with connect(server.port) as wire:
@@ -246,11 +232,11 @@ async def test_a_server_that_stops_answers_what_waits(server: HttpServer, queue:
 async def test_429_is_only_for_a_request_without_effect(
     server: HttpServer, monkeypatch: pytest.MonkeyPatch, is_second_write: bool, status: int
 ) -> None:
-    async def refuse(*_: object) -> None:
+    def refuse(*_: object) -> None:
         has_written.set(is_second_write)
         raise WaitedTooLong
 
-    monkeypatch.setattr(server.request_pipeline, "_handle", refuse)
+    monkeypatch.setattr("registry.http.pipeline.resolve", refuse)
     async with connect(server.port) as wire:
         assert (await wire.request(PUT)).status == status
 
@@ -273,13 +259,16 @@ async def test_a_consistent_read_takes_another_turn_after_its_quorum_round(
 
 
 @pytest.mark.usefixtures("backing_off")
-async def test_the_long_body_of_a_flow_that_backs_off_is_discarded(
-    server: HttpServer, queue: FairQueue
-) -> None:
+async def test_a_request_is_refused_before_its_long_body_has_arrived(server: HttpServer) -> None:
     refused = totals["refused"]
     async with connect(server.port) as wire:
-        await wire.send(PUT.replace(b"Length: 1", b"Length: 600001"))
-        await until(lambda: bool(queue.tickets) or totals["refused"] > refused, seconds=30)
-        assert not queue.tickets
-        await wire.send(bytes(600_000) + GET)
-        assert [(await wire.response()).status for _ in range(2)] == [429, 404]
+        refusal = await wire.request(PUT.replace(b"Length: 1", b"Length: 600001"))
+        assert (refusal.status, refusal.header("Connection")) == (429, "close")
+    assert totals["refused"] == refused + 1
+
+
+@pytest.mark.usefixtures("backing_off")
+async def test_each_of_many_pipelined_requests_is_refused(server: HttpServer) -> None:
+    async with connect(server.port) as wire:
+        await wire.send(PUT * 1000 + GET)
+        assert [(await wire.response()).status for _ in range(1001)] == [*[429] * 1000, 404]

@@ -36,12 +36,14 @@ async def test_a_limit_lasts_while_it_is_reached_and_requests_succeed(
     lane.leave(flow, was_refused=True)
     for _ in range(4):
         now_s += admission.BACK_OFF_S / 2
-        assert lane.refuses(flow, ahead=9)
+        assert lane.refuses(flow)
         lane.leave(flow)
+        for _ in range(2):
+            lane.enter(flow, lambda: None, pytest.fail)
     lane.yield_to_input()
     assert lane.enter(("quiet",), lambda: None, pytest.fail) is not None
     now_s += admission.BACK_OFF_S
-    assert not lane.refuses(flow, ahead=9)
+    assert not lane.refuses(flow)
 
 
 async def test_long_computations_of_one_caller_leave_room_for_others() -> None:

@@ -1,0 +1,206 @@
+"""Decides whether an HTTP request starts now, starts later, or is refused.
+
+A connection (`registry.http.protocol`) sees only its `Admission`. Behind that are three limits:
+
+* An address may have only so many connections (`ConnectionLimit`).
+* One iteration of the event loop parses only so many packets (`registry.runtime.pacing.bursts`).
+* A request starts when its lane has room (`registry.runtime.pacing.admission`).
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from registry.runtime.fair_queue import Flow, Ticket
+from registry.runtime.listener import Accepted
+from registry.runtime.pacing.admission import Lane, Lanes
+from registry.runtime.pacing.bursts import WAITING_MAX, BurstQueue
+from registry.runtime.shares import VITAL_BYTES_MAX, CallerPath, Urgency
+
+#: The beginnings of the patterns whose loss would end a session, an instance or the agent itself.
+VITAL: Final = (
+    "/v1/status/",
+    "/v1/session/renew/",
+    "/v1/lease/renew",
+    *(f"/v1/agent/check/{verb}/" for verb in ("pass", "warn", "fail", "update")),
+)
+
+#: An address may have this many connections more than its limit without a request, or waiting for
+#: the error response. (Consul resets them.) A further one displaces the oldest of them.
+REFUSED_AT_ONCE_MAX: Final = 64
+
+#: TCP does not tell a half-close from a disconnect. A client that ends its input this soon after
+#: its request has not given up.
+HALF_CLOSE_S: Final = 0.1
+
+_VITAL_REQUEST: Final = re.compile(rb"[A-Z]++ (?:%b)" % "|".join(VITAL).encode())
+_BLOCKS: Final = re.compile(rb"(?:^|&)(?:index=[1-9]|hash=\w|wait=\d)")
+_SETS_APART: Final = re.compile(rb"(?:^|&)((?:token|dc)=[^&]*|stale|cached)")
+
+Step = Callable[[], object]
+
+
+@dataclass(slots=True)
+class ConnectionLimit:
+    """Counts connections by client address, HTTP and HTTPS together. Unix sockets have no limit.
+
+    A connection counts here from its first request, so silent ones do not lock their address out.
+    """
+
+    maximum: int  # 0 or less: no limit; may change at run time
+    counts: Counter[str] = field(default_factory=Counter)
+
+    def enter(self, address: str) -> int:
+        """Count a connection. Return 0 if it is allowed, else the client's connections."""
+        self.counts[address] += 1
+        count = self.counts[address]
+        return count if address and 0 < self.maximum < count else 0
+
+    def leave(self, address: str) -> None:
+        self.counts[address] -= 1
+        if not self.counts[address]:
+            del self.counts[address]
+
+    def refusal(self, count: int) -> str:
+        return (
+            f"Too many connections from this address: {count} are open, "
+            f"the limit is {self.maximum} (limits.http_max_conns_per_client)"
+        )
+
+    def opening_max(self) -> int:
+        """Return how many connections without an accepted request an address may have; 0: any."""
+        return self.maximum + REFUSED_AT_ONCE_MAX if self.maximum > 0 else 0
+
+
+class Admission:
+    """Admits one connection, and its requests one at a time."""
+
+    def __init__(
+        self, limit: ConnectionLimit, bursts: BurstQueue, lanes: Lanes, accepted: Accepted
+    ) -> None:
+        self._limit, self._bursts, self._lanes, self._accepted = limit, bursts, lanes, accepted
+        #: Whether the connection counts and is within the limit, so that it may stay open.
+        self.is_established = False
+        self._has_spoken = self._is_counted = False
+        self._over_limit = 0
+        #: The connection begins with a vital request. That request passes the first two limits.
+        self._is_probe = False
+        self._entered: tuple[Lane, Flow] | None = None
+        self._ticket: Ticket | None = None  # kept until `leave`, also after its start
+        self._half_closes_until_s = 0.0
+
+    def pace(self, step: Step, packet: bytes = b"") -> None:
+        """Call `step` now, or later if many connections are busy. It may parse `packet`."""
+        if not self._is_counted:
+            is_first, self._has_spoken = not self._has_spoken, True
+            if b"\r\n\r\n" in packet:
+                self._count()  # or it might be displaced as a silent connection while it waits
+                if is_first and _VITAL_REQUEST.match(packet):
+                    self._is_probe = True
+                    step()
+                    return
+        if len(self._bursts.waiting) > WAITING_MAX:
+            self._lanes[Urgency.USUAL].yield_to_input()
+        self._bursts.run(step)
+
+    def establish(self) -> str:
+        """Call this at the first request. Return why the connection is refused, or ""."""
+        if not self._is_counted:
+            self._count()
+        is_refused = self._over_limit and not self._is_probe
+        return self._limit.refusal(self._over_limit) if is_refused else ""
+
+    def _count(self) -> None:
+        self._is_counted = True
+        self._over_limit = self._limit.enter(self._accepted.peer[0])
+        if not self._over_limit:
+            self.is_established = True
+            self._accepted.establish()
+
+    def enter(
+        self,
+        method: str,
+        pattern: str,
+        query: bytes,
+        headers: Mapping[str, str],
+        body_bytes: float,
+        start: Step,
+        refuse: Step,
+    ) -> None:
+        """Call either `start` or `refuse`, now or later. Call `leave` when the request ends.
+
+        `pattern` is that of the endpoint, or "" for the route of a plugin.
+        """
+        urgency = urgency_of(method, pattern, query, body_bytes)
+        lane = self._lanes[urgency]
+        flow = flow_of(self._accepted.caller, method, pattern, query, headers)
+        # The routes of all plugins are one flow. One of them must not shut out the others.
+        if pattern and lane.refuses(flow):
+            refuse()
+            return
+        self._entered = lane, flow
+        self._ticket = lane.enter(flow, start, refuse)
+        # A read that starts at once is answered before the end of input is seen, unless it blocks.
+        may_half_close = method != "GET" or (self._ticket and urgency is not Urgency.BLOCKING)
+        self._half_closes_until_s = time.monotonic() + HALF_CLOSE_S if may_half_close else 0.0
+        if self._bursts.has_ended:
+            self.start_now()
+
+    def leave(self, *, was_refused: bool = False) -> None:
+        """End the request, also one that still waits. `was_refused`: by any queue of any agent."""
+        if self._ticket is not None:
+            self._ticket.withdraw()
+            self._ticket = None
+        if self._entered is not None:
+            (lane, flow), self._entered = self._entered, None
+            lane.leave(flow, was_refused=was_refused)
+
+    def is_half_close(self) -> bool:
+        """Whether a client that ends its input now still waits for the response."""
+        # Under overload, the client may have given up before its connection was accepted.
+        if (ticket := self._waiting()) and ticket.queue.is_overloaded:
+            return False
+        return time.monotonic() < self._half_closes_until_s
+
+    def give_up(self) -> None:
+        """Refuse the request if it still waits, because its client has left."""
+        if ticket := self._waiting():
+            self.leave(was_refused=ticket.queue.is_overloaded)
+            ticket.refuse()
+
+    def start_now(self) -> None:
+        """Start the request if it still waits: a server that stops waits only for tasks."""
+        if ticket := self._waiting():
+            ticket.withdraw()
+            ticket.start()
+
+    def _waiting(self) -> Ticket | None:
+        ticket = self._ticket
+        return ticket if ticket is not None and ticket in ticket.queue.tickets else None
+
+    def close(self) -> None:
+        """Call this when the connection is lost."""
+        self._accepted.release()
+        if self._is_counted:
+            self._limit.leave(self._accepted.peer[0])
+
+
+def urgency_of(method: str, pattern: str, query: bytes, body_bytes: float) -> Urgency:
+    if pattern.startswith(VITAL) and body_bytes <= VITAL_BYTES_MAX:
+        return Urgency.VITAL
+    if method == "GET" and (pattern == "/v1/stream" or (query and _BLOCKS.search(query))):
+        return Urgency.BLOCKING
+    return Urgency.USUAL
+
+
+def flow_of(
+    caller: CallerPath, method: str, pattern: str, query: bytes, headers: Mapping[str, str]
+) -> Flow:
+    """Requests to one endpoint differ by their token, and by the agent that answers them."""
+    token = headers.get("x-consul-token") or headers.get("authorization")
+    return caller, (method, pattern), (token, *_SETS_APART.findall(query)) if query else (token,)
