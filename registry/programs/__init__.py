@@ -8,4 +8,7 @@ closes or a deadline passes.
        └──────socket────────┘
 
 Start with `program.Program`, the command's side. `guardian.py` has the spawner and the guardian.
+
+Checks run too often for a guardian each. Their scripts share one parent, `reaper.py`, which reaches
+only the process group of each script.
 """

@@ -20,6 +20,7 @@ import msgspec
 from registry.agent.acl.tokens import AgentTokens
 from registry.agent.clock import Clock
 from registry.agent.outbound.dialer import Dialer
+from registry.agent.outbound.scripts import Scripts
 from registry.agent.protocols import Backend, PermissionsSource
 from registry.agent.records import LocalCheck, LocalService
 from registry.config.definitions import CheckDefinition
@@ -54,6 +55,7 @@ class CheckContext(msgspec.Struct, frozen=True):
     backend: Backend | None  # None: no server can be reached
     clock: Clock
     dialer: Dialer
+    scripts: Scripts
     resolver: PermissionsSource | None = None  # None: no access control
     tokens: AgentTokens = msgspec.field(default_factory=AgentTokens)
     is_from_file: bool = False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from registry.agent.checks.base import BoundRunner
 from registry.agent.outbound.output import OutputTail
-from registry.agent.outbound.processes import CannotStart, run_process
+from registry.agent.outbound.processes import CannotStart
 from registry.config import check_types
 from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING, WARNING
@@ -28,9 +28,8 @@ class OsServiceRunner(BoundRunner):
         name = str(self.definition.plugin_settings["os_service"])
         output = OutputTail(_OUTPUT_BYTES_MAX)
         try:
-            await run_process((SYSTEMCTL, "is-active", "--", name), output)
+            await self.context.scripts.run((SYSTEMCTL, "is-active", "--", name), output)
         except CannotStart as error:
-            error.raise_if_exhausted()
             return CheckResult(CRITICAL, f"checks of OS services need systemd: {error}")
         state = output.text().strip()
         status = _STATES.get(state, CRITICAL)

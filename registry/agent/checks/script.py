@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from registry.agent.checks.base import CheckContext, timed_out_text
+from registry.agent.checks.base import BoundRunner, timed_out_text
 from registry.agent.outbound.output import OutputTail
-from registry.agent.outbound.processes import CannotStart, run_process
+from registry.agent.outbound.processes import CannotStart
 from registry.config import check_types
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
@@ -14,25 +14,22 @@ from registry.values.catalog import CRITICAL, PASSING, WARNING
 EXIT_STATUSES = {0: PASSING, 1: WARNING}
 
 
-class ScriptRunner:
+class ScriptRunner(BoundRunner):
     """Runs the program without a shell."""
 
     def __init__(self, definition: CheckDefinition) -> None:
         if not definition.args:
             raise ValueError("a script check needs args")
+        super().__init__(definition)
         self._args = definition.args
         self._output = OutputTail(definition.output_max_size)
 
-    def bind(self, context: CheckContext) -> None:
-        self._output = OutputTail(context.output_bytes_max)
-
     async def run(self) -> CheckResult:
-        """Run the program. Cancelling this call kills it and its descendants."""
-        self._output = OutputTail(self._output.limit)
+        """Run the program. Cancelling this call kills its process group."""
+        self._output = OutputTail(self.context.output_bytes_max)
         try:
-            status = await run_process(self._args, self._output)
+            status = await self.context.scripts.run(self._args, self._output)
         except CannotStart as error:
-            error.raise_if_exhausted()
             return CheckResult(CRITICAL, str(error))
         return CheckResult(EXIT_STATUSES.get(status, CRITICAL), self._output.marked_text())
 

@@ -44,6 +44,7 @@ from registry.agent.local.preparing import (
 from registry.agent.local.reaper import reap
 from registry.agent.local.spellings import Spellings
 from registry.agent.outbound.dialer import Dialer, client_tls
+from registry.agent.outbound.scripts import Scripts
 from registry.agent.protocols import Backend, PermissionsSource
 from registry.agent.records import (
     FROM_API,
@@ -130,6 +131,7 @@ class LocalState:
         self._resolver = resolver
         self.node_name = config.node_name
         self.dialer = Dialer(client_tls(config))
+        self.scripts = Scripts()
         self.clock = clock or LoopClock()
         self.rng = rng or random.Random()
         #: The records by id; read-only for callers.
@@ -279,6 +281,7 @@ class LocalState:
                 group.create_task(self._persistence.erase_old_values(self.clock))
         finally:
             self.dialer.close()
+            self.scripts.close()
             await self._states.flush()
             await self._persistence.aclose()
 
@@ -657,6 +660,7 @@ class LocalState:
                     backend=self._backend,
                     clock=self.clock,
                     dialer=self.dialer,
+                    scripts=self.scripts,
                     resolver=self._resolver,
                     tokens=self._tokens,
                     is_from_file=check.source == FROM_FILE,

@@ -2,7 +2,8 @@
 
     http_client  one HTTP request on a new connection
     dialer       resolves names, connects, and starts TLS
-    processes    runs a program, also for remote execution
+    processes    runs the program of a watch handler or of remote execution
+    scripts      runs the program of a check
     output       keeps the end of a body or of a program's output
     overload     tells the agent's own overload from the failure of a target
 

@@ -1,4 +1,4 @@
-"""Runs programs for checks, watch handlers and remote execution (`registry.programs`).
+"""Runs programs for watch handlers and remote execution (`registry.programs`).
 
 Standard output and standard error share one pipe, which the event loop reads.
 """
@@ -11,8 +11,6 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Protocol
 
-from registry.agent.outbound.overload import own_time, raise_if_exhausted
-from registry.errors import Overloaded
 from registry.programs.program import Program, start_error
 from registry.runtime.tasks import is_set_within
 
@@ -35,12 +33,6 @@ class Sink(Protocol):
 class CannotStart(Exception):
     """The program is missing or not executable; the text says which."""
 
-    def raise_if_exhausted(self) -> None:
-        """Raise `Overloaded` if the reason is a lack of files, memory or processes."""
-        raise_if_exhausted(self)
-        if isinstance(self.__cause__, BlockingIOError):  # EAGAIN of `fork`
-            raise Overloaded("cannot start any more processes") from self
-
 
 async def run_process(
     args: Sequence[str],
@@ -48,19 +40,17 @@ async def run_process(
     *,
     stdin: bytes = b"",
     environment: Mapping[str, str] | None = None,
-    is_handler: bool = False,
 ) -> int:
     """Run a program and return its exit status; negative: the signal that ended it.
 
-    Cancelling this call ends the program and all its descendants first. The children of a check end
-    with it; a handler may start programs in the background. Raises `CannotStart`.
+    Cancelling this call ends the program and all its descendants first. A program that exits by
+    itself may leave others running in the background. Raises `CannotStart`.
     """
-    loop, started, exited = asyncio.get_running_loop(), asyncio.Event(), asyncio.Event()
+    loop, exited = asyncio.get_running_loop(), asyncio.Event()
 
-    def set_from_thread(*events: asyncio.Event) -> None:
+    def report_exit() -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed
-            for event in events:
-                loop.call_soon_threadsafe(event.set)
+            loop.call_soon_threadsafe(exited.set)
 
     try:
         with _pipe_into(output) as (write_fd, drained):
@@ -70,16 +60,13 @@ async def run_process(
                     environment=environment,
                     stdin=stdin,
                     output=write_fd,
-                    keeps_background=is_handler,
-                    grace_s=HANDLER_GRACE_SECONDS if is_handler else 0,
-                    on_start=lambda: set_from_thread(started),
-                    on_end=lambda: set_from_thread(started, exited),
+                    keeps_background=True,
+                    grace_s=HANDLER_GRACE_SECONDS,
+                    on_end=report_exit,
                 )
             finally:
                 os.close(write_fd)  # the program has its own copy
             try:
-                with own_time():  # programs start one after the other
-                    await started.wait()
                 await exited.wait()
             except BaseException:
                 program.stop()

@@ -38,7 +38,7 @@ class ExecHandler:
         environment = {**os.environ, "CONSUL_INDEX": number, "REGISTRY_INDEX": number}
         try:
             status = await run_process(
-                self._args, output, stdin=data + b"\n", environment=environment, is_handler=True
+                self._args, output, stdin=data + b"\n", environment=environment
             )
         except CannotStart as error:
             logger.error("Failed to run watch handler: handler=%s error=%s", self._args, error)

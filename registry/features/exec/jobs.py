@@ -198,9 +198,9 @@ async def _run(job: RemoteCommand, output: Output) -> int:
     try:
         if job.script:
             with _script(b64decode(job.script)) as path:
-                return await run_process([path], output, is_handler=True)
+                return await run_process([path], output)
         shell = os.environ.get("SHELL") or "/bin/sh"
-        return await run_process(job.args or [shell, "-c", job.command], output, is_handler=True)
+        return await run_process(job.args or [shell, "-c", job.command], output)
     except CannotStart as error:
         output.write(f"{error}\n".encode())
         return CANNOT_START_STATUS

@@ -144,6 +144,7 @@ class _Prober:
                 backend=None,
                 clock=local.clock,
                 dialer=self._dialer,
+                scripts=local.scripts,
                 rng=local.rng,
             )
         )

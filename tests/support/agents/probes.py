@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from typing import TypeVar
 
 from registry.agent.checks.base import CheckContext, NeedsContext
 from registry.agent.checks.probes import Probes
 from registry.agent.clock import LoopClock
 from registry.agent.outbound.dialer import Dialer
+from registry.agent.outbound.scripts import Scripts
 from registry.agent.telemetry.metrics import Metrics
 from registry.hooks import CheckResult, CheckRunner
 from registry.values.durations import SECOND
@@ -17,12 +20,20 @@ from support.timing.manual_clock import ManualClock
 R = TypeVar("R")
 
 
-def bound(runner: R, dialer: Dialer) -> R:
+def bound(runner: R, dialer: Dialer, scripts: Scripts | None = None) -> R:
     """Return the runner, after it has received its context."""
     if isinstance(runner, NeedsContext):
         local = make_local(ManualClock())
-        runner.bind(CheckContext("c", "n1", 4096, local, None, LoopClock(), dialer))
+        scripts = scripts or local.scripts
+        runner.bind(CheckContext("c", "n1", 4096, local, None, LoopClock(), dialer, scripts))
     return runner
+
+
+@contextmanager
+def with_reaper(runner: R) -> Iterator[R]:
+    """Like `bound`, for a runner of programs. The reaper ends with the block."""
+    with closing(Dialer()) as dialer, closing(Scripts()) as scripts:
+        yield bound(runner, dialer, scripts)
 
 
 async def run_once(runner: CheckRunner, timeout_ns: int = 30 * SECOND) -> CheckResult:

@@ -104,5 +104,5 @@ def test_a_killed_agent_leaves_no_check_or_handler(tmp_path: Path) -> None:
         with AgentProcess(tmp_path, arguments=("-dev",), config=config):
             check.wait_for_start()
             handler.wait_for_start()
-        check.wait_for_end()
+        wait_until(lambda: check.running() <= {"daemon"}, "the end of the process group")
         handler.wait_for_end()

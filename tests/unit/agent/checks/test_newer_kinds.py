@@ -14,6 +14,7 @@ import pytest
 
 from registry.agent.checks.h2ping import ACK, GOAWAY, PING, PREFACE, SETTINGS, frame
 from registry.agent.outbound.dialer import ClientTls, Dialer
+from registry.agent.outbound.scripts import Scripts
 from registry.builtins import registry_check_types
 from registry.config.check_types import check_key
 from registry.config.definition_bodies import check_body
@@ -37,8 +38,8 @@ async def run(timeout_ns: int = 10 * SECOND, ca_file: str = "", **members: objec
     """Run the check that an HTTP body with these members defines."""
     definition = read(**members)
     runner = KINDS[check_key(definition)].create(definition)
-    with closing(Dialer(ClientTls(ca_file=ca_file))) as dialer:
-        return await run_once(bound(runner, dialer), timeout_ns)
+    with closing(Dialer(ClientTls(ca_file=ca_file))) as dialer, closing(Scripts()) as scripts:
+        return await run_once(bound(runner, dialer, scripts), timeout_ns)
 
 
 @asynccontextmanager

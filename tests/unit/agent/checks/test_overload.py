@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 import random
 import resource
+import signal
 import socket
 import threading
 from collections.abc import AsyncIterator, Iterator
@@ -26,11 +28,10 @@ from registry.config.definition_reader import read_check
 from registry.config.definitions import CheckDefinition
 from registry.errors import Overloaded
 from registry.hooks import CheckResult
-from registry.programs import program
 from registry.runtime import open_files
 from registry.values.durations import SECOND
 from support.agents.local_agent import KINDS, make_local, running, state_of, ttl
-from support.agents.probes import bound
+from support.agents.probes import bound, with_reaper
 from support.timing.manual_clock import ManualClock
 
 PASS = CheckResult("passing", "ok")
@@ -326,23 +327,14 @@ async def test_an_address_that_fails_or_hangs_does_not_hide_the_next(
 
 
 async def test_the_timeout_of_a_script_starts_with_the_program(dialer: Dialer) -> None:
-    async with an_agent() as agent:
-        with program._spawner._lock:  # it is busy with other programs
-            probe = agent.probe(runner_of(dialer, Args=["echo", "ok"]))
+    with with_reaper(runner_of(dialer, Args=["sh", "-c", "echo $PPID"])) as runner:
+        first = await runner.run()
+        async with an_agent() as agent:
+            os.kill(int(first.output), signal.SIGSTOP)  # as if the reaper were busy
+            probe = agent.probe(runner)
             await agent.clock.advance(10)
-        assert await probe == CheckResult("passing", "ok\n")
-
-
-async def test_a_script_without_a_free_thread_has_no_result(
-    dialer: Dialer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def refuse(thread: threading.Thread) -> None:
-        raise RuntimeError("can't start new thread")
-
-    async with an_agent() as agent:
-        with monkeypatch.context() as patch:
-            patch.setattr(threading.Thread, "start", refuse)
-            assert await agent.probe(runner_of(dialer, Args=["false"])) is None
+            os.kill(int(first.output), signal.SIGCONT)
+            assert await probe == first
 
 
 @pytest.mark.parametrize("reports", [True, False])

@@ -14,12 +14,13 @@ import pytest
 from registry.agent.checks import docker, script
 from registry.agent.checks.probes import Probes
 from registry.agent.outbound.output import OutputTail
-from registry.agent.outbound.processes import CannotStart, run_process
+from registry.agent.outbound.processes import run_process
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
-from support.agents.probes import run_once
+from support.agents.probes import run_once, with_reaper
+from support.agents.stubborn import is_running
 from support.runs.campaign import assert_in_time
 from support.timing.manual_clock import ManualClock
 from support.timing.waiting import until
@@ -33,8 +34,13 @@ def shell(text: str) -> CheckDefinition:
     )
 
 
+async def result_of(runner: script.ScriptRunner, timeout_ns: int = 10 * SECOND) -> CheckResult:
+    with with_reaper(runner):
+        return await run_once(runner, timeout_ns)
+
+
 async def run(text: str, timeout_ns: int = 10 * SECOND) -> CheckResult:
-    return await run_once(script.ScriptRunner(shell(text)), timeout_ns)
+    return await result_of(script.ScriptRunner(shell(text)), timeout_ns)
 
 
 async def output_at_timeout(text: str, timeout_ns: int, is_ready: Callable[[], bool]) -> str:
@@ -45,10 +51,11 @@ async def output_at_timeout(text: str, timeout_ns: int, is_ready: Callable[[], b
         await clock.advance(0.1)
         return probe.done()
 
-    async with asyncio.TaskGroup() as group:
-        probe = group.create_task(Probes(Metrics(), clock).run(runner, "s", timeout_ns))
-        await until(is_ready)
-        await until(has_ended)
+    with with_reaper(runner):
+        async with asyncio.TaskGroup() as group:
+            probe = group.create_task(Probes(Metrics(), clock).run(runner, "s", timeout_ns))
+            await until(is_ready)
+            await until(has_ended)
     result, _ = probe.result()
     assert result is not None
     return result.output
@@ -92,7 +99,7 @@ async def test_long_output_keeps_its_end() -> None:
 )
 async def test_a_program_that_cannot_be_started(program: str, text: str) -> None:
     runner = script.ScriptRunner(CheckDefinition(id="s", args=(program,)))
-    assert await runner.run() == CheckResult("critical", text)
+    assert await result_of(runner) == CheckResult("critical", text)
 
 
 async def test_a_timeout_is_reported() -> None:
@@ -127,11 +134,12 @@ async def test_timeout_kills_the_whole_process_group(tmp_path: Path) -> None:
 async def test_cancelling_a_check_kills_it(tmp_path: Path) -> None:
     pid_file = tmp_path / "pid"
     runner = script.ScriptRunner(shell(f"echo $$ > {pid_file}; exec sleep 30"))
-    async with asyncio.TaskGroup() as group:
-        task = group.create_task(runner.run())
-        await until(lambda: pid_file.exists() and bool(pid_file.read_text().strip()), seconds=5)
-        task.cancel()
-    await until(lambda: not is_running(int(pid_file.read_text())), seconds=5)
+    with with_reaper(runner):
+        async with asyncio.TaskGroup() as group:
+            task = group.create_task(runner.run())
+            await until(lambda: pid_file.exists() and bool(pid_file.read_text().strip()), seconds=5)
+            task.cancel()
+        await until(lambda: not is_running(int(pid_file.read_text())), seconds=5)
 
 
 async def test_a_background_child_does_not_delay_the_check() -> None:
@@ -154,7 +162,7 @@ async def test_no_shell_is_involved() -> None:
     runner = script.ScriptRunner(
         CheckDefinition(id="s", args=("echo", "$HOME;", "*"), output_max_size=99)
     )
-    assert (await runner.run()).output == "$HOME; *\n"
+    assert (await result_of(runner)).output == "$HOME; *\n"
 
 
 async def test_a_program_may_read_its_input_or_ignore_it() -> None:
@@ -164,19 +172,10 @@ async def test_a_program_may_read_its_input_or_ignore_it() -> None:
     assert await run_process(("true",), OutputTail(LIMIT), stdin=b"x" * 1_000_000) == 0
 
 
-async def test_no_file_descriptor_leaks() -> None:
-    before = len(os.listdir("/proc/self/fd"))
-    for _ in range(5):
-        await run("true")
-        with pytest.raises(CannotStart):
-            await run_process(("/no/such",), OutputTail(1))
-    assert len(os.listdir("/proc/self/fd")) <= before + 1
-
-
 async def test_docker_without_its_client(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/nonexistent")
     runner = docker.DockerRunner(CheckDefinition(id="d", docker_container_id="web", args=("true",)))
-    result = await runner.run()
+    result = await result_of(runner)
     assert result.status == "critical"
     assert "docker command line client" in result.output
 
@@ -192,11 +191,12 @@ async def test_docker_runs_the_arguments_in_the_container(
     several = CheckDefinition(
         id="d", docker_container_id="web", args=("curl", "-s"), output_max_size=99
     )
-    assert await docker.DockerRunner(several).run() == CheckResult("warning", "exec web curl -s\n")
+    result = await result_of(docker.DockerRunner(several))
+    assert result == CheckResult("warning", "exec web curl -s\n")
     one = CheckDefinition(
         id="d", docker_container_id="web", args=("a b",), shell="/bin/bash", output_max_size=99
     )
-    assert (await docker.DockerRunner(one).run()).output == "exec web /bin/bash -c a b\n"
+    assert (await result_of(docker.DockerRunner(one))).output == "exec web /bin/bash -c a b\n"
 
 
 @pytest.mark.parametrize(
@@ -217,13 +217,4 @@ async def test_docker_cannot_reach_the_container(
     definition = CheckDefinition(
         id="d", docker_container_id="web", args=("true",), output_max_size=99
     )
-    assert await docker.DockerRunner(definition).run() == CheckResult(state, f"{output}\n")
-
-
-def is_running(pid: int) -> bool:
-    """Return whether the process exists and is not a zombie."""
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-    except FileNotFoundError:
-        return False
-    return stat.rpartition(")")[2].split()[0] != "Z"
+    assert await result_of(docker.DockerRunner(definition)) == CheckResult(state, f"{output}\n")

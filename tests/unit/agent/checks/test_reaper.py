@@ -1,0 +1,139 @@
+"""The reaper, with real processes: what a script inherits, and that none is left behind."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from contextlib import closing
+from pathlib import Path
+
+import psutil
+import pytest
+
+from registry.agent.outbound import scripts as module
+from registry.agent.outbound.processes import CannotStart
+from registry.agent.outbound.scripts import Scripts
+from registry.errors import Overloaded
+from registry.runtime import open_files
+from registry.testing.process import wait_until
+from support.agents.stubborn import family, is_running
+from support.timing.waiting import until
+
+#: The members of a `Family` that stay in the process group of its script.
+GROUP = {"program", "child"}
+
+#: A program that runs one script as an agent does.
+AGENT = """
+import asyncio, io, sys
+from registry.agent.outbound.scripts import Scripts
+asyncio.run(Scripts().run(sys.argv[1:], io.BytesIO()))
+"""
+
+
+@pytest.fixture
+async def scripts() -> AsyncIterator[Scripts]:
+    with closing(Scripts()) as made:
+        yield made
+
+
+async def output_of(scripts: Scripts, *words: str) -> str:
+    output = io.BytesIO()
+    assert await scripts.run(words, output) == 0
+    return output.getvalue().decode()
+
+
+async def reaper_of(scripts: Scripts) -> psutil.Process:
+    return psutil.Process(int(await output_of(scripts, "sh", "-c", "echo $PPID")))
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGPIPE, signal.SIGUSR1])
+async def test_a_script_has_no_ignored_or_blocked_signal(scripts: Scripts, number: int) -> None:
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, [number])
+    try:
+        assert await scripts.run(["sh", "-c", f"kill -{number} $$"], io.BytesIO()) == -number
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+async def test_a_script_inherits_only_its_streams_and_the_original_limit_of_files(
+    scripts: Scripts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(open_files, "original_limit", 20)
+    async with asyncio.TaskGroup() as group:
+        others = [group.create_task(output_of(scripts, "sleep", "300")) for _ in range(10)]
+        reaper = await reaper_of(scripts)
+        await until(lambda: reaper.num_fds() > 40)
+        assert await output_of(scripts, "ls", "/proc/self/fd") == "0\n1\n2\n3\n"  # 3: the folder
+        assert await output_of(scripts, "sh", "-c", "cat; ulimit -n") == "20\n"
+        for each in others:
+            each.cancel()
+
+
+async def test_long_arguments_and_outputs_of_concurrent_scripts(scripts: Scripts) -> None:
+    commands = [["echo", *[letter * 100_000] * 5] for letter in "abc"]
+    outputs = await asyncio.gather(*(output_of(scripts, *words) for words in commands))
+    assert outputs == [" ".join(words[1:]) + "\n" for words in commands]
+
+
+async def test_no_file_descriptor_leaks(scripts: Scripts) -> None:
+    reaper = await reaper_of(scripts)
+    before = reaper.num_fds()
+    for words in (["/no/such"], [""], ["echo", "\0"]):
+        with pytest.raises(CannotStart):
+            await output_of(scripts, *words)
+    assert await reaper_of(scripts) == reaper
+    assert reaper.num_fds() == before
+
+
+async def test_the_group_ends_with_its_script_and_leaves_no_zombie(
+    scripts: Scripts, tmp_path: Path
+) -> None:
+    with family(tmp_path, then="exit 0") as started:
+        await output_of(scripts, str(started.script))
+        await until(lambda: not any(psutil.pid_exists(started.pids()[each]) for each in GROUP))
+        assert started.running() == {"daemon"}
+        assert psutil.Process(started.pids()["daemon"]).parent() == await reaper_of(scripts)
+
+
+@pytest.mark.parametrize("with_reaper", [False, True], ids=["alone", "with its reaper"])
+def test_a_killed_agent_leaves_no_script(tmp_path: Path, with_reaper: bool) -> None:
+    with family(tmp_path) as started:
+        words = [sys.executable, "-c", AGENT, str(started.script)]
+        with subprocess.Popen(words, process_group=0) as agent:
+            try:
+                started.wait_for_start()
+                reaper = psutil.Process(started.pids()["program"]).ppid()
+                if with_reaper:
+                    os.kill(agent.pid, signal.SIGSTOP)
+                    os.kill(reaper, signal.SIGKILL)
+            finally:
+                os.killpg(agent.pid, signal.SIGKILL)
+        wait_until(lambda: not started.running() & GROUP, "the end of the group")
+        wait_until(lambda: not is_running(reaper), "the end of the reaper")
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["dead", "hanging"])
+async def test_a_broken_reaper_is_replaced_and_its_scripts_end_without_a_result(
+    scripts: Scripts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    monkeypatch.setattr(module, "REAP_SECONDS", 0.05)
+    reaper = await reaper_of(scripts)
+    with family(tmp_path) as started:
+        async with asyncio.TaskGroup() as group:
+            cancelled = group.create_task(output_of(scripts, "sleep", "300"))
+
+            async def break_reaper() -> None:
+                await until(lambda: len(started.pids()) == 3)
+                reaper.send_signal(number)
+                cancelled.cancel()
+
+            group.create_task(break_reaper())
+            with pytest.raises(Overloaded):
+                await output_of(scripts, str(started.script))
+        await until(lambda: not started.running() & GROUP and not reaper.is_running())
+    assert await reaper_of(scripts) != reaper
