@@ -1,7 +1,7 @@
 """Caches the decoded rows of lists between reads, and reads only the changed rows again.
 
 A cached list has all keys with one prefix, or all instances of one service. It does not depend on
-the token or on filters: the query selects from it in each read. It is filled at its second read.
+the token or on filters: the query selects from it in each read.
 
 Each row has a *name* that topics report: its key, or its node. A write does nothing here. The next
 read asks `registry.state.recent` for the changed names, and reads their rows from the store.
@@ -105,8 +105,8 @@ class _CachedList:
     def __init__(self, part: Followed) -> None:
         self.part = part
         self.as_of = 0
-        #: Further reads that do not use this list. Many lists are read only once.
-        self.skips = 1
+        #: Further reads that do not use this list. Many folders are read only once.
+        self.skips = 1 if part.kind == "prefix" else 0
         self._clear()
 
     def _clear(self) -> None:

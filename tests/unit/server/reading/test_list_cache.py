@@ -149,7 +149,8 @@ async def test_only_the_changed_row_is_encoded_again(
         ),
         shown.append,
     )
-    for version, count in ((1, 20), (1, 40), (2, 41), (2, 41)):  # the first read keeps nothing
+    await reads.read(query, ReadOptions(takes_pages=True))  # the first may keep nothing
+    for version, count in ((1, 20), (2, 21), (2, 21)):
         write(replica, 7, version)
         await body_of((await reads.read(query, ReadOptions(takes_pages=True))).value, show)
         assert len(shown) == count
