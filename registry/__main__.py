@@ -12,6 +12,9 @@ def main() -> int:
             # They wait for `registry.agent.process.signals`.
             held = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
             signal.pthread_sigmask(signal.SIG_BLOCK, held)
+            from registry.agent.process.collector import pause_collector
+
+            pause_collector()
         from registry.cli.main import main as run
     except KeyboardInterrupt:
         return 130

@@ -32,8 +32,7 @@ def listing_check_id(service_id: str) -> str:
     return f"_source:{service_id}"
 
 
-@dataclass(slots=True)
-class LocalService:
+class LocalService(msgspec.Struct):
     """One service instance. Read-only for callers; only `LocalState` changes it."""
 
     definition: ServiceDefinition  # complete; tags may be those of the catalog (EnableTagOverride)
@@ -46,8 +45,7 @@ class LocalService:
     origin: WriteOrigin | None = None
 
 
-@dataclass(slots=True)
-class CheckProgress:
+class CheckProgress(msgspec.Struct):
     """When a check last ran, and its equal results in a row. It outlives the task of the check."""
 
     ran_at: float | None = None  # monotonic; for a TTL check, when its TTL began

@@ -12,7 +12,6 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -48,8 +47,7 @@ class AgeLimits(NamedTuple):
     if_error_s: float = 0  # if no server answers
 
 
-@dataclass(slots=True)
-class _Entry:
+class _Entry(msgspec.Struct):
     value: Any
     permissions: object
     fetched_at_s: float

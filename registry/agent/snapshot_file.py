@@ -18,7 +18,6 @@ import time
 import weakref
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import closing, suppress
-from dataclasses import dataclass, field
 from itertools import zip_longest
 from pathlib import Path
 from typing import IO, Any
@@ -65,12 +64,11 @@ ConvertState = Callable[[IO[bytes], dict[str, Any], Throttle], IO[bytes]]
 WriteArchive = Callable[[StateDump, list[dict[str, Any]], Throttle], IO[bytes]]
 
 
-@dataclass(slots=True)
-class Content:
+class Content(msgspec.Struct):
     """What the validation of a snapshot has found in its rows."""
 
-    keys: KeyCensus = field(default_factory=KeyCensus)
-    identity: ClusterIdentity = field(default_factory=ClusterIdentity)
+    keys: KeyCensus = msgspec.field(default_factory=KeyCensus)
+    identity: ClusterIdentity = msgspec.field(default_factory=ClusterIdentity)
 
 
 async def keys_error(backend: Backend, needed: list[NeededKey]) -> str:

@@ -16,7 +16,6 @@ from contextlib import suppress
 
 from registry import builtins
 from registry.agent.consul_import import consul_import
-from registry.agent.process.collector import pause_collector
 from registry.agent.process.listening import early_sockets
 from registry.agent.process.signals import EarlySignals, ignore_reloads
 from registry.agent.process.startup import AgentStartup, read_startup
@@ -32,7 +31,6 @@ def run(arguments: Sequence[str]) -> int:
     status_of_run: list[int] = []
     with EarlySignals() as signals:
         atexit.register(_end_quickly, status_of_run)  # first, so that it is called last
-        pause_collector()
         startup = read_startup(arguments, builtins.load())
         if not startup.loaded.config.dev_mode:  # before the sockets, which Consul would still have
             consul_import(startup.plugins).validate_stopped(startup.loaded.config.data_dir)

@@ -32,7 +32,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     words = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is None:
         # The process is ours. Do not search its modules for garbage while they load, or at exit.
-        gc.set_threshold(50_000)
+        gc.set_threshold(max(50_000, gc.get_threshold()[0]))  # an agent has set a higher one
         atexit.register(gc.freeze)
     if "COMP_LINE" in os.environ:
         from registry.cli.completion import complete

@@ -6,8 +6,9 @@ It sorts the keys by their use, and collects the errors of all of them. `FILE` r
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any
+
+import msgspec
 
 from registry.config.dialects import FILE
 from registry.config.error_collector import ErrorCollector, InvalidKey
@@ -16,8 +17,7 @@ from registry.errors import closest_name, did_you_mean
 from registry.values.decoding import ListKind, MapKind
 
 
-@dataclass(slots=True)
-class Decoded:
+class Decoded(msgspec.Struct):
     """The content of one file.
 
     `values` holds the keys that take effect, nested as in the file; `ignored` holds the others, by

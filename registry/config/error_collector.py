@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+
+import msgspec
 
 from registry.errors import ConfigError, ConfigErrors
 
@@ -23,11 +24,10 @@ class MissingOnHost(InvalidKey):
     """This host lacks what a key names, such as a file or an address. Another host may have it."""
 
 
-@dataclass(slots=True)
-class ErrorCollector:
+class ErrorCollector(msgspec.Struct):
     """The errors found so far, in order."""
 
-    found: list[ConfigError] = field(default_factory=list)
+    found: list[ConfigError] = msgspec.field(default_factory=list)
 
     @contextmanager
     def collect(self, located: _Locate | None = None) -> Iterator[None]:

@@ -18,7 +18,6 @@ from typing import (
     TypeVar,
     get_args,
     get_origin,
-    get_type_hints,
 )
 from urllib.parse import unquote_to_bytes
 
@@ -45,6 +44,7 @@ from registry.http.subjects import Subject, Subjects
 from registry.plugin_api import Result
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import Query, ReadOptions, ReadResult
+from registry.values.annotations import return_type
 
 T = TypeVar("T")
 
@@ -268,8 +268,7 @@ class Routes:
 
         def register(function: Function) -> Function:
             operations = _only(Operation, parts)
-            hints = {} if operations else get_type_hints(function)
-            returned = hints.get("return", ApiResponse)
+            returned = ApiResponse if operations else return_type(function, ApiResponse)
             if not operations and (parts or returned is not ApiResponse):
                 operations = (_operation(function.__doc__ or "", returned, parts, more),)
             operations = tuple(msgspec.structs.replace(each, **self._common) for each in operations)

@@ -6,11 +6,10 @@ a second, because a timer per request would cost more than reading a key.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import msgspec
 
 
-@dataclass(slots=True)
-class Deadlines:
+class Deadlines(msgspec.Struct):
     """Time limits for clients, in seconds. A connection is closed when it exceeds one."""
 
     head_s: float = 10.0  # from the first byte of a request to the end of its headers

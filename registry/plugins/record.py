@@ -14,6 +14,8 @@ from functools import partial
 from types import FrameType, TracebackType
 from typing import Any, NamedTuple
 
+import msgspec
+
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.errors import Overloaded, PluginError, RegistryError, Unavailable
 from registry.hooks import PluginContext
@@ -71,8 +73,7 @@ class HookEvent(NamedTuple):
     hook: str
 
 
-@dataclass(slots=True)
-class Breaker:
+class Breaker(msgspec.Struct):
     """A circuit breaker: pauses a hook that keeps failing.
 
     While it is closed, all calls pass. `FAILURES_MAX` failures in a row open it: no calls pass
@@ -102,8 +103,7 @@ class Breaker:
         return pause
 
 
-@dataclass(slots=True, eq=False)
-class TaskStatus:
+class TaskStatus(msgspec.Struct, eq=False):
     """A supervised task, for the report."""
 
     name: str

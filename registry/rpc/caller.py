@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+
+import msgspec
 
 from registry.errors import Rejected
 from registry.rpc.stream import Hello
@@ -11,8 +12,7 @@ from registry.rpc.stream import Hello
 NOT_A_SERVER = "this needs the certificate of a server of this datacenter"
 
 
-@dataclass(slots=True, eq=False)
-class Caller:
+class Caller(msgspec.Struct, eq=False):
     """The client of one connection. `hello` is what it says about itself."""
 
     hello: Hello
@@ -29,7 +29,7 @@ class Caller:
     #: Whether it has no certificate, and may only ask for one.
     is_applicant: bool = False
     #: Called when the connection ends, to free what is kept for this caller.
-    on_end: list[Callable[[], None]] = field(default_factory=list)
+    on_end: list[Callable[[], None]] = msgspec.field(default_factory=list)
 
     def validate_server(self) -> None:
         """Raise `Rejected` if the caller's certificate shows that it is not a server."""

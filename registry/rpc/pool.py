@@ -13,7 +13,6 @@ import logging
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
 
 import msgspec
 from msgspec.structs import replace
@@ -61,11 +60,10 @@ class RpcPoolSettings(msgspec.Struct, frozen=True, kw_only=True):
 Dial = Callable[[str], Awaitable[Connection]]
 
 
-@dataclass(slots=True)
-class _Peer:
+class _Peer(msgspec.Struct):
     connection: Connection | None = None
     dialling: asyncio.Future[Connection] | None = None
-    revived: asyncio.Event = field(default_factory=asyncio.Event)
+    revived: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
     #: How often in a row it closed the connection without a Hello.
     missing_hellos: int = 0
     #: Why the last attempt failed, if it failed in the handshake of TLS or of the gossip key.

@@ -19,8 +19,8 @@ from typing import Annotated, Any, Final, Union
 
 import msgspec
 
+from registry.values.annotations import struct_fields
 from registry.values.bounds import Bound
-from registry.values.struct_fields import struct_fields
 
 #: The decoder needs stack for each level, and servers differ in how much stack is left.
 NESTING_MAX: Final = 100

@@ -18,6 +18,7 @@ import msgspec
 from registry.errors import Corrupt
 from registry.state.base import Command, Listing, Query, Refused
 from registry.state.txn import KvResult, TxnError, TxnOutcome
+from registry.values.annotations import return_type
 from registry.values.catalog import Check, Node, Service
 
 _encoder = msgspec.msgpack.Encoder()
@@ -84,21 +85,17 @@ def decode_result(kind: type[Command] | type[Query], raw: bytes) -> Any:
 def result_type(kind: type[Command] | type[Query]) -> Any:
     """The type of the result of a command or query, without `Refused`."""
     if issubclass(kind, Command):
-        found = _returned(kind.apply)
+        found = return_type(kind.apply)
     elif issubclass(kind, Listing):
         rows = kind.rows_as if kind.rows is Listing.rows else kind.rows
-        found = types.GenericAlias(list, typing.get_args(_returned(rows))[0])
+        found = types.GenericAlias(list, typing.get_args(return_type(rows))[0])
     else:  # (index, value)
         run = kind.run_as if kind.run is Query.run else kind.run
-        _, found = typing.get_args(_returned(getattr(kind, "find", run)))
+        _, found = typing.get_args(return_type(getattr(kind, "find", run)))
     if typing.get_origin(found) in (typing.Union, types.UnionType):
         left = tuple(each for each in typing.get_args(found) if each is not Refused)
         return typing.Union[left]  # noqa: UP007 - built from a tuple
     return found
-
-
-def _returned(function: Callable[..., Any]) -> Any:
-    return typing.get_type_hints(function)["return"]
 
 
 @functools.cache

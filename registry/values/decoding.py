@@ -16,7 +16,6 @@ A *path* names a value in errors, such as "service.checks[0].ttl".
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Literal, TypeAlias
 
 import msgspec
@@ -56,8 +55,7 @@ class Member(msgspec.Struct, frozen=True):
     name: str  # its spelling in schemas and hints
 
 
-@dataclass(slots=True)
-class ObjectKind:
+class ObjectKind(msgspec.Struct):
     """An object with known members. One that is null counts as not set."""
 
     #: By the names that `fold` returns. A member may have several.

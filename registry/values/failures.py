@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 from datetime import datetime
 from statistics import median_low
 from typing import Final, Literal
@@ -101,10 +100,9 @@ def explaining_check(instance: InstanceState, service: ServiceState) -> CheckSta
     return next((it for it in alike if it.is_of_node and seconds_of(it.since) <= until_s), first)
 
 
-@dataclass(slots=True)
-class _Group:
-    symptoms: list[Symptom] = field(default_factory=list)
-    harms: dict[str, Harm] = field(default_factory=dict)
+class _Group(msgspec.Struct):
+    symptoms: list[Symptom] = msgspec.field(default_factory=list)
+    harms: dict[str, Harm] = msgspec.field(default_factory=dict)
 
     def add(self, symptom: Symptom, service: ServiceState | None) -> None:
         self.symptoms.append(symptom)

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, get_args
 
 import msgspec
 
-from registry.values.struct_fields import struct_fields
+from registry.values.annotations import struct_fields
 
 
 @dataclass(frozen=True, slots=True)

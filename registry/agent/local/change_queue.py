@@ -13,7 +13,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from registry.agent.local.group_lock import GroupLock
 from registry.agent.local.persistence import Persistence, StoredCheck, StoredService, encode_change
@@ -29,8 +30,7 @@ GROUP_MAX = 32
 _HELD = "this agent is being replaced; retry later, or undo that with `registry to-consul abort`"
 
 
-@dataclass(slots=True, kw_only=True)
-class LocalChange:
+class LocalChange(msgspec.Struct, kw_only=True):
     """The records that one valid request adds, replaces and removes."""
 
     service: StoredService | None = None
@@ -55,8 +55,7 @@ class LocalChange:
         return encode_change(services, checks)
 
 
-@dataclass(slots=True)
-class _Request:
+class _Request(msgspec.Struct):
     plan: Callable[[], LocalChange | None]
     service_id: str
     check_ids: Sequence[str]

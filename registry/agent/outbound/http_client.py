@@ -95,8 +95,7 @@ class Request:
         return f"{self.method} {self.url.target} HTTP/1.1\r\n{lines}\r\n".encode() + self.body
 
 
-@dataclass(slots=True)
-class Response:
+class Response(msgspec.Struct):
     """What has arrived of the last response. `code` is 0 without a complete head."""
 
     body: OutputTail

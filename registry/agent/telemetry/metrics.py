@@ -13,10 +13,11 @@ import socket
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from operator import attrgetter
 from typing import Any
+
+import msgspec
 
 from registry.agent.telemetry import runtime as runtime_metrics
 from registry.agent.telemetry.slow_collector import SlowCollector
@@ -39,8 +40,7 @@ Hides = Callable[[dict[str, str]], bool]
 Series = tuple[str, tuple[tuple[str, str], ...]]
 
 
-@dataclass(slots=True)
-class Aggregate:
+class Aggregate(msgspec.Struct):
     """Statistics of the values of one series in one interval."""
 
     count: int = 0
@@ -48,7 +48,7 @@ class Aggregate:
     squares: float = 0.0
     lowest: float = math.inf
     highest: float = -math.inf
-    recent: deque[float] = field(default_factory=lambda: deque(maxlen=RECENT_VALUES))
+    recent: deque[float] = msgspec.field(default_factory=lambda: deque(maxlen=RECENT_VALUES))
 
     def add(self, value: float) -> None:
         self.count += 1
@@ -91,13 +91,12 @@ class Aggregate:
 _Table = dict[Series, Aggregate]
 
 
-@dataclass(slots=True)
-class Interval:
+class Interval(msgspec.Struct):
     """All values of one interval."""
 
     start_s: int
-    counters: _Table = field(default_factory=dict)
-    samples: _Table = field(default_factory=dict)
+    counters: _Table = msgspec.field(default_factory=dict)
+    samples: _Table = msgspec.field(default_factory=dict)
 
 
 class Meter:

@@ -11,7 +11,8 @@ import logging
 import math
 import socket
 from collections.abc import Iterator
-from dataclasses import dataclass
+
+import msgspec
 
 from registry.agent.telemetry.metrics import INTERVAL_S, Metrics
 from registry.agent.telemetry.statsd_lines import DogStatsdLines, StatsdLines, packets
@@ -34,8 +35,7 @@ RESOLVE_S = 60.0
 PACKET_BYTES_MAX = 1400
 
 
-@dataclass(slots=True)
-class StatsdSink:
+class StatsdSink(msgspec.Struct):
     """One receiver. `key` is its name in the configuration."""
 
     key: str

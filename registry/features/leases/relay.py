@@ -11,7 +11,6 @@ import logging
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from itertools import count
 from typing import Final
 
@@ -43,8 +42,7 @@ _ENTRY_BYTES: Final = 600
 _decode = msgspec.msgpack.Decoder(Lease).decode
 
 
-@dataclass(slots=True, kw_only=True)
-class _Entry:
+class _Entry(msgspec.Struct, kw_only=True):
     encoded: bytes
     token: str
     data_id: str

@@ -21,6 +21,7 @@ from registry.http.bodies import UNDECODABLE, read_json
 from registry.http.operations import ErrorResponse
 from registry.state.base import Command
 from registry.values.absent_features import absence_reason, is_absent
+from registry.values.annotations import struct_fields
 from registry.values.api_names import api_name
 from registry.values.bounds import Unsigned
 from registry.values.decoding import (
@@ -34,7 +35,6 @@ from registry.values.decoding import (
     ObjectKind,
 )
 from registry.values.durations import DURATION, parse_duration
-from registry.values.struct_fields import struct_fields
 
 
 class BodyError(ValueError):

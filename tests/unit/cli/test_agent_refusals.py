@@ -12,9 +12,8 @@ from registry.testing.command_line import RunCommand
 
 @pytest.fixture(autouse=True)
 def _process_left_as_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An agent would take over the exit and the garbage collector of pytest's process."""
+    """An agent would take over the exit of pytest's process."""
     monkeypatch.setattr("registry.app.agent.atexit", Mock())
-    monkeypatch.setattr("registry.app.agent.pause_collector", Mock())
 
 
 def refusal(cli: RunCommand, *arguments: str) -> str:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any
 
+import msgspec
 import pytest
 
 from registry.errors import PluginError
@@ -88,8 +88,7 @@ def test_a_definition_is_refused_if_its_object_is_invalid(plugins: Plugins) -> N
 
 
 async def test_a_check_can_report_its_status_by_itself(plugins: Plugins) -> None:
-    @dataclasses.dataclass(frozen=True)
-    class Lent:
+    class Lent(msgspec.Struct, frozen=True):
         node_name: str = "node1"
         backend: object = "servers"
 

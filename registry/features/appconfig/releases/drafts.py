@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.errors import InvalidInput
@@ -45,8 +46,7 @@ REVISION_BYTES_MAX: Final = 512 << 10
 PARTS_MAX: Final = 70_000
 
 
-@dataclass(slots=True)
-class AppDraft:
+class AppDraft(msgspec.Struct):
     """What a proposal wants for one application."""
 
     current: Current
@@ -66,7 +66,9 @@ class AppDraft:
     # The verdict
     rollout: Rollout | None = None  # the new one
     ends_pending: bool = False
-    repeated: list[int] = field(default_factory=list)  # withdrawn releases that it has again
+    repeated: list[int] = msgspec.field(
+        default_factory=list
+    )  # withdrawn releases that it has again
 
     @classmethod
     def of(cls, reader: Reader, app: str, *, is_immediate: bool) -> AppDraft:
@@ -174,10 +176,9 @@ class Draft:
         )
 
 
-@dataclass(slots=True)
-class _Packer:
+class _Packer(msgspec.Struct):
     objects: dict[str, Stored]
-    used: set[str] = field(default_factory=set)
+    used: set[str] = msgspec.field(default_factory=set)
     parts: int = 0
 
     def add(self, value: Revision | Tree) -> str:

@@ -12,11 +12,11 @@ import logging
 import random
 import time
 from collections import OrderedDict
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
@@ -70,8 +70,7 @@ def _place(request: ApiRequest, selection: Selection) -> tuple[str, bool]:
     return node, not node and is_loopback(request.client[0])
 
 
-@dataclass(slots=True, eq=False)
-class _Entry:
+class _Entry(msgspec.Struct, eq=False):
     key: _Key
     notice: Notice
     claim: Claim
@@ -85,7 +84,7 @@ class _Entry:
     is_fresh: bool = True  # whether the notice has not been sent since it was made
     sent_release: int = 0
     #: The requests that wait for its outcome.
-    answers: list[_Answer] = field(default_factory=list)
+    answers: list[_Answer] = msgspec.field(default_factory=list)
 
     @property
     def is_news(self) -> bool:
