@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import uvloop
+from msgspec import structs
 
 from support.access.secure_agents import security_of
 from support.bench import data, scenes
@@ -117,7 +118,8 @@ def _subscribers(side: Side, agents: int, watched: int) -> list[Subscriber]:
     shared = security_of(scenes.secure(side.bench, "client"))
 
     def subscriber(number: int) -> Subscriber:
-        rules = replace(shared.rules, bind_ip=f"127.200.{number // 250}.{number % 250 + 1}")
+        address = f"127.200.{number // 250}.{number % 250 + 1}"
+        rules = structs.replace(shared.rules, bind_ip=address)
         first = number * _TYPICAL_WATCHED
         typical = [f"typical-{n % watched}" for n in range(first, first + _TYPICAL_WATCHED)]
         own = side.tokens[number % len(side.tokens)]

@@ -11,6 +11,8 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+from msgspec import structs
+
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.calls.syncs import AgentProof, Epoch, SyncReportCall
 from registry.errors import Unavailable
@@ -51,7 +53,7 @@ class _ClientAgent(Subscriber):
         self._has_registered = asyncio.Event()
         self._folder, self._token = b"app%d/" % app, scenes.TOKENS[app]
         services = [f"service-{group}-{n}" for n in range(_SERVICES)]
-        security = replace(tls, rules=replace(tls.rules, bind_ip=member.ip))
+        security = replace(tls, rules=structs.replace(tls.rules, bind_ip=member.ip))
         super().__init__(member.name, security, dict.fromkeys(services, self._token))
 
     async def register(self) -> None:
