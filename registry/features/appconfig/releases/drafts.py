@@ -66,9 +66,8 @@ class AppDraft(msgspec.Struct):
     # The verdict
     rollout: Rollout | None = None  # the new one
     ends_pending: bool = False
-    repeated: list[int] = msgspec.field(
-        default_factory=list
-    )  # withdrawn releases that it has again
+    #: The withdrawn releases that it has again.
+    repeated: list[int] = msgspec.field(default_factory=list)
 
     @classmethod
     def of(cls, reader: Reader, app: str, *, is_immediate: bool) -> AppDraft:
