@@ -67,6 +67,8 @@ def encode_head(response: ApiResponse) -> bytes:
     lines = list(map(": ".join, response.headers))
     if "\n" in (text := "".join(lines)) or "\r" in text:  # line breaks in a value become spaces
         lines = [" ".join(line.split()) if "\n" in line or "\r" in line else line for line in lines]
+    if not text.isascii() and not all(name.isascii() for name, _ in response.headers):
+        raise ValueError("the name of a header must be ASCII")
     if response.stream is None and response.status not in (204, 304):  # RFC 9110, section 8.6
         size = sum(map(len, response.pieces)) if response.pieces else len(response.body)
         lines.append(f"Content-Length: {size}")

@@ -302,9 +302,7 @@ async def delete(request: ApiRequest) -> bool:
 
 def _choice(request: ApiRequest, *exclusive: Parameter) -> Parameter | None:
     """Return the one of these parameters that the request has. Raise `HttpError` for several."""
-    if not (names := request.query.names):
-        return None
-    given = [parameter for parameter in exclusive if parameter.name in names]
+    given = [parameter for parameter in exclusive if parameter.is_in(request)]
     if len(given) > 1:
         pairs = sorted(request.query.pairs(), key=itemgetter(0))  # values keep their order
         raise _CONFLICT.error(urlencode(pairs))
