@@ -87,7 +87,7 @@ def test_the_time_of_a_command_that_was_undone_is_forgotten(
 ) -> None:
     replica = Replica()
     with monkeypatch.context() as patch:
-        patch.setattr(SCHEMA, "listeners", (*SCHEMA.listeners, lambda tx: 1 / 0))
+        patch.setattr(SCHEMA, "general_listeners", (*SCHEMA.general_listeners, lambda tx: 1 / 0))
         assert isinstance(replica.apply(KvSet(key=b"a")), Refused)
     replica.apply(KvSet(key=b"a"))
     assert replica.ask(ChangeTimes()) == [(replica.index, START_MS)]
