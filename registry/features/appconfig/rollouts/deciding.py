@@ -122,10 +122,12 @@ def decide(
 
 
 def _harm_in(group: Group, terms: Terms, watch: Stopwatch) -> str:
-    harms = [text for each in group.present if (text := _harm(each, terms, watch))]
-    if len(harms) <= _tolerance(group):
+    """A program that crashes on a release rejects it and leaves, so its rejection still counts."""
+    trials = [*group.present, *(each for each in group.departed if each.error)]
+    harms = [text for each in trials if (text := _harm(each, terms, watch))]
+    if len(harms) <= len(trials) // TOLERANCE:
         return ""
-    return f"{_some(len(harms), len(group.present))} {harms[0]}"
+    return f"{_some(len(harms), len(trials))} {harms[0]}"
 
 
 def _harm(trial: Trial, terms: Terms, watch: Stopwatch) -> str:

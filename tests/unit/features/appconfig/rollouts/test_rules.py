@@ -241,6 +241,16 @@ def test_an_instance_that_leaves_is_replaced_once(count: int, state: State) -> N
     assert site.run(600) is state
 
 
+@pytest.mark.parametrize(("error", "state"), [("", State.RUNNING), ("ValueError", State.FAILED)])
+def test_a_rejection_counts_although_its_instance_has_left(error: str, state: State) -> None:
+    """A program that crashes reports that, and deregisters before the leader has looked."""
+    site = trying(8)
+    (name,) = site.holders()
+    site.replica.apply(report_of("web", name, name, release=2, error=error))
+    site.remove(name)
+    assert site.run(0) is state
+
+
 def test_programs_that_exit_and_return_under_new_ids_end_the_rollout() -> None:
     site = Site(4, is_fetch=True)  # so they exit before they have settled
     site.release()
