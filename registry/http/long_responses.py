@@ -89,7 +89,8 @@ async def _cached_json(rows: list[CachedRow], show: Callable[[Any], object]) -> 
 
 def in_turn(work: Callable[[list[Any]], Awaitable[T]], rows: list[Any]) -> Awaitable[T]:
     """Run work that goes through the rows `in_slices`. Long lists take turns."""
-    return run_long(partial(work, rows)) if len(rows) > _ROWS_PER_LOOK else work(rows)
+    start = partial(work, rows)
+    return run_long("rows", start) if len(rows) > _ROWS_PER_LOOK else start()
 
 
 async def in_slices(rows: list[T]) -> AsyncIterator[list[T]]:

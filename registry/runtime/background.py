@@ -137,8 +137,9 @@ async def in_background(compute: Callable[[Throttle], T], *, is_urgent: bool = F
             _throttles.discard(throttle)
 
     start = partial(asyncio.get_running_loop().run_in_executor, workers, run)
+    kind = getattr(compute.func if isinstance(compute, partial) else compute, "__qualname__", "")
     try:
-        return await (start() if is_urgent else run_long(start))
+        return await (start() if is_urgent else run_long(kind, start))
     finally:
         throttle.is_given_up = True
 

@@ -216,11 +216,14 @@ def running_lanes() -> Lanes:
     return lanes
 
 
-async def run_long(work: Callable[[], Awaitable[T]]) -> T:
+async def run_long(kind: str, work: Callable[[], Awaitable[T]]) -> T:
     """Run a computation of many slices when it is the caller's turn. It is never refused.
+
+    The kinds of one caller take turns too. So a flood of one read delays other work little, and the
+    later steps of a read, which free its memory, do not wait behind all the reads that are to come.
 
     The agent's own work does not wait. `work` must not call `run_long`: it could wait for itself.
     """
     if not (caller := current_caller.get()):
         return await work()
-    return await running_lanes().long_reads.run(caller, "", 1, work)
+    return await running_lanes().long_reads.run(caller, kind, 1, work)

@@ -223,7 +223,7 @@ async def compile_soon(expression: str, kind: type) -> Predicate:
     tree = None
     if len(expression) > _SHORT_LENGTH:
         loop = asyncio.get_running_loop()
-        tree = await run_long(lambda: loop.run_in_executor(_creator, _parsed, expression))
+        tree = await run_long("filter", lambda: loop.run_in_executor(_creator, _parsed, expression))
     # RE2 compiles without releasing the interpreter.
     await take_turn(len(expression))
     return compile_expression(expression, kind, tree=tree)

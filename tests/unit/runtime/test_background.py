@@ -18,6 +18,8 @@ from registry.runtime.background import (
     file_in_background,
     in_background,
 )
+from registry.runtime.pacing.admission import running_lanes
+from registry.runtime.shares import current_caller
 from support.timing.waiting import until
 
 
@@ -114,3 +116,24 @@ def test_urgent_work_sleeps_only_for_other_threads(monkeypatch: pytest.MonkeyPat
         own_s, others_s = own_s + 0.002, others_s + of_others_s
         throttle.step()
         assert len(slept) == pauses
+
+
+async def test_a_computation_does_not_wait_behind_a_flood_of_another_kind() -> None:
+    """The applications of a host have one address. A login must not wait for all their lists."""
+    current_caller.set(("127.0.0.1",))
+    lanes = running_lanes()  # they last only while something refers to them
+    flood, may_end = 20, threading.Semaphore(lanes.long_reads.share)
+
+    def list_all(_: Throttle) -> None:
+        may_end.acquire()
+
+    def log_in(_: Throttle) -> None:
+        pass
+
+    async with asyncio.TaskGroup() as group:
+        for _ in range(flood):
+            group.create_task(in_background(list_all))
+        try:
+            await asyncio.wait_for(group.create_task(in_background(log_in)), 10)
+        finally:
+            may_end.release(flood)

@@ -56,7 +56,7 @@ async def test_long_computations_of_one_caller_leave_room_for_others() -> None:
             await may_end.wait()
 
         current_caller.set((address,))
-        await admission.run_long(work)
+        await admission.run_long("list", work)
 
     lanes = admission.running_lanes()
     async with asyncio.TaskGroup() as group:
