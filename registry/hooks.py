@@ -94,8 +94,9 @@ class CheckRunner(Protocol):
     """
 
     async def run(self) -> CheckResult:
-        """Run the check once. Called every interval, and cancelled at its timeout. An exception
-        counts as critical, with its text as output."""
+        """Run the check once. Called every interval, and cancelled at its timeout. An exception or
+        a timeout makes the check critical, with the reason as output. Neither counts as a failure
+        of the plugin, so the traceback is logged only at the level DEBUG."""
         ...
 
 

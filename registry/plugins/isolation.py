@@ -56,7 +56,7 @@ from registry.plugins.join_providers import isolate_provider
 from registry.plugins.judges import isolate_judge
 from registry.plugins.leader_tasks import isolate_leader_task
 from registry.plugins.login_isolation import isolate_login_type
-from registry.plugins.record import PluginRecord, timeout_text
+from registry.plugins.record import PluginRecord, exception_text, logger
 from registry.plugins.secret_isolation import isolate_key_service
 from registry.plugins.self_checks import isolate_self_check
 from registry.plugins.server_protocols import isolate_server_protocol
@@ -199,7 +199,11 @@ def isolate_check_type(kind: CheckType, record: PluginRecord, hook: str) -> Isol
 
 
 class IsolatedRunner:
-    """Runs a plugin's check in the plugin's threads, and records its failures."""
+    """Runs a plugin's check in the plugin's threads.
+
+    An exception or a timeout of a run is the check's result, and no failure of the plugin: client
+    libraries raise or hang whenever their target is down, each with its own types of errors.
+    """
 
     def __init__(self, runner: Any, record: PluginRecord, hook: str) -> None:
         self._runner, self._record, self._hook = runner, record, hook
@@ -212,12 +216,19 @@ class IsolatedRunner:
     async def run(self) -> CheckResult:
         """Run the check once. The caller sets the time limit."""
         runner = await self._bound()
-        return self._checked(await self._record.call(self._hook, runner.run, limit_s=None))
+        return self._checked(await self._call(runner.run))
 
-    def timed_out(self, timeout_ns: int) -> CheckResult:
-        """The result of a run that the caller has cancelled at its time limit."""
-        wrong = self._record.failed(self._hook, timeout_text(timeout_ns / 1e9))
-        return CheckResult("critical", str(wrong))
+    async def _call(self, method: Callable[..., Any], *arguments: Any) -> Any:
+        """Raises only `RegistryError`, whose text becomes the output of the check."""
+        try:
+            return await self._record.call(
+                self._hook, method, *arguments, limit_s=None, allowed_errors=(Exception,)
+            )
+        except RegistryError:
+            raise
+        except Exception as error:
+            logger.debug("check raised an exception: plugin=%s", self._record.name, exc_info=True)
+            raise RegistryError(exception_text(error)) from error
 
     async def _bound(self) -> Any:
         """Return the runner once it has the context. If `bind` fails, the next run repeats it."""
@@ -244,7 +255,7 @@ class FollowingRunner(IsolatedRunner):
             checked = self._checked(result)
             loop.call_soon_threadsafe(report, checked)
 
-        await self._record.call(self._hook, runner.follow, hand_over, limit_s=None)
+        await self._call(runner.follow, hand_over)
 
 
 def isolate_handler(handler: WatchHandler, record: PluginRecord, hook: str) -> WatchHandler:

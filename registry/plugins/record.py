@@ -181,12 +181,10 @@ class PluginRecord:
         The traceback is logged only the first time.
         """
         if isinstance(error, str):
-            reason, traceback = error, None
+            reason, traceback = redact_urls(error), None
         else:
-            reason = " ".join(f"{type(error).__name__}: {error}".split())
-            traceback = _own_traceback(error)
+            reason, traceback = exception_text(error), _own_traceback(error)
         self.errors_total += 1
-        reason = redact_urls(reason)
         line = f"{hook}: {reason}"
         if line in self.errors:
             traceback = None  # already in the log
@@ -399,6 +397,11 @@ def _own_traceback(error: BaseException) -> _ExcInfo | None:
 def _is_calling(frame: FrameType) -> bool:
     module = str(frame.f_globals.get("__name__", ""))
     return module.partition(".")[0] in _CALLERS
+
+
+def exception_text(error: BaseException) -> str:
+    """Return the type and the message of an exception as one line, without passwords of URLs."""
+    return redact_urls(" ".join(f"{type(error).__name__}: {error}".split()))
 
 
 def timeout_text(limit_s: float) -> str:

@@ -182,8 +182,11 @@ def hostile(act: Callable[[], Any]) -> dict[str, Any]:
 HARMLESS = {
     "nonsense": {"handlers", "sinks", "validators", "starts", "changes", "stops"},
     "allocates": {"handlers", "sinks", "validators", "starts", "changes", "stops"},
-    # These hooks have time limits longer than the second of blocking.
-    "blocks": {"handlers"},
+    # A check that raises or is late is only critical.
+    "raises": {"checks"},
+    "hangs": {"checks"},
+    # Handlers have a time limit longer than the second of blocking.
+    "blocks": {"handlers", "checks"},
 }
 
 

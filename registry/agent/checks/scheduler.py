@@ -19,6 +19,7 @@ from registry.agent.checks.probes import Probes
 from registry.agent.clock import Clock, Wakeup, pause
 from registry.agent.records import CheckProgress, LocalCheck
 from registry.config.definitions import CheckDefinition
+from registry.errors import RegistryError
 from registry.hooks import CheckResult
 from registry.redaction import redact_url
 from registry.values.catalog import CRITICAL, WARNING
@@ -197,7 +198,8 @@ async def _follow(runner: Follower, check_id: str, report: Report, clock: Clock)
         try:
             await runner.follow(report)
         except Exception as error:
-            level = logging.DEBUG if type(error) is logged else logging.ERROR
+            is_known = isinstance(error, RegistryError) or type(error) is logged
+            level = logging.DEBUG if is_known else logging.ERROR
             logged = type(error)
             logger.log(level, "check failed: check=%s", check_id, exc_info=True)
             report(CheckResult(CRITICAL, str(error) or type(error).__name__))

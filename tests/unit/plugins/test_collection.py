@@ -278,11 +278,6 @@ def test_a_failing_plugin_does_not_affect_others(
     assert f"plugin=broken hook=registry_check_types reason={reason}" in caplog.text
 
 
-class FailingRun:
-    async def run(self) -> CheckResult:
-        raise OSError("unreachable")
-
-
 class NonsenseRun:
     async def run(self) -> str:
         return "passing"
@@ -301,7 +296,6 @@ class StatusRun:
 @pytest.mark.parametrize(
     ("runner", "reason"),
     [
-        (FailingRun, "OSError: unreachable"),
         (NonsenseRun, "returned str, expected CheckResult"),
         (NumberRun, "CheckResult.output: Expected `str`, got `int`"),
         (

@@ -71,13 +71,6 @@ async def test_a_blocking_check_does_not_block_the_agent(plugins: Plugins) -> No
     assert running.result().status == "passing"
 
 
-async def test_a_run_that_timed_out_is_a_failure_of_the_plugin(plugins: Plugins) -> None:
-    runner = make(plugins, lambda definition: Where())
-    text = "plugin mine failed in registry_check_types: took longer than 1.5 s"
-    assert runner.timed_out(1_500_000_000) == CheckResult("critical", text)
-    assert plugins.report()[0]["ErrorCount"] == 1
-
-
 def test_a_definition_is_refused_if_its_object_is_invalid(plugins: Plugins) -> None:
     with pytest.raises(ValueError, match=r"plugin mine failed .*returned NoneType, which has no"):
         make(plugins, lambda definition: None)
