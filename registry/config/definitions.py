@@ -83,7 +83,12 @@ class ServiceDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
 
 
 class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What to watch, and the handler to call (compatibility.md, section 4.8)."""
+    """What to watch, and the handler to call (compatibility.md, section 4.8).
+
+    `type` is the kind of watch, such as "key" or "service". The fields up to `filter` are its
+    parameters. A plugin's handler finds the value of its key in `plugin_settings`: an object as it
+    is, and any other value under that key.
+    """
 
     type: str
     datacenter: str = ""

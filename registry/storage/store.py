@@ -16,6 +16,9 @@ class Batch:
 
     Later operations override earlier ones on the same key. `delete_range` covers `start <= key <
     stop`; it has no effect if `start >= stop`.
+
+    An engine reads the list `operations`. Its items are `(Batch.PUT, key, value)`,
+    `(Batch.DELETE, key, b"")` and `(Batch.DELETE_RANGE, start, stop)`.
     """
 
     __slots__ = ("operations",)
@@ -82,7 +85,11 @@ class Staged(Protocol):
 
 @runtime_checkable
 class Store(Reader, Protocol):
-    """A storage engine. Every engine passes `registry.testing.storage.StoreContract`."""
+    """A storage engine: keys and values of bytes, in the order of the keys.
+
+    It also has `get` and `scan` of `Reader`. The agent calls these two and `write` on its event
+    loop, so they must be fast. Every engine passes `registry.testing.storage.StoreContract`.
+    """
 
     def write(self, batch: Batch) -> None:
         """Make the batch visible atomically. It is durable only after the next `sync`. After a

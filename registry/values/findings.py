@@ -6,6 +6,7 @@ from typing import Literal, get_args
 
 import msgspec
 
+#: How urgent a `Finding` is.
 Severity = Literal["critical", "warning", "unknown", "note"]
 
 #: The worst first.

@@ -1,7 +1,7 @@
 """A package from `registry plugins new`, outside the repository, installed beside the registry.
 
-It adds a check type, a route, a command and a storage engine, and its own tests pass. The test uses
-only installed packages, no files of the repository.
+It adds a check type, a route, a command, a storage engine and a watch handler, and its own tests
+pass. The test uses only installed packages, no files of the repository.
 """
 
 from __future__ import annotations
@@ -70,7 +70,8 @@ def test_a_new_package_extends_the_registry(
     where = site.run("-c", "import registry; print(registry.__file__)")
     assert where.startswith(str(site.path))
     before = site.digest("registry")
-    said = site.run("-m", "registry", "plugins", "new", "-with=check,route,command,storage", "ours")
+    parts = "-with=check,route,command,storage,watch"
+    said = site.run("-m", "registry", "plugins", "new", parts, "ours")
     assert "Created registry-ours" in said
     package = tmp_path / "registry-ours"
 

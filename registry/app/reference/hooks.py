@@ -7,12 +7,34 @@ import inspect
 import re
 import textwrap
 from collections.abc import Iterator
+from importlib import import_module
 from types import ModuleType
 
 from registry import hooks, plugin_api
 from registry.app.reference.writing import blocks, code_block, comment_above, link
 
 _Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+#: What hooks and the API take or return, and other modules define: the names in each module.
+_BORROWED = {
+    "registry.storage.store": "Store Reader Snapshot Batch Staged prefix_stop",
+    "registry.storage.format": "check_format",
+    "registry.config.definitions": "CheckDefinition WatchDefinition",
+    "registry.values.findings": "Finding Severity",
+    "registry.acl.permissions": "Permissions",
+    "registry.acl.filtering": "Filtered",
+    "registry.acl.rules": "AclRule",
+    "registry.errors": (
+        "RegistryError ConfigError StorageError Locked DiskFull Rejected NotFound PermissionDenied "
+        "Unavailable OutcomeUnknown Overloaded TransactionFailed PluginError RemoteProtocolError"
+    ),
+    "registry.values.catalog": (
+        "Node Service ServiceAddress ServicePort Weights Locality Check InstanceHealth"
+    ),
+    "registry.values.leases": "Lease",
+    "registry.values.session": "Session",
+    "registry.values.steering": "Drain Target",
+}
 
 
 class _Source:
@@ -31,6 +53,7 @@ class _Source:
         ]
         #: Classes, and the values that have a `#:` comment.
         self.types: dict[str, ast.stmt] = {}
+        self.functions = {node.name: node for node in tree.body if isinstance(node, _Function)}
         for node in tree.body:
             match node:
                 case ast.ClassDef(name=name) if not name.startswith("_"):
@@ -51,7 +74,10 @@ class _Source:
         yield ast.get_docstring(node) or ""
 
     def definition(self, node: ast.stmt) -> Iterator[str]:
-        """Yield the description of a class with its fields and methods, or of a value."""
+        """Yield the description of a class with its fields and methods, a function or a value."""
+        if isinstance(node, _Function):
+            yield from self.function(node)
+            return
         if not isinstance(node, ast.ClassDef):
             yield comment_above(self._lines, node.lineno)
             yield code_block("python", self._code(node.lineno, node.end_lineno))
@@ -84,4 +110,14 @@ def page() -> str:
         parts.append(heading)
         for name, node in sorted(source.types.items()):
             parts += [f"### `{name}`", *source.definition(node)]
-    return blocks(parts)
+    return blocks([*parts, *_borrowed()])
+
+
+def _borrowed() -> Iterator[str]:
+    yield "## Types from other modules"
+    yield "[The public API](plugins.md#the-public-api) lists the modules to import them from."
+    for module, names in _BORROWED.items():
+        source = _Source(import_module(module))
+        for name in names.split():
+            yield f"### `{name}`"
+            yield from source.definition(source.types.get(name) or source.functions[name])

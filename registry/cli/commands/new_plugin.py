@@ -50,6 +50,11 @@ PARTS = {
         "A change sink, which writes every change of the KV store to `changes.jsonl`, in the\n"
         "plugin's data directory on the leader.",
     ),
+    "watch": PluginPart(
+        "registry_watch_handlers",
+        "A watch handler, which keeps the latest result of a watch in a file. A watch selects it\n"
+        'with `"${key}_file": {"path": "/run/web.json"}`.',
+    ),
 }
 
 #: The hooks of `settings.py`, in the order of the hook reference.

@@ -7,7 +7,7 @@ from functools import cache
 
 import pytest
 
-from registry import hooks
+from registry import hooks, plugin_api
 from registry.cli.manual import DIRECTORY, REFERENCES, text_of
 from registry.cli.table import COMMANDS, load
 from registry.config.flags import AGENT_FLAGS
@@ -62,6 +62,22 @@ def test_each_hook_is_described() -> None:
     for name in names:
         assert f"def {name}(" in entries("hooks")[name]
         assert getattr(hooks, name).__doc__.partition("\n")[0] in entries("hooks")[name]
+
+
+def test_each_type_that_a_hook_takes_or_returns_is_described() -> None:
+    own = page("hooks").partition("## Types from other modules")[0]
+    in_text = re.findall(r"`registry\.[a-z_.]+\.([A-Z]\w+)`", own)
+    imported = [
+        name
+        for name, value in (vars(hooks) | vars(plugin_api)).items()
+        if isinstance(value, type) and value.__module__.startswith("registry.")
+        if re.search(rf"\b{name}\b", own)
+    ]
+    named = {"Batch", "WatchDefinition", *in_text, *imported}
+    assert {"Store", "Finding"} <= named
+    assert sorted(named - entries("hooks").keys()) == []
+    headings = re.findall(r"(?m)^### .*", page("hooks"))
+    assert len(headings) == len(set(headings))
 
 
 def test_each_setting_has_a_description() -> None:
