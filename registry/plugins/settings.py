@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import msgspec
+from msgspec import inspect
 
 from registry.errors import ConfigError
 
@@ -56,8 +57,30 @@ def read_settings(plugin: str, kind: type[msgspec.Struct], given: object) -> msg
         hint = f"available: {', '.join(known)}" if known else "the plugin has no settings"
         raise ConfigError(f"unknown key {unknown[0]!r}; {hint}", field=field)
     try:
-        return msgspec.convert(given, kind, strict=True)
+        return msgspec.convert(_with_lists(given, inspect.type_info(kind)), kind, strict=True)
     except (msgspec.ValidationError, ValueError, TypeError) as error:
         reason, _, place = str(error).partition(" - at `$.")
         where = f"{field}.{place.rstrip('`')}" if place else field
         raise ConfigError(reason, field=where) from error
+
+
+def _with_lists(value: object, wanted: inspect.Type) -> object:
+    """Restore each list of one object. The configuration has unwrapped it, like a block of HCL."""
+    match wanted, value:
+        case inspect.Metadata(type=inner), _:
+            return _with_lists(value, inner)
+        case inspect.UnionType(types=(inner, inspect.NoneType())), _:
+            return _with_lists(value, inner)
+        case inspect.CollectionType(item_type=inspect.StructType()), Mapping():
+            return _with_lists([value], wanted)
+        case inspect.CollectionType(item_type=inner), list() as items:
+            return [_with_lists(each, inner) for each in items]
+        case inspect.DictType(value_type=inner), Mapping() as entries:
+            return {name: _with_lists(each, inner) for name, each in entries.items()}
+        case inspect.StructType(fields=fields), Mapping() as entries:
+            types = {each.encode_name: each.type for each in fields}
+            return {
+                name: _with_lists(each, types.get(name, inspect.AnyType()))
+                for name, each in entries.items()
+            }
+    return value
