@@ -875,7 +875,7 @@ class SelfCheck(msgspec.Struct, frozen=True, kw_only=True):
     on each server, whose name is then the default `node`, or only on the leader. It runs whenever
     something asks and has 2 seconds, so keep the result of slow work. If it raises or is late, the
     finding is "unknown". A voter must not stop while all others have a critical finding of a check
-    that it passes.
+    that it passes. `registry release status` prints the findings of a check named "NAME-releases".
 
     A built-in feature's `run` receives the `AgentFacade`, which acts with the server's token.
     """

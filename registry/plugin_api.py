@@ -222,6 +222,8 @@ class ReleaseFiles(msgspec.Struct, frozen=True, kw_only=True):
 
     repository: str
     files: Mapping[str, bytes]  # by their relative paths, with "/"
+    #: Further paths, each with why it cannot be read. That is an error only if the file is needed.
+    unreadable: Mapping[str, str] = {}
     message: str = ""
     commit: str = ""
     commit_author: str = ""  # it is only shown. The plugin is the author of the release

@@ -19,12 +19,13 @@ RUN if command -v strip; then find /install -name '*.so' -exec strip --strip-unn
 
 FROM python:3.11-slim
 
-# The official image has these tools too, and health checks of containers and services use them. The
-# registry itself does not need them, so the build continues if no Debian mirror is reachable.
+# The official image has curl, jq and wget too, and health checks of containers and services use
+# them. The plugin registry-git runs git and ssh. An agent without that plugin's settings needs none
+# of them, so the build continues if no Debian mirror is reachable.
 RUN { apt-get update \
-        && apt-get install --yes --no-install-recommends curl jq wget \
+        && apt-get install --yes --no-install-recommends curl git jq openssh-client wget \
         && rm -rf /var/lib/apt/lists/*; } \
-    || echo "no Debian mirror answers: the image is built without curl, jq and wget"
+    || echo "no Debian mirror answers: the image is built without curl, git, jq, ssh and wget"
 
 COPY --from=build /install /usr/local
 

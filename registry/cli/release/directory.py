@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from registry.cli.command import CommandError, file_fails_as
-from registry.cli.release.plans import UNNAMED, names_text, warn
+from registry.cli.release.plans import UNNAMED, names_text
 
 MANIFEST: Final = "registry.yaml"
 _GITIGNORE: Final = ".gitignore"
@@ -23,6 +23,10 @@ _GITIGNORE: Final = ".gitignore"
 _SKIPPED: Final = (".git", ".hg", ".svn", ".venv", "node_modules", "__pycache__")
 #: No release is larger, or has more files.
 _BYTES_MAX, _PATHS_MAX = 8 << 20, 10_000
+#: Links between folders can multiply the entries, also without any file.
+_ENTRIES_MAX: Final = 100_000
+#: The limit for `read_all`, which also keeps files that no release needs.
+_ALL_BYTES_MAX: Final = 64 << 20
 #: What Bitbucket Server and Azure DevOps have in a repository's URL for one protocol only.
 _OF_PROTOCOL: Final = re.compile(
     r"^ssh\.|(?<=azure\.com)/v3(?=/)|/_git(?=/)|(/bitbucket)?/scm(?=/[^/]+/[^/]+$)"
@@ -30,10 +34,17 @@ _OF_PROTOCOL: Final = re.compile(
 
 
 class Directory:
-    """The files below a folder, without those that git ignores. Methods raise `CommandError`."""
+    """The files below a folder, as `release apply` sees them: without those that git ignores.
+
+    It follows no link out of the folder. The constructor and the methods block, and raise
+    `CommandError`. Plugins may use `Directory(root).read_all()`.
+    """
 
     def __init__(self, root: Path) -> None:
         self.root = root
+        #: Why each link to a folder is left out.
+        self.left_out = set[str]()
+        self._entries_left = _ENTRIES_MAX
         with file_fails_as("Error reading the directory", str(root)):
             above = (root.resolve(strict=True), *root.resolve().parents)
             self._is_in_git = any(os.path.lexists(each / ".git") for each in above)
@@ -74,19 +85,24 @@ class Directory:
 
     def _walk(self, folder: Path, above: tuple[Path, ...]) -> Iterator[str]:
         for entry in sorted(folder.iterdir()):
+            self._entries_left -= 1
+            if self._entries_left < 0:
+                raise CommandError(f"{self.root} has too many entries: name a smaller folder")
             path = entry.relative_to(self.root).as_posix()
             if entry.name in _SKIPPED or self.ignored & {path, f"{path}/"}:
                 continue
             if not entry.is_dir():
                 yield os.fsencode(path).decode(errors="replace")
             elif error := self._link_error(entry):
-                warn(f"a folder is left out: {error}")
+                self.left_out.add(error)
             elif entry.resolve() not in above:
                 yield from self._walk(entry, (*above, entry.resolve()))
 
     def _git(self, *arguments: str) -> str:
         """The output of a git command. Its exit status 1 only means that it has found nothing."""
-        command = ["git", "-c", "core.fsmonitor=", "--no-optional-locks", *arguments]
+        # A commit can make a folder look like a bare repository, with a configuration of its own.
+        safe = ["-c", "core.fsmonitor=", "-c", "safe.bareRepository=explicit"]
+        command = ["git", *safe, "--no-optional-locks", *arguments]
         failure = f"Cannot tell which files of {self.root} git ignores, and they may be secret"
         try:
             done = subprocess.run(command, cwd=self.root, capture_output=True, check=False)
@@ -110,7 +126,7 @@ class Directory:
         if not (self._is_in_git and (remotes := self._git("remote").split())):
             return UNNAMED
         url = self._git("remote", "get-url", "--", "origin" if "origin" in remotes else remotes[0])
-        return f"{remote_name(url)}/{self._git('rev-parse', '--show-prefix').strip()}".strip("/")
+        return repository_name(url, self._git("rev-parse", "--show-prefix").strip())
 
     def _link_error(self, entry: Path) -> str | None:
         """A plan prints values, so a link in a pull request could show `.git/config`."""
@@ -133,6 +149,21 @@ class Directory:
                 raise CommandError(f"{file} is not a regular file of up to {_BYTES_MAX >> 20} MiB")
             return file.read_bytes()
 
+    def read_all(self) -> tuple[dict[str, bytes], dict[str, str]]:
+        """Return `files` and `unreadable` for `registry.plugin_api.ReleaseFiles`."""
+        files, unreadable, total_bytes = {}, {}, 0
+        for path in self.paths:
+            try:
+                files[path] = self.read(path)
+            except CommandError as error:
+                unreadable[path] = str(error)
+                continue
+            total_bytes += len(files[path])
+            if total_bytes > _ALL_BYTES_MAX:
+                limit = f"{_ALL_BYTES_MAX >> 20} MiB"
+                raise CommandError(f"{self.root} has over {limit}: name a smaller folder")
+        return files, unreadable
+
     def _digest(self, path: str) -> str:
         try:
             return hashlib.sha256(self.read(path)).hexdigest()
@@ -153,6 +184,11 @@ class Directory:
             "Binary": {path: base64.b64encode(data).decode() for path, data in whole.items()},
             "Digests": {path: self._digest(path) for path in self.paths if path not in wanted},
         }
+
+
+def repository_name(url: str, folder: str) -> str:
+    """The name that `release apply` gives to a folder in any clone of this URL."""
+    return f"{remote_name(url)}/{folder}".strip("/")
 
 
 def remote_name(url: str) -> str:

@@ -277,6 +277,8 @@ def _send_directory(
     call: Invocation, action: str, directory: Directory, fields: dict[str, Any]
 ) -> tuple[dict[str, Any], Any]:
     """Return the body of the request and its answer. It has only the files that the agent lacks."""
+    for reason in sorted(directory.left_out):
+        warn(f"a folder is left out: {reason}")
     sent = set[str]()
     while True:
         body = fields | directory.body(sent)

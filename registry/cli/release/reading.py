@@ -177,6 +177,17 @@ def status(call: Invocation) -> None:
             _print_overview(call)
 
 
+def _print_findings(call: Invocation) -> None:
+    """Print why a plugin cannot release: the findings of its self-check "NAME-releases"."""
+    try:
+        findings = call.client.get("/v1/operator/findings").json()
+    except ApiError:
+        return  # `registry status` tells why
+    for each in findings:
+        if each["Check"].endswith("-releases"):
+            screen.say(f"{each['Text']} {each['Remedy']}", screen.YELLOW)
+
+
 def _print_overview(call: Invocation) -> None:
     repositories = call.client.get("/v1/release/repositories").json()
     apps = call.client.get("/v1/release/applications").json()
@@ -197,6 +208,7 @@ def _print_overview(call: Invocation) -> None:
     if rest := len(apps) - len(shown):
         counted = screen.counted(rest, "application")
         print(f"\nUp to date and not shown: {counted}. -format=json lists them.")
+    _print_findings(call)
 
 
 def _application_row(app: Any) -> tuple[str, list[str]]:
@@ -235,6 +247,7 @@ def _print_application(call: Invocation, app: str) -> None:
     elif found["Behind"]:
         text = f"It is behind its repository: `registry release plan` shows what {app} lacks."
         screen.say(text, screen.YELLOW)
+        _print_findings(call)
     if found["Instances"]:
         heading = (
             screen.BOLD,

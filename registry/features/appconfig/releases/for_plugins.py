@@ -7,7 +7,7 @@ they are for. So each call plans first, and compares the plan with the declared 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Final
 
@@ -72,19 +72,25 @@ class AgentReleases(msgspec.Struct, frozen=True):
     async def _planned(self, wanted: ReleaseFiles) -> tuple[Proposal, Plan]:
         """It sends only the files that the servers need and lack, so a directory may be large."""
         actor, files = self._actor, dict(wanted.files)
-        if not files or not all(type(a) is str and type(b) is bytes for a, b in files.items()):
+        unreadable = dict(wanted.unreadable)
+        if not (files or unreadable) or not all(
+            type(a) is str and type(b) is bytes for a, b in files.items()
+        ):
             raise InvalidInput("invalid argument: give at least one file, as bytes by its path")
         actor.reaches("path", "/v1/release/")
         actor.require_some("key", ROOT.decode())
         origin = replace(actor.origin or WriteOrigin(), is_dry_run=True)
         planner, sent = replace(actor, origin=origin), {MANIFEST}
         while True:
+            if needed := sent & unreadable.keys():
+                raise InvalidInput(unreadable[min(needed)])
             proposal = Proposal(
                 repository=wanted.repository,
-                upload=await actor.run(partial(_packed, files, sent)),
+                upload=await actor.run(partial(_packed, files, unreadable, sent)),
                 prunes=wanted.prune,
                 takes_over=wanted.take_over,
                 is_retry=wanted.retry,
+                lists_earlier_stops=True,
             )
             plan: Plan = (await planner.write(_command(wanted, proposal))).plan
             if not plan.missing:
@@ -114,10 +120,11 @@ class AgentReleases(msgspec.Struct, frozen=True):
         )
 
 
-async def _packed(files: Mapping[str, bytes], sent: set[str]) -> bytes:
+async def _packed(files: Mapping[str, bytes], unreadable: Iterable[str], sent: set[str]) -> bytes:
     def packed(_: object) -> bytes:
         unsent = files.keys() - sent
         digests = {path: hashlib.sha256(files[path]).hexdigest() for path in unsent}
+        digests |= dict.fromkeys(unreadable, "")
         return pack(Upload({path: files[path] for path in files.keys() & sent}, digests))
 
     return await in_background(packed)

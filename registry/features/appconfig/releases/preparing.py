@@ -184,7 +184,7 @@ def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> Non
     plan.files = file_changes(pairs, meanings)
     if attempt.proposal.upload and not attempt.proposal.only:
         plan.behind = [it.application for it in plan.stopped if draft.apps[it.application].row]
-        if attempt.is_dry_run:
+        if attempt.is_dry_run and not attempt.proposal.lists_earlier_stops:
             _excuse_earlier_stops(attempt)
     elif not attempt.proposal.upload:
         plan.behind = [each.app for each in shown if _stays_behind(reader, each)]

@@ -39,6 +39,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     prunes: bool = False  # whether results may become empty, and unclaimed applications go
     takes_over: bool = False  # whether it may take applications from other repositories
     is_retry: bool = False  # whether it may have changes that were rolled back
+    lists_earlier_stops: bool = False  # a dry run otherwise only warns of them
     is_immediate: bool = False  # whether it skips the rollout
     terms: Terms | None = None  # over those of the manifest
 

@@ -1,0 +1,79 @@
+"""Releases each new commit of a git branch to the config server.
+
+Start with `following.py`, the leader's task. `git.py` fetches a commit, and `webhook.py` lets the
+git host announce a push.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from registry.hooks import (
+    CallHandler,
+    Finding,
+    HttpRoute,
+    LeaderTask,
+    PluginContext,
+    SelfCheck,
+    hookimpl,
+)
+from registry.plugin_api import Rule
+
+from . import webhook
+from .settings import Settings
+
+if TYPE_CHECKING:
+    from .following import Followers
+
+__version__ = "0.9.0"
+
+
+async def _lead(context: PluginContext, term: int) -> None:
+    await context.state.lead()
+
+
+async def _findings(context: PluginContext) -> list[Finding]:
+    followers: Followers = context.state
+    return followers.findings()
+
+
+@hookimpl
+def registry_settings() -> type[Settings]:
+    return Settings
+
+
+@hookimpl
+def registry_permissions() -> list[Rule]:
+    return [Rule("key", "write", prefix="config/")]  # only the files name the applications
+
+
+@hookimpl
+async def registry_start(context: PluginContext) -> Followers:
+    from .following import Followers  # late: an agent without these settings does not need it
+
+    return Followers(context)
+
+
+@hookimpl
+async def registry_settings_changed(context: PluginContext) -> None:
+    context.state.settings_changed()
+
+
+@hookimpl
+def registry_leader_tasks() -> list[LeaderTask]:
+    return [LeaderTask(name="follow", run=_lead)]
+
+
+@hookimpl
+def registry_self_checks() -> list[SelfCheck]:
+    return [SelfCheck(name="git-releases", run=_findings, where="leader")]
+
+
+@hookimpl
+def registry_calls() -> list[CallHandler]:
+    return [webhook.LOOK]
+
+
+@hookimpl
+def registry_http_routes() -> list[HttpRoute]:
+    return [webhook.route()]

@@ -1,0 +1,153 @@
+"""The leader's task: looks at each branch, and applies each new head once.
+
+The plugin's store has the last head that was applied, so a new leader leaves that commit alone. If
+a leader dies before it has stored the head, the next leader applies the same files again. That is
+harmless: the config server makes no release without a change, and repeats no rolled-back change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from registry.errors import RegistryError, Unavailable
+from registry.hooks import Finding, PluginContext
+from registry.plugin_api import ReleaseResult
+
+from . import git
+from .settings import Repository
+
+#: The shortest time between two looks, however many webhooks arrive.
+PAUSE_S = 1.0
+#: The further pause while the servers cannot take a release, as after an election.
+RETRY_S = 3.0
+#: A shared file can stop a thousand applications, and each finding is logged.
+FINDINGS_MAX = 10
+
+_CORRECT = "Push a correction. For -retry, -prune or -take-over, run `registry release apply`."
+
+
+class Applied(msgspec.Struct, frozen=True):
+    """The last head of a repository that was applied."""
+
+    commit: str = ""
+    path: str = ""
+    has_stopped: bool = False  # whether an application has not got its files
+
+
+class Follower:
+    """Follows one repository."""
+
+    def __init__(self, context: PluginContext, repository: Repository, clones: Path) -> None:
+        self._context, self._repository, self._clones = context, repository, clones
+        self._name = repository.release_name
+        self.is_due = asyncio.Event()
+        #: The problems of the last look.
+        self.findings: list[Finding] = []
+
+    async def run(self) -> None:
+        while True:
+            self.is_due.clear()
+            try:
+                self._report(await self._look())
+            except Unavailable:
+                await asyncio.sleep(RETRY_S)
+                self.is_due.set()
+            except (git.GitError, OSError, RegistryError) as error:
+                text = f"Cannot read the branch {self._repository.branch} of {self._name}: {error}"
+                remedy = "Check the git host, the branch and `plugins.settings.git`."
+                self._report([_warning(text, remedy)])
+            await asyncio.sleep(PAUSE_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._repository.interval_s - PAUSE_S):
+                    await self.is_due.wait()
+
+    async def _look(self) -> list[Finding]:
+        """Apply the head if it is new. Returns the reasons why it is not served."""
+        releases, store = self._context.api.releases, self._context.store
+        entry = await store.get(self._name)
+        last = msgspec.json.decode(entry.value, type=Applied) if entry else Applied()
+        if last == Applied(await git.head_of(self._repository), self._repository.path):
+            return []
+        wanted = await git.fetch(self._repository, self._clones)
+        is_new = (wanted.commit, self._repository.path) != (last.commit, last.path)
+        commit = f"Commit {wanted.commit[:8]} of {self._name}"
+        try:
+            # The plan of an old head tells whether a person has released it meanwhile.
+            result = await (releases.apply if is_new else releases.plan)(wanted)
+        except Unavailable:
+            raise
+        except RegistryError as error:
+            return [_warning(f"{commit} is refused: {error}", _CORRECT)]
+        if result.number:
+            self._context.logger.info("%s is release %d", commit, result.number)
+        applied = Applied(wanted.commit, self._repository.path, bool(result.stopped))
+        if applied != last:
+            index = entry.modify_index if entry else 0
+            await store.put(self._name, msgspec.json.encode(applied), cas=index)
+        return _stopped(commit, result)
+
+    def _report(self, findings: list[Finding]) -> None:
+        for each in findings:
+            if each not in self.findings:
+                self._context.logger.warning("%s", each.text)
+        self.findings = findings
+
+
+def _stopped(commit: str, result: ReleaseResult) -> list[Finding]:
+    return [
+        _warning(f"{commit} is stopped for {each.name}: {each.reason}", _CORRECT)
+        for each in result.stopped[:FINDINGS_MAX]
+    ]
+
+
+def _warning(text: str, remedy: str) -> Finding:
+    # The repository chooses the names of its files, and the git host its messages.
+    printable = "".join(each if each.isprintable() else " " for each in text)
+    return Finding(severity="warning", text=f"{printable.rstrip('.')}.", remedy=remedy)
+
+
+class Followers:
+    """The followers of all repositories. They exist only while this server leads."""
+
+    def __init__(self, context: PluginContext) -> None:
+        self._context = context
+        self._by_name: dict[str, Follower] = {}
+        self._has_new_settings = asyncio.Event()
+
+    async def lead(self) -> None:
+        clones = self._context.data_dir / "clones"
+        await asyncio.to_thread(shutil.rmtree, clones, ignore_errors=True)  # left by a crash
+        await asyncio.to_thread(clones.mkdir, exist_ok=True)
+        while True:
+            await self._follow_until_reload(clones)
+
+    async def _follow_until_reload(self, clones: Path) -> None:
+        self._has_new_settings.clear()
+        self._by_name = {
+            each.release_name: Follower(self._context, each, clones)
+            for each in self._context.settings.repositories
+        }
+        supervise = self._context.tasks.supervise
+        tasks = [supervise(each.run, name=name) for name, each in self._by_name.items()]
+        try:
+            await self._has_new_settings.wait()
+        finally:
+            self._by_name = {}
+            for task in tasks:
+                task.cancel()
+
+    def settings_changed(self) -> None:
+        self._has_new_settings.set()
+
+    def look_at(self, names: Iterable[str]) -> None:
+        for name in self._by_name.keys() & names:
+            self._by_name[name].is_due.set()
+
+    def findings(self) -> list[Finding]:
+        return [finding for each in self._by_name.values() for finding in each.findings]

@@ -1,0 +1,360 @@
+"""The plugin with one agent and a real git host. `tests/plugins/test_git.py` has a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import json
+import os
+import socket
+import ssl
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+# Import the package from the source tree, so that the tests need no installation.
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+import registry_git
+from registry_git import following, git
+from registry_git.settings import Repository, Settings
+
+from registry.testing.ports import free_ports
+from registry.testing.process import wait_until
+from support.access.authorities import FileAuthority
+from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.platforms.client_packages import need
+from support.platforms.git_host import PASSWORD, GitHost, git_host
+from support.timing.waiting import until
+
+WEB = "web/default.yaml"
+RARELY = 3600
+
+
+@pytest.fixture
+def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[GitHost]:
+    monkeypatch.setattr(following, "PAUSE_S", 0.01)
+    with git_host(tmp_path / "git") as running:
+        yield running
+
+
+@asynccontextmanager
+async def agent_for(host: GitHost, **more: object) -> AsyncIterator[Guarded]:
+    """An agent that looks at its start, and then only after `announce`."""
+    settings = host.settings(**{"interval_s": RARELY, "webhook_secret": "hook", **more})
+    selection = {"settings": {"git": settings}}
+    async with guarded_agent({"git": registry_git}, selection=selection) as agent:
+        yield agent
+
+
+async def announce(agent: Guarded, headers: dict[str, Any] | None = None) -> int:
+    headers = {"X-Gitlab-Token": "hook"} if headers is None else headers
+    answer = await agent.agent.http.post("/v1/git/webhook", content=b"{}", headers=headers)
+    return answer.status_code
+
+
+async def released(agent: Guarded, commit: str) -> Any:
+    await announce(agent)
+    found = await agent.until("release/list", lambda it: it and it[0]["Commit"] == commit)
+    return found[0]
+
+
+async def problem(agent: Guarded, words: str) -> str:
+    """Wait until the plugin's findings have these words, or with "" until it has none."""
+
+    def texts(found: Any) -> str:
+        return " ".join(each["Text"] for each in found if each["Check"] == "git-releases")
+
+    await announce(agent)
+    found = await agent.until(
+        "operator/findings", lambda it: words in texts(it) if words else not texts(it)
+    )
+    return texts(found)
+
+
+async def complete_a_look(agent: Guarded, host: GitHost) -> None:
+    """Wait until a look has ended. A look asks the host once, and again if it fetches a commit."""
+    for _ in range(3):
+        looked = host.listings
+        await announce(agent)
+        await until(lambda looked=looked: host.listings > looked)
+
+
+async def fetch(host: GitHost, **more: object) -> Any:
+    (repository,) = msgspec.convert(host.settings(**more), Settings).repositories
+    return await git.fetch(repository, host.bare.parent)
+
+
+async def test_a_commit_is_the_same_release_as_apply_of_its_checkout(host: GitHost) -> None:
+    files: dict[str, str | Path] = {
+        ".gitattributes": "*.conf eol=crlf",
+        ".gitignore": "prod.yaml",
+        "other/jobs/default.yaml": "a: 1",
+        "config/registry.yaml": "ignore: [web/video.bin, web/outside]",
+        "config/web/default.yaml": "pool: 1",
+        "config/web/prod.yaml": "pool: 2",
+        "config/web/staging.yaml": Path("prod.yaml"),
+        "config/web/nginx.conf": "listen 80;\n",
+        "config/web/video.bin": "0" * (9 << 20),
+        "config/web/outside": Path("/etc/passwd"),
+        "config/jobs": Path("../other/jobs"),
+    }
+    commit = host.push(files, "First release\n\nWith a body.")
+    (host.clone / "config/web/nginx.conf").unlink()
+    host.git("checkout", ".")
+    async with agent_for(host, path="config/") as agent:
+        release = await released(agent, commit)
+        assert release["Repository"] == "127.0.0.1/shop/config"
+        assert release["Message"] == "First release"
+        assert release["CommitAuthor"] == "Ada <ada@example.com>"
+        stored = (await agent.ok("GET release/info/1"))["Files"]
+        assert stored["web/nginx.conf"] == "listen 80;\r\n"
+        assert stored["web/staging.yaml"] == "pool: 2"
+        assert await agent.run_command(ROOT, "release plan", str(host.clone / "config")) == 0
+
+
+async def test_a_broken_commit_is_shown_until_it_is_corrected(
+    host: GitHost, capsys: pytest.CaptureFixture[str]
+) -> None:
+    first = host.push({WEB: "pool: 1"})
+    async with agent_for(host) as agent:
+        await released(agent, first)
+        host.push({WEB: "pool: 2\nhosts: @"})
+        assert "line 2" in await problem(agent, "is stopped for web: web/default.yaml")
+        await complete_a_look(agent, host)
+        assert "is stopped for web" in str(await agent.ok("GET operator/findings"))
+        host.push({WEB: "pool: 2", "registry.yaml": "layout: folders\nignore: @"})
+        assert "line 2" in (text := await problem(agent, "registry.yaml"))
+        await agent.run_command(ROOT, "release status")
+        assert text in capsys.readouterr().out
+        assert await agent.ok("GET appconfig/web") == {"pool": 1}
+        await released(agent, host.push({"registry.yaml": "layout: folders"}))
+        await problem(agent, "")
+        assert await agent.ok("GET appconfig/web") == {"pool": 2}
+
+
+async def test_a_rolled_back_change_needs_a_retry_by_hand(host: GitHost) -> None:
+    first = host.push({WEB: "pool: 1"})
+    async with agent_for(host) as agent:
+        await released(agent, first)
+        await released(agent, host.push({WEB: "pool: 2"}))
+        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
+        host.push({"jobs/default.yaml": "workers: 1"})
+        await problem(agent, "is stopped for web: the files repeat changes that were rolled back")
+        assert await agent.ok("GET appconfig/web") == {"pool": 1}
+        assert await agent.ok("GET appconfig/jobs") == {"workers": 1}
+        assert (
+            await agent.run_command(ROOT, "release apply", str(host.clone), "-retry", "-m=x") == 0
+        )
+        await problem(agent, "")
+
+
+async def test_a_head_is_applied_once(host: GitHost) -> None:
+    first = host.push({WEB: "pool: 1"})
+    async with agent_for(host, name="shop") as agent:
+        await released(agent, first)
+        await agent.ok("PUT release/apply", body={"Repository": "shop", "Files": {WEB: "pool: 9"}})
+        await complete_a_look(agent, host)
+        assert await agent.ok("GET appconfig/web") == {"pool": 9}
+
+
+async def test_an_outage_and_a_force_push_lose_nothing_and_show_no_password(
+    host: GitHost, caplog: pytest.LogCaptureFixture
+) -> None:
+    first = host.push({WEB: "pool: 1"})
+    async with agent_for(host) as agent:
+        await released(agent, first)
+        host.is_down = True
+        second = host.push({WEB: "pool: 2"})
+        text = await problem(agent, "Cannot read the branch main of 127.0.0.1/shop")
+        assert "down for hidden" in text
+        host.is_down = False
+        await released(agent, second)
+        assert (await released(agent, host.force_push(first)))["Number"] == 3
+        assert await agent.ok("GET appconfig/web") == {"pool": 1}
+        shown = [await agent.ok(f"GET agent/{each}") for each in ("self", "plugins")]
+        assert PASSWORD not in json.dumps(shown) + caplog.text
+
+
+async def test_only_a_signed_webhook_makes_the_leader_look(host: GitHost) -> None:
+    signature = "sha256=" + hmac.new(b"hook", b"{}", "sha256").hexdigest()
+    of_other_body = "sha256=" + hmac.new(b"hook", b"[]", "sha256").hexdigest()
+    first = host.push({WEB: "pool: 1"})
+    async with agent_for(host) as agent:
+        await agent.until("release/list", lambda it: it and it[0]["Commit"] == first)
+        for headers in ({}, {"X-Hub-Signature-256": of_other_body}, {"X-Gitlab-Token": b"\xff"}):
+            assert await announce(agent, headers) == 403
+        for number, name in enumerate(("X-Hub-Signature-256", "X-Hub-Signature"), 2):
+            host.push({WEB: f"pool: {number}"})
+            assert await announce(agent, {name: signature}) == 202
+            await agent.until("appconfig/web", lambda it, pool=number: it == {"pool": pool})
+
+
+async def test_a_repository_without_a_secret_takes_no_webhook(host: GitHost) -> None:
+    async with agent_for(host, webhook_secret="") as agent:
+        assert await announce(agent, {"X-Gitlab-Token": ""}) == 403
+        await agent.until("operator/findings", lambda it: "there is no branch main" in str(it))
+
+
+async def test_a_reload_adds_a_repository(host: GitHost) -> None:
+    host.push({f"a/{WEB}": "pool: 1", "b/jobs/default.yaml": "workers: 1"})
+    async with agent_for(host, path="a") as agent:
+        await agent.until("release/list")
+        both = [host.settings(path=path)["repositories"][0] for path in "ab"]
+        section = {"plugins": {"settings": {"git": {"repositories": both}}}}
+        agent.agent.write_config("zz-git.json", section)
+        await agent.until("release/list", lambda it: len(it) == 2)
+        assert await agent.ok("GET appconfig/jobs") == {"workers": 1}
+
+
+@pytest.mark.parametrize(
+    ("content", "expected"),
+    [
+        (Path("/etc/passwd"), "web/prod.yaml links to a file outside the repository"),
+        (Path("../.git/config"), "web/prod.yaml links to a file outside the repository"),
+        ("#" * (9 << 20), "web/prod.yaml is not a regular file of up to 8 MiB"),
+    ],
+    ids=["a file of the server", "git's own file", "huge"],
+)
+async def test_a_needed_file_that_cannot_be_read_refuses_the_commit(
+    host: GitHost, content: str | Path, expected: str
+) -> None:
+    host.push({WEB: "pool: 1", "web/prod.yaml": content})
+    async with agent_for(host) as agent:
+        await problem(agent, f"is refused: {expected}")
+        assert await agent.ok("GET release/list") == []
+
+
+@pytest.mark.parametrize("path", ["etc", "etc/ssl", "missing"])
+async def test_the_path_must_be_a_folder_of_the_commit(host: GitHost, path: str) -> None:
+    host.push({"etc": Path("/etc")})
+    with pytest.raises(git.GitError, match=f"has no folder {path}"):
+        await fetch(host, path=path)
+
+
+async def test_a_commit_runs_no_program_and_fetches_no_submodule(
+    host: GitHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    touch = f"touch {tmp_path / 'ran'}"
+    (tmp_path / ".gitconfig").write_text(f'[filter "x"]\nsmudge = {touch}')
+    monkeypatch.setenv("HOME", str(tmp_path))
+    host.git("update-index", "--add", "--cacheinfo", f"160000,{host.push({WEB: 'a: 1'})},lib")
+    modules = f'[submodule "lib"]\npath = lib\nurl = {host.url}'
+    host.push({".gitattributes": "* filter=x", ".gitmodules": modules})
+    assert (await fetch(host)).files.keys() == {".gitattributes", ".gitmodules", WEB}
+    assert not (tmp_path / "ran").exists()
+
+
+async def test_a_small_commit_that_unpacks_to_gigabytes_is_refused(host: GitHost) -> None:
+    entry = f"100644 blob {host.git('hash-object', '-w', '--stdin', stdin='0' * (1 << 20))}"
+    for _ in range(4):
+        tree = host.git("mktree", stdin="".join(f"{entry}\t{name}\n" for name in range(10)))
+        entry = f"040000 tree {tree}"
+    host.force_push(host.git("commit-tree", "-m", "Large", tree))
+    with pytest.raises(git.GitError, match="have over 256 MiB"):
+        await fetch(host)
+    assert sorted(os.listdir(host.bare.parent)) == ["clone", "shop.git"]
+
+
+async def test_links_between_folders_cannot_keep_the_server_busy(
+    host: GitHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.cli.release.directory._ENTRIES_MAX", 500)
+    host.push({f"{at}/{name}": Path(f"../{at + 1}") for at in range(7) for name in "abc"})
+    host.push({"7/back": Path("..")})
+    with pytest.raises(git.GitError, match="too many entries"):
+        await fetch(host)
+
+
+async def test_a_silent_host_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(git, "TIMEOUT_S", 1.0)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        with pytest.raises(git.GitError, match="took over 1 s"):
+            await git.head_of(Repository(url=f"http://127.0.0.1:{silent.getsockname()[1]}/a"))
+        silent.settimeout(10)
+        with silent.accept()[0] as connection:
+            connection.settimeout(10)
+            while connection.recv(4096):  # it ends when git's helper is killed too
+                pass
+
+
+async def test_https_needs_a_trusted_certificate_and_the_password(tmp_path: Path) -> None:
+    files = FileAuthority(tmp_path / "tls").issue()
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(files["cert_file"], files["key_file"])
+    with git_host(tmp_path / "git", tls) as host:
+        commit = host.push({WEB: "pool: 1"})
+        assert (await fetch(host, ca_file=files["ca_file"])).commit == commit
+        with pytest.raises(git.GitError, match="certificate"):
+            await fetch(host)
+        with pytest.raises(git.GitError, match="Authentication failed"):
+            await fetch(host, ca_file=files["ca_file"], password="wrong")
+
+
+@pytest.mark.slow
+def test_ssh_needs_a_known_host_and_the_key(host: GitHost, tmp_path: Path) -> None:
+    sshd, (port,) = need("sshd"), free_ports(1)
+    for name in ("host", "user", "other"):
+        subprocess.run(["ssh-keygen", "-qted25519", "-N", "", "-f", tmp_path / name], check=True)
+    known = tmp_path / "known hosts"
+    known.write_text(f"[127.0.0.1]:{port} {(tmp_path / 'host.pub').read_text()}")
+    command = [sshd, "-D", "-f", os.devnull, "-h", str(tmp_path / "host"), "-oPidFile=none"]
+    command += [f"-oListenAddress=127.0.0.1:{port}", "-oStrictModes=no"]
+    command.append(f"-oAuthorizedKeysFile={tmp_path / 'user.pub'}")
+    commit = host.push({WEB: "pool: 1"})
+
+    def fetched(key: str, known_hosts: Path) -> str:
+        url, files = f"ssh://127.0.0.1:{port}{host.bare}", {"known_hosts_file": str(known_hosts)}
+        return asyncio.run(fetch(host, url=url, ssh_key_file=str(tmp_path / key), **files)).commit
+
+    def is_listening() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    with subprocess.Popen(command) as server:
+        try:
+            wait_until(is_listening, "sshd")
+            assert fetched("user", known) == commit
+            with pytest.raises(git.GitError, match="Permission denied"):
+                fetched("other", known)
+            with pytest.raises(git.GitError, match="Host key verification failed"):
+                fetched("user", tmp_path / "none")
+        finally:
+            server.kill()
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"url": "https://ada:hunter2@example.com/a"}, "url must be like"),
+        ({"url": "https://hunter2@example.com/a"}, "url must be like"),
+        ({"url": "ssh://ada:hunter2@example.com/a"}, "url must be like"),
+        ({"url": "ada:hunter2@example.com:a"}, "url must be like"),
+        ({"url": "ext::id"}, "url must be like"),
+        ({"url": "file:///srv/a"}, "url must be like"),
+        ({"url": "-oProxyCommand=id:a"}, "url must be like"),
+        ({"branch": "release/*"}, "branch must be"),
+        ({"path": "../a"}, "path must be"),
+        ({"path": "/etc"}, "path must be"),
+        ({"password": "hunter2\n"}, "password cannot contain a line break"),
+        ({"ssh_key_file": "key"}, "ssh_key_file must be an absolute path"),
+        ({"url": "git@example.com:b.git"}, "two repositories are called example.com/b"),
+    ],
+)
+def test_bad_settings_are_named(fields: dict[str, str], expected: str) -> None:
+    repositories = [{"url": "https://example.com/a", **fields}, {"url": "https://example.com/b"}]
+    with pytest.raises(msgspec.ValidationError, match=expected) as raised:
+        msgspec.convert({"repositories": repositories}, Settings)
+    assert "hunter2" not in str(raised.value)
+
+
+def test_a_missing_git_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "")
+    with pytest.raises(ValueError, match="the program git is not installed"):
+        Repository(url="https://example.com/a")
