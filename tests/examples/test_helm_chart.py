@@ -30,6 +30,7 @@ from support.network.tunnels import tunnels
 from support.platforms.kube import CHART, KubeApiServer, kube_program, running_kube
 from support.platforms.pods import Kubelet, Pod, by_name, files_of
 from support.plugins.packages import REPOSITORY
+from support.project.terminal import Step, shows, steps
 
 pytestmark = pytest.mark.slow
 
@@ -556,3 +557,83 @@ def mirror_and_log_in(chart: Installed) -> None:
 async def test_one_server_uses_its_service_account(release: Release) -> None:
     values = [*documented("kubernetes"), {"server": {"replicas": 1}}]
     await install_and_run(mirror_and_log_in, release, values, pods_max=2)
+
+
+# examples/kubernetes-pods
+
+PODS_EXAMPLE = REPOSITORY / "examples" / "kubernetes-pods"
+IN_SERVER = "kubectl -n registry exec registry-server-0 -- "
+
+
+def deploy_the_shop(chart: Installed, token: str) -> list[Pod]:
+    """Do what the example's commands with kubectl do, in the namespace of the chart."""
+    kube, namespace = chart.release.kube, chart.release.namespace
+    data = {"token": token, "ca.crt": chart.secrets["registry-server-tls"]["ca.crt"]}
+    secret = {"metadata": {"name": "shop-registry"}, "stringData": data}
+    kube.call("POST", path_of("v1", namespace, "secrets"), secret)
+    text = (PODS_EXAMPLE / "shop.yaml").read_text().replace(".registry.svc", f".{namespace}.svc")
+    for each in objects_in(text):
+        path = path_of(each["apiVersion"], namespace, f"{each['kind'].lower()}s")
+        kube.call("POST", f"{path}?fieldValidation=Strict", each)
+    objects = chart.release.workloads()
+    deployment = by_name(objects)["Deployment", "shop"]
+    assert try_to_create(kube, pod_of(deployment)).status_code == 201
+    chart.kubelet.add(objects)
+    names = (f"shop-{number}" for number in range(deployment["spec"]["replicas"]))
+    return [chart.kubelet.start("Deployment", "shop", name) for name in names]
+
+
+def follow_the_example_for_pods(chart: Installed) -> None:
+    kubelet = chart.kubelet
+    (server,) = chart.start_cluster(suffixes="0")
+    kubelet.wait_until_ready(kubelet.start("DaemonSet", "registry-client", "registry-client-x7k2p"))
+    management = chart.secrets["registry-secrets"]["management-token"]
+    admin = f'admin() {{ REGISTRY_HTTP_TOKEN={management} registry "$@"; }}'
+
+    def type_in(step: Step) -> str:
+        script = f'{admin}\n{step.command}\necho "[status $?]"; printf %s "$token"'
+        wanted = [*step.shown, f"[status {step.status}]"]
+        if step.repeats:
+            kubelet.wait_for(lambda: shows(server.run("sh", "-c", script), wanted), step.command)
+        output = server.run("sh", "-c", script)
+        assert shows(output, wanted), output
+        return output
+
+    def starts() -> list[list[str]]:
+        logs = (pod.log_path.read_text() for pod in pods)
+        return sorted(re.findall(r"starting with (\w+)", log) for log in logs)
+
+    def all_answer(text: str) -> bool:
+        urls = (f"http://{pod.host.address}:8080" for pod in pods)
+        return all(kubelet.probe(pod, "readiness") for pod in pods) and all(
+            kubelet.in_network(httpx.get, url, trust_env=False).text == text for url in urls
+        )
+
+    policy, token, files, first, status, bad, good = (
+        each._replace(command=each.command.removeprefix(IN_SERVER))
+        for each in steps((PODS_EXAMPLE / "README.md").read_text())
+        if "admin " in each.command or each.command.startswith(IN_SERVER)
+    )
+    type_in(policy)
+    secret_id = type_in(token).splitlines()[-1]
+    type_in(files)
+    type_in(first)
+    pods = deploy_the_shop(chart, secret_id)
+    type_in(status)
+
+    type_in(bad)
+    kubelet.wait_for(lambda: all_answer("10 EUR\n"), "euros in all pods")
+    assert starts() == [["EUR"], ["EUR"], ["EUR", "CHF", "EUR"]]
+
+    type_in(good)
+    kubelet.wait_for(lambda: all_answer("12 USD\n"), "dollars in all pods")
+    assert starts() == [["EUR", "CHF", "EUR", "USD"], ["EUR", "USD"], ["EUR", "USD"]]
+
+    pods[0].process.terminate()
+    instances = "GET /v1/catalog/service/shop"
+    kubelet.wait_for(lambda: len(chart.call(server, instances).json()) == 2, "a deregistration")
+
+
+async def test_a_bad_value_reaches_one_pod_and_is_taken_back(release: Release) -> None:
+    values = [*documented("clients"), {"server": {"replicas": 1}}]
+    await install_and_run(follow_the_example_for_pods, release, values, pods_max=6)

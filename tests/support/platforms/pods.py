@@ -113,6 +113,10 @@ class Kubelet:
         """Call a function in a thread that reaches the pods."""
         return self._thread.submit(function, *arguments, **keywords).result()
 
+    def add(self, objects: Sequence[Mapping[str, Any]]) -> None:
+        """Take note of objects that were created after the kubelet."""
+        self._objects = {**self._objects, **by_name(objects)}
+
     def start(self, kind: str, owner: str, name: str) -> Pod:
         """Start a pod of a workload at a new address. Only claimed volumes outlive a pod."""
         workload = self._objects[kind, owner]["spec"]
@@ -146,7 +150,7 @@ class Kubelet:
             str(own / "root"),
         ]
         fields = {"metadata.name": name, "status.podIP": host.address, "spec.nodeName": "node"}
-        for each in (*spec["initContainers"], container):
+        for each in (*spec.get("initContainers", ()), container):
             environment = dict(shared)
             for variable in each["env"]:
                 environment[variable["name"]] = self._variable(variable, fields, environment)
