@@ -281,6 +281,7 @@ class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
     service_id: str = ""
     reason: str = ""
     output: str = ""
+    previous: str = ""  # the former status of a check; "" if the check is new
     author: str = ""  # it needs "read" on "acl"
     count: int = 1
     release: int = 0

@@ -1,7 +1,7 @@
 """The `plugins` section of the configuration: which plugins are used, their order and settings.
 
 "plugins": {
-    "enable": ["eureka", "webhook"],       only these, if any are named
+    "enable": ["eureka", "notify"],        only these, if any are named
     "disable": ["yaml"],                   all but these
     "require": ["backup"],                 the agent needs these
     "order": ["eureka"],                   these first, then the others

@@ -29,4 +29,4 @@ def test_two_rows_with_the_registry_as_its_own_peer(tmp_path: Path) -> None:
         assert [figures["cpu_us"] > 0 for figures in row["ours"] + row["peer"]] == [True, True]
     assert list(results["etcd" if shutil.which("etcd") else "skipped"]) == ["etcd_put"]
     assert results["setting"]["peer"].startswith("registry ")
-    assert "webhook" in results["setting"]["plugins_hidden"]
+    assert "notify" in results["setting"]["plugins_hidden"]

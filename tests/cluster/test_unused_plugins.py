@@ -19,7 +19,16 @@ from registry.testing.process import AgentProcess
 from support.plugins.packages import PLUGIN_NAMES
 from support.timing.waiting import until
 
-LARGE_LIBRARIES = {"asyncpg", "grpc", "httpx", "jsonschema_rs", "lightkube", "sqlite3", "yaml"}
+LARGE_LIBRARIES = {
+    "apprise",
+    "asyncpg",
+    "grpc",
+    "httpx",
+    "jsonschema_rs",
+    "lightkube",
+    "sqlite3",
+    "yaml",
+}
 
 
 def plugin_threads() -> set[threading.Thread]:
@@ -49,7 +58,7 @@ def test_unused_plugins_load_no_large_library(tmp_path: Path) -> None:
     finally:
         agent.kill()
     loaded = set(re.findall(r"import '([\w.]+)' #", agent.log_path.read_text()))
-    assert "registry_webhook" in loaded
+    assert "registry_notify" in loaded
     assert not loaded & LARGE_LIBRARIES
 
 

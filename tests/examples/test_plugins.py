@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import runpy
 import socket
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from registry.testing.command_line import Stub, StubRequest
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.timing.waiting import until
 
@@ -124,3 +126,38 @@ async def test_dns_services(caplog: pytest.LogCaptureFixture) -> None:
             await names.http.put("/v1/catalog/deregister", json={"Node": "host"})
             await until(lambda: has(agent, "192.0.2.2", "warning"))
             assert agent.report("dns_services")["Errors"] == []
+
+
+async def test_post_changes() -> None:
+    accepted: list[tuple[str, str | None]] = []
+    refusals: list[int] = []
+
+    def receive(request: StubRequest) -> tuple[int, bytes]:
+        if refusals:
+            return refusals.pop(), b""
+        changes = json.loads(request.body)
+        accepted.extend((each["key"] or each["kind"], each["value"]) for each in changes)
+        return 204, b""
+
+    with Stub() as receiver:
+        receiver.answers["POST /"] = receive
+        settings = {"url": f"http://{receiver.address}/", "prefix": "flags/"}
+        config = {"plugins": {"settings": {"post_changes": settings}}}
+        async with agent_in_process(example("post_changes"), config=config) as agent:
+            await until(lambda: accepted)
+            refusals.append(503)
+            for key in ("payroll", "flags/a", "flags/b"):
+                await agent.http.put(f"/v1/kv/{key}", content=b"1")
+            await agent.http.delete("/v1/kv/flags/b")
+            await until(lambda: len(accepted) == 4)
+            one = "MQ=="
+            assert accepted == [
+                ("reset", None),
+                ("flags/a", one),
+                ("flags/b", one),
+                ("flags/b", None),
+            ]
+            refusals.append(410)
+            await agent.http.put("/v1/kv/flags/c", content=b"1")
+            await until(lambda: len(accepted) == 7)
+            assert accepted[4:] == [("reset", None), ("flags/a", one), ("flags/c", one)]

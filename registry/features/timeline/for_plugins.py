@@ -78,6 +78,7 @@ class AgentTimeline(msgspec.Struct, frozen=True):
             service_id=entry.service_id,
             reason=entry.reason,
             output=entry.output,
+            previous=entry.previous,
             author=entry.author.description if entry.author else "",
             count=entry.count or 1,
             release=int(entry.name.removeprefix("release ")) if is_release else 0,

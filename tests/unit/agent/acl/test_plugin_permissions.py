@@ -3,10 +3,6 @@ token."""
 
 from __future__ import annotations
 
-import importlib
-from collections.abc import Callable
-from pathlib import Path
-
 import pytest
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
@@ -14,22 +10,7 @@ from starlette.routing import Route
 
 from registry.errors import PermissionDenied
 from registry.hooks import HttpRoute, PluginContext, UiPanel, hookimpl
-from registry.testing.command_line import Stub
 from support.access.guarded import ROOT, guarded_agent
-from support.timing.waiting import until
-
-PLUGINS = Path(__file__).parents[4] / "plugins"
-
-Load = Callable[[str], dict[str, object]]
-
-
-@pytest.fixture
-def load(monkeypatch: pytest.MonkeyPatch) -> Load:
-    def load(name: str) -> dict[str, object]:
-        monkeypatch.syspath_prepend(PLUGINS / f"registry-{name}")
-        return {name: importlib.import_module(f"registry_{name.replace('-', '_')}")}
-
-    return load
 
 
 class Careless:
@@ -72,19 +53,3 @@ async def test_appconfig_reads_with_the_token_of_the_request() -> None:
             answer = await agent.send("GET /v1/appconfig/shop", token)
             assert ("8080" in answer.text) == is_allowed
             await agent.change(token)
-
-
-async def test_the_webhook_sends_what_it_declares(load: Load) -> None:
-    async with guarded_agent(load("webhook"), tokens={}) as agent:
-        with Stub() as receiver:
-            receiver.answers["POST /"] = (204, b"")
-            settings: dict[str, object] = {"url": f"http://{receiver.address}/", "secret": "x" * 16}
-            settings |= {"kinds": ["kv"], "prefixes": ["vis"]}
-            agent.agent.write_config("hook.json", {"plugins": {"settings": {"webhook": settings}}})
-            for key in ("payroll", "visible"):
-                await agent.ok(f"PUT /v1/kv/{key}", body=1)
-            await until(lambda: "visible" in str(receiver.requests))
-            assert "payroll" not in str(receiver.requests)
-            assert "serfHealth" not in str(receiver.requests)
-            declared = agent.agent.report("webhook")["Permissions"]
-            assert declared == ['key_prefix "vis" { policy = "read" }']

@@ -1,0 +1,35 @@
+"""Tells a chat when a service is down or back, or a release needs attention.
+
+The leader runs two tasks, which share only the plugin's store. `following` reads the timeline and
+puts messages into an outbox, and `sending` delivers them. `outages` finds what is down now, and
+`incidents` decides when that is worth a message.
+"""
+
+from __future__ import annotations
+
+from registry.hooks import LeaderTask, hookimpl
+from registry.plugin_api import Rule
+
+from .following import follow_timeline
+from .sending import send_messages
+from .settings import Settings
+
+__version__ = "0.9.0"
+
+
+@hookimpl
+def registry_settings() -> type[Settings]:
+    return Settings
+
+
+@hookimpl
+def registry_permissions() -> list[Rule]:
+    return [Rule("service", "read"), Rule("node", "read"), Rule("key", "read", prefix="config/")]
+
+
+@hookimpl
+def registry_leader_tasks() -> list[LeaderTask]:
+    return [
+        LeaderTask(name="follow", run=follow_timeline),
+        LeaderTask(name="send", run=send_messages),
+    ]

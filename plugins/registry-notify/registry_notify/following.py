@@ -1,0 +1,153 @@
+"""Follows the timeline, and puts messages into the outbox.
+
+An entry about a release is a message by itself. Any other entry is only a reason to look at the
+health of the services, so entries that the timeline has folded or dropped lose no alarm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+
+import msgspec
+
+from registry.hooks import PluginContext
+from registry.plugin_api import TimelineEntries, TimelineEntry
+from registry.values.bounded_dict import BoundedDict
+from registry.values.catalog import CRITICAL
+
+from . import messages
+from .incidents import Incidents
+from .messages import RELEASE_EVENTS, SENT_KEY, STATE_KEY, State, sent_number
+from .outages import find_outages, is_healthy
+
+KINDS = ("release", "check", "service", "node", "member", "maintenance", "drain")
+PAGE = 1000
+PAUSE_S_MAX = 5.0
+
+#: With these limits, the state fits into the plugin's store. Further messages and alarms wait.
+OUTBOX_MAX = 100
+ALARMS_MAX = 1000
+STARTING_MAX = 10_000
+
+
+async def follow_timeline(context: PluginContext, term: int) -> None:
+    """Continue where the last leader has stopped, or begin at the end of the timeline."""
+    timeline = context.api.timeline
+    if await context.store.get(STATE_KEY) is None:
+        first = State(cursor=(await timeline.read(kinds=KINDS, limit=1)).cursor)
+        await context.store.put(STATE_KEY, msgspec.json.encode(first), cas=0)
+    stored = await context.store.get(STATE_KEY)
+    assert stored is not None
+    follower = Follower(context, msgspec.json.decode(stored.value, type=State), stored.modify_index)
+    for entry in (await timeline.read(kinds=("check",), limit=PAGE)).entries:
+        follower.note_start(entry)
+    await follower.run()
+
+
+class Follower:
+    """The work of one leader. The waits are in its memory, so the next leader begins them anew."""
+
+    def __init__(self, context: PluginContext, state: State, stored_index: int) -> None:
+        self._context = context
+        self._state = state
+        self._stored_index = stored_index
+        self._incidents = Incidents(state.alarms, time.monotonic())
+        #: The node and id of each instance whose check has been critical since its registration.
+        self._starting: BoundedDict[tuple[str, str], None] = BoundedDict(STARTING_MAX)
+
+    async def run(self) -> None:
+        wait_s: float | None = 0.0
+        while True:
+            page = await self._next_page(wait_s)
+            await self._wait_for_room()
+            began_s, last_number = time.monotonic(), self._state.last_number
+            self._read(page)
+            wait_s = await self._review_incidents()
+            work_s = time.monotonic() - began_s
+            if self._state.last_number != last_number:
+                await self._save()
+            # A busy timeline must not keep the leader busy too.
+            await asyncio.sleep(min(9 * work_s, PAUSE_S_MAX))
+
+    @property
+    def _has_room(self) -> bool:
+        return len(self._state.outbox) < OUTBOX_MAX
+
+    async def _next_page(self, wait_s: float | None) -> TimelineEntries:
+        """The entries after the cursor. It waits for one, without a limit if `wait_s` is None."""
+        cursor = self._state.cursor
+        read = self._context.api.timeline.read(kinds=KINDS, after=cursor, limit=PAGE)
+        found = await read.fetch()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                while found.value.cursor == cursor:
+                    found = await read.fetch(index=found.index)
+        return found.value
+
+    async def _wait_for_room(self) -> None:
+        """Remove the delivered messages from the outbox, and wait while it is still full."""
+        state, index = self._state, 0
+        while True:
+            found = await self._context.store.get(SENT_KEY).fetch(index=index)
+            sent, index = sent_number(found.value), found.index
+            state.outbox = {number: each for number, each in state.outbox.items() if number > sent}
+            if self._has_room:
+                return
+
+    def _read(self, page: TimelineEntries) -> None:
+        for entry in page.entries:
+            if not self._has_room:
+                return
+            if entry.kind == "release" and entry.action in RELEASE_EVENTS:
+                self._state.add(messages.about_release(self._context, entry))
+            self.note_start(entry)
+            self._state.cursor = entry.id
+        self._state.cursor = page.cursor
+
+    def note_start(self, entry: TimelineEntry) -> None:
+        instance = entry.node, entry.service_id
+        if entry.kind == "check" and entry.action == CRITICAL and not entry.previous:
+            self._starting[instance] = None
+        elif entry.kind == "check" or entry.action == "deregistered":
+            self._starting.pop(instance, None)
+
+    async def _review_incidents(self) -> float | None:
+        """Add the alarms and recoveries that are due. Returns the time until the next one."""
+        context, state = self._context, self._state
+        outages = await find_outages(context.api, self._starting)
+        self._incidents.update(outages, state.alarms, time.monotonic())
+        waits_s = []
+        for subject, incident in list(self._incidents.open.items()):
+            if incident.outages and (subject in state.alarms or len(state.alarms) >= ALARMS_MAX):
+                continue
+            remaining_s = incident.remaining_s(context.settings)
+            if remaining_s > 0 or not self._has_room:
+                waits_s.append(max(remaining_s, 0))
+            elif incident.outages:
+                state.alarms[subject] = messages.alarm(context, incident.outages)
+                state.add(state.alarms[subject])
+            else:
+                await self._end(subject)
+                waits_s.append(0)  # an alarm may have waited for its place
+        return min(waits_s, default=None)
+
+    async def _end(self, subject: str) -> None:
+        del self._incidents.open[subject]
+        if ended := self._state.alarms.pop(subject, None):
+            instances_of = self._context.api.health.service
+            missing = [
+                name
+                for name in ended.services
+                if not any(map(is_healthy, await instances_of(name)))
+            ]
+            self._state.add(messages.recovery(self._context, ended, missing))
+
+    async def _save(self) -> None:
+        store, value = self._context.store, msgspec.json.encode(self._state)
+        await store.put(STATE_KEY, value, cas=self._stored_index)
+        stored = await store.get(STATE_KEY)
+        if stored is None or stored.value != value:
+            raise RuntimeError("another leader or a restore has changed the state")
+        self._stored_index = stored.modify_index

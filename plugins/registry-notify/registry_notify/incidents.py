@@ -1,0 +1,57 @@
+"""Decides when an outage gets its alarm and its recovery. The time is an argument."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+
+from .messages import Message
+from .outages import Outage
+from .settings import Settings
+
+
+@dataclass(slots=True)
+class Incident:
+    """The outages of one service, or of one failed node, with the short breaks between them."""
+
+    outages: list[Outage] = field(default_factory=list)  # empty during a break
+    down_s: float = 0.0  # in total
+    up_s: float = 0.0  # since the last outage
+
+    def remaining_s(self, settings: Settings) -> float:
+        """The time until the alarm is due or, during a break, until the incident is over."""
+        if not self.outages:
+            return settings.wait_s - self.up_s
+        if all(outage.is_starting for outage in self.outages):
+            return max(settings.start_s, settings.wait_s) - self.down_s
+        return settings.wait_s - self.down_s
+
+
+class Incidents:
+    """The open incidents by subject, which is "service NAME" or "node NAME"."""
+
+    def __init__(self, alarmed: Iterable[str], now_s: float) -> None:
+        self.open = {subject: Incident() for subject in alarmed}
+        self._updated_s = now_s
+
+    def update(
+        self, outages: Iterable[Outage], alarms: Mapping[str, Message], now_s: float
+    ) -> None:
+        """Count the time since the last update, and take `outages` as the state from now on."""
+        elapsed_s, self._updated_s = now_s - self._updated_s, now_s
+        for incident in self.open.values():
+            if incident.outages:
+                incident.down_s += elapsed_s
+                incident.up_s = 0.0
+            else:
+                incident.up_s += elapsed_s
+            incident.outages = []
+        reported = {name: subject for subject, alarm in alarms.items() for name in alarm.services}
+        for outage in outages:
+            if outage.service in reported:  # it stays with its alarm, whatever fails by now
+                subject = reported[outage.service]
+            elif outage.failed_node and f"node {outage.failed_node}" not in alarms:
+                subject = f"node {outage.failed_node}"
+            else:
+                subject = f"service {outage.service}"
+            self.open.setdefault(subject, Incident()).outages.append(outage)

@@ -1,0 +1,111 @@
+"""The messages, and the two keys of the plugin's store that hold them until they are sent."""
+
+from __future__ import annotations
+
+import re
+import time
+import uuid
+from collections.abc import Sequence
+from typing import Literal
+
+import msgspec
+
+from registry.hooks import PluginContext
+from registry.plugin_api import Entry, TimelineEntry
+
+from .outages import Outage
+
+#: Only the follower writes the first key, and only the sender writes the second.
+STATE_KEY, SENT_KEY = "state", "sent"
+
+NAMES_SHOWN_MAX = 10
+TEXT_MAX = 1000
+
+Event = Literal["down", "back", "closed", "rolled-back", "waiting"]
+
+#: The event and its words, by the action of a release in the timeline.
+RELEASE_EVENTS: dict[str, tuple[Event, str]] = {
+    "waiting": ("waiting", "waits for approval"),
+    "failed": ("rolled-back", "failed and was rolled back"),
+    "unconfirmed": ("rolled-back", "could not be confirmed and was rolled back"),
+    "aborted": ("rolled-back", "was rolled back"),
+}
+
+
+class Message(msgspec.Struct, frozen=True, kw_only=True, rename="pascal", omit_defaults=True):
+    """The body of a signed request. A chat gets only the text."""
+
+    id: str = msgspec.field(name="ID")
+    time_ms: int
+    datacenter: str
+    event: Event
+    text: str
+    services: tuple[str, ...] = ()
+    node: str = ""
+    alarm: str = ""  # the id of the alarm that this message ends
+    application: str = ""
+    release: int = 0
+
+
+class State(msgspec.Struct, kw_only=True):
+    """What the next leader needs. It is one value, so a message and its cause are saved at once."""
+
+    cursor: str
+    alarms: dict[str, Message] = {}  # those without a recovery, by subject
+    outbox: dict[int, Message] = {}  # by rising numbers; those up to `SENT_KEY` are delivered
+    last_number: int = 0
+
+    def add(self, message: Message) -> None:
+        self.last_number += 1
+        self.outbox[self.last_number] = message
+
+
+def sent_number(stored: Entry | None) -> int:
+    return int(stored.value) if stored else 0
+
+
+def alarm(context: PluginContext, outages: Sequence[Outage]) -> Message:
+    services, first = tuple(outage.service for outage in outages), outages[0]
+    message = _message(context, "down", f"{_names_are(services)} down: {first.reason}")
+    return msgspec.structs.replace(message, services=services, node=first.failed_node)
+
+
+def recovery(context: PluginContext, ended: Message, missing: Sequence[str]) -> Message:
+    """`missing` are the services of the alarm that still have no healthy instance."""
+    if missing:
+        text = f"the alarm is closed, but {_names_are(missing)} not in service"
+        message = _message(context, "closed", text)
+    else:
+        message = _message(context, "back", f"{_names_are(ended.services)} back")
+    return msgspec.structs.replace(
+        message, services=ended.services, node=ended.node, alarm=ended.id
+    )
+
+
+def about_release(context: PluginContext, entry: TimelineEntry) -> Message:
+    event, words = RELEASE_EVENTS[entry.action]
+    text = f"release {entry.release} of {entry.application} {words}"
+    message = _message(context, event, f"{text}: {entry.reason}" if entry.reason else text)
+    return msgspec.structs.replace(
+        message, time_ms=entry.time_ms, application=entry.application, release=entry.release
+    )
+
+
+def _message(context: PluginContext, event: Event, text: str) -> Message:
+    # A space of no width keeps "@all" or "<!here>" in a name from notifying a whole channel.
+    harmless = re.sub("(?<=[<@])", "\u200b", text)
+    return Message(
+        id=str(uuid.uuid4()),
+        time_ms=int(time.time() * 1000),
+        datacenter=context.datacenter,
+        event=event,
+        text=f"{context.datacenter}: {harmless}"[:TEXT_MAX],
+    )
+
+
+def _names_are(names: Sequence[str]) -> str:
+    if len(names) == 1:
+        return f"{names[0]} is"
+    shown = list(names[:NAMES_SHOWN_MAX])
+    last = f"{len(names) - len(shown)} more" if len(names) > len(shown) else shown.pop()
+    return f"{', '.join(shown)} and {last} are"

@@ -1,0 +1,62 @@
+"""Finds the services that are down now. It reads only the services that have a failing check."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from registry.plugin_api import Api
+from registry.values.catalog import CRITICAL, Check, InstanceHealth, fold, is_maintenance_id
+
+
+@dataclass(frozen=True, slots=True)
+class Outage:
+    """A service that has a failing instance and no healthy one."""
+
+    service: str
+    reason: str
+    failed_node: str = ""  # set if all failing instances are on failed nodes: the last to fail
+    is_starting: bool = False
+
+
+def is_healthy(instance: InstanceHealth) -> bool:
+    return all(check.status != CRITICAL for check in instance.checks)
+
+
+def _is_failure(check: Check) -> bool:
+    return check.status == CRITICAL and not is_maintenance_id(check.check_id)
+
+
+async def find_outages(api: Api, starting: Collection[tuple[str, str]]) -> list[Outage]:
+    """`starting` has the node and id of each instance that has not passed its checks yet."""
+    failures = list(filter(_is_failure, await api.health.checks("critical")))
+    names = {check.service_name for check in failures if check.service_name}
+    for node in {check.node for check in failures if not check.service_id}:
+        names.update(service.name for service in await api.catalog.node_services(node))
+    outages = [
+        _outage(name, await api.health.service(name), starting)
+        for name in sorted(set(map(fold, names)))
+    ]
+    return [outage for outage in outages if outage]
+
+
+def _outage(
+    name: str, instances: Sequence[InstanceHealth], starting: Collection[tuple[str, str]]
+) -> Outage | None:
+    in_service = [
+        instance
+        for instance in instances
+        if not any(is_maintenance_id(check.check_id) for check in instance.checks)
+    ]
+    if not in_service or any(map(is_healthy, in_service)):
+        return None
+    # The checks of an instance's node come before its own.
+    causes = [next(filter(_is_failure, instance.checks)) for instance in in_service]
+    cause = min(causes, key=lambda check: (not check.service_id, -check.modify_index))
+    return Outage(
+        service=name,
+        # The output of a check may contain credentials, so it stays in the cluster.
+        reason=f'"{cause.name or cause.check_id}" fails on {cause.node}',
+        failed_node="" if cause.service_id else cause.node,
+        is_starting=any((each.node.node, each.service.id) in starting for each in in_service),
+    )

@@ -1,0 +1,275 @@
+"""What a real HTTP receiver gets from real agents."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import random
+import re
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+import registry_notify
+from registry_notify import following
+
+from registry.errors import ConfigError
+from registry.plugins import supervisor
+from registry.testing.command_line import Stub, StubRequest
+from support.access.guarded import Guarded, guarded_agent
+from support.timing.waiting import until
+
+SECRET, KEY = "a secret of the tests", "k3y-of-the-chat"
+WAIT_S = 0.5
+
+# Apprise imports this module for its e-mails.
+pytestmark = pytest.mark.filterwarnings("ignore:.imghdr. is deprecated")
+
+
+class Chat:
+    """Accepts messages while its status is 200."""
+
+    def __init__(self, stub: Stub) -> None:
+        self.stub, self.status = stub, 200
+        self.messages: list[dict[str, Any]] = []
+        stub.answers[f"POST /{KEY}"] = self._receive
+
+    def _receive(self, request: StubRequest) -> tuple[int, bytes]:
+        if (status := self.status) == 200:
+            self.messages.append(json.loads(request.body))
+        return status, b""
+
+    def section(self, **more: object) -> dict[str, Any]:
+        url = f"http://{self.stub.address}/{KEY}"
+        return {"settings": {"notify": {"url": url, "secret": SECRET, "wait_s": WAIT_S, **more}}}
+
+    async def texts(self, count: int) -> list[str]:
+        await until(lambda: len(self.messages) >= count, f"{count} messages")
+        return [each["Text"].removeprefix("dc1: ") for each in self.messages]
+
+    async def texts_until_now(self, agent: Guarded) -> list[str]:
+        """Messages come in order, so none that is due can follow the alarm of a new outage."""
+        await put(agent, "last", "n9", "critical")
+        await until(lambda: self.messages and self.messages[-1].get("Services") == ["last"])
+        return (await self.texts(1))[:-1]
+
+
+@pytest.fixture
+def chat(monkeypatch: pytest.MonkeyPatch) -> Iterator[Chat]:
+    monkeypatch.setattr(supervisor, "PAUSE_S_FIRST", 0.02)
+    monkeypatch.setattr(supervisor, "PAUSE_S_MAX", 0.1)
+    monkeypatch.setattr(following, "PAUSE_S_MAX", 0.01)
+    with Stub() as stub:
+        yield Chat(stub)
+
+
+def notifying(section: dict[str, Any], **more: Any) -> AbstractAsyncContextManager[Guarded]:
+    return guarded_agent({"notify": registry_notify}, selection=section, **more)
+
+
+@pytest.fixture
+async def agent(chat: Chat) -> AsyncIterator[Guarded]:
+    async with notifying(chat.section()) as agent:
+        yield agent
+
+
+async def put(agent: Guarded, service: str, node: str, *statuses: str) -> None:
+    """Register an instance, and give its check these statuses in turn."""
+    for status in ("passing", *statuses) if service == "last" else statuses:
+        check = {"CheckID": service, "Name": "ready", "ServiceID": service, "Status": status}
+        await agent.register(node, service, Check=check)
+
+
+async def put_node(agent: Guarded, node: str, status: str, check_id: str = "alive") -> None:
+    check = {"CheckID": check_id, "Name": check_id, "Status": status}
+    await agent.ok(
+        "PUT catalog/register", body={"Node": node, "Address": "10.0.0.1", "Check": check}
+    )
+
+
+async def remove(agent: Guarded, service: str, node: str) -> None:
+    await agent.ok("PUT catalog/deregister", body={"Node": node, "ServiceID": service})
+
+
+def is_genuine(request: StubRequest) -> bool:
+    """Verify a request with the code in the README."""
+    (code,) = re.findall(
+        r"(?s)```python\n(.*?)```", (Path(__file__).parents[1] / "README.md").read_text()
+    )
+    names: dict[str, Any] = {}
+    exec(code, names)
+    return bool(names["is_genuine"](SECRET.encode(), request.headers, request.body))
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_a_generated_incident_is_one_alarm_and_one_recovery(chat: Chat, seed: int) -> None:
+    """All instances of payments fail and flap, while web is deployed again and again."""
+    rng = random.Random(seed)
+    nodes = [f"n{number}" for number in range(rng.randint(2, 4))]
+    async with notifying(chat.section(wait_s=1)) as agent:
+        for node in nodes:
+            await put(agent, "payments", node, "passing")
+            await put(agent, "web", node, "passing")
+        for node in rng.sample(nodes, len(nodes)):
+            await put(agent, "payments", node, "critical")
+
+        async def stir() -> None:
+            await put(agent, "payments", rng.choice(nodes), "passing", "critical")
+            await remove(agent, "web", node := rng.choice(nodes))
+            await put(agent, "web", node, "critical", "passing")
+
+        async with asyncio.timeout(30):
+            while not chat.messages:
+                await stir()
+        for _ in range(rng.randint(10, 20)):
+            await stir()
+        for node in nodes:
+            await put(agent, "payments", node, "passing")
+        await chat.texts(2)
+        down, back = await chat.texts_until_now(agent)
+    assert re.fullmatch(r'payments is down: "ready" fails on n\d', down)
+    assert back == "payments is back"
+    assert chat.messages[1]["Alarm"] == chat.messages[0]["ID"]
+    assert all(map(is_genuine, chat.stub.requests))
+
+
+async def test_a_dead_node_is_one_message(chat: Chat, agent: Guarded) -> None:
+    for service, node in (("cart", "n1"), ("search", "n1"), ("web", "n1"), ("web", "n2")):
+        await put(agent, service, node, "passing")
+    await put_node(agent, "n1", "critical")
+    assert await chat.texts(1) == ['cart and search are down: "alive" fails on n1']
+    await put_node(agent, "n2", "critical")
+    assert (await chat.texts(2))[1] == 'web is down: "alive" fails on n2'
+    await put_node(agent, "n1", "passing")
+    await chat.texts(4)
+    assert (await chat.texts_until_now(agent))[2:] == ["cart and search are back", "web is back"]
+
+
+async def test_planned_work_is_silent(chat: Chat, agent: Guarded) -> None:
+    await put(agent, "repaired", "n1", "passing")
+    await put_node(agent, "n1", "critical", "_node_maintenance")
+    await put(agent, "repaired", "n1", "critical")
+    for node in ("n2", "n3"):
+        await put(agent, "scaled-in", node, "passing")
+    await put_node(agent, "n3", "critical")
+    await put(agent, "retired", "n2", "passing", "critical")
+    await remove(agent, "retired", "n2")
+    await put(agent, "deployed", "n2", "passing")
+    await remove(agent, "deployed", "n2")
+    await put(agent, "deployed", "n4", "critical")
+    assert await chat.texts_until_now(agent) == []
+
+
+async def test_a_start_that_never_ends_is_an_alarm_until_the_instance_goes(chat: Chat) -> None:
+    async with notifying(chat.section(start_s=WAIT_S)) as agent:
+        await put(agent, "web", "n1", "critical")
+        await chat.texts(1)
+        await remove(agent, "web", "n1")
+        assert (await chat.texts(2))[1] == "the alarm is closed, but web is not in service"
+
+
+async def test_releases_that_wait_or_are_rolled_back(chat: Chat, agent: Guarded) -> None:
+    await put(agent, "web", "n1", "passing", "critical")
+    await chat.texts(1)  # so the plugin follows the timeline by now
+    for value in (1, 2):
+        files = {"registry.yaml": "rollout: {approval: true}", "web/default.yaml": f"a: {value}"}
+        await agent.ok("PUT release/apply", body={"Files": files})
+    await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
+    _, _, waiting, rolled_back = await chat.texts_until_now(agent)
+    assert waiting.startswith("release 2 of web waits for approval")
+    assert rolled_back.startswith("release 2 of web was rolled back")
+
+
+async def test_a_receiver_that_is_down_gets_a_bounded_backlog(
+    chat: Chat, agent: Guarded, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(following, "OUTBOX_MAX", 2)
+    caplog.set_level(logging.DEBUG, "registry")
+    chat.status = 503
+    for service in "abc":
+        await put(agent, service, "n1", "passing", "critical")
+    # The retries pause for 50 ms at least, so all three alarms are due by then.
+    await until(lambda: len(chat.stub.requests) > 15)
+    for service in "abc":
+        await put(agent, service, "n1", "passing")
+    shown = json.dumps(agent.agent.report("notify")) + caplog.text
+    assert "the receiver answered 503" in shown
+    assert KEY not in shown
+    assert SECRET not in shown
+    chat.status = 200
+    await chat.texts(4)
+    texts = [text.partition(":")[0] for text in await chat.texts_until_now(agent)]
+    assert texts == ["a is down", "b is down", "a is back", "b is back"]
+
+
+async def test_a_refused_message_does_not_hold_up_the_next(chat: Chat, agent: Guarded) -> None:
+    chat.status = 400
+    await put(agent, "web", "n1", "passing", "critical")
+    await until(lambda: chat.stub.requests)
+    await put(agent, "web", "n1", "passing")
+    await until(lambda: b"web is back" in chat.stub.requests[-1].body)
+    assert len(chat.stub.requests) == 2
+
+
+async def test_apprise_sends_the_text_and_retries(chat: Chat) -> None:
+    chat.status = 503
+    section = {"settings": {"notify": {"url": f"json://{chat.stub.address}/{KEY}", "wait_s": 0.1}}}
+    async with notifying(section) as agent:
+        await put(agent, "@all", "n1", "passing", "critical")
+        await until(lambda: "Apprise could not send" in str(agent.agent.report("notify")))
+        chat.status = 200
+        await until(lambda: chat.messages)
+    text = 'dc1: @\u200ball is down: "ready" fails on n1'
+    assert [(each["type"], each["message"]) for each in chat.messages] == [("failure", text)]
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ({"url": f"slak://{KEY}"}, "one URL that Apprise knows"),
+        ({"url": f"https://example.net/{KEY}"}, "for signed JSON, set a secret too"),
+        ({"url": f"slack://{KEY}", "secret": SECRET}, "url must be http"),
+        ({"url": f"http://h:port/{KEY}", "secret": SECRET}, "url must be http"),
+        ({"url": "http://h/", "secret": "short"}, "length >= 16"),
+        ({"url": "json://h/", "wait_s": 0}, "wait_s"),
+    ],
+)
+async def test_bad_settings_stop_the_start(settings: dict[str, Any], reason: str) -> None:
+    with pytest.raises(ConfigError, match=reason) as caught:
+        async with notifying({"settings": {"notify": settings}}):
+            pass
+    assert KEY not in str(caught.value)
+    assert "\n" not in str(caught.value)
+
+
+@pytest.mark.slow
+async def test_a_new_leader_repeats_and_loses_nothing(chat: Chat, tmp_path: Path) -> None:
+    async with AsyncExitStack() as stack:
+
+        async def server(name: str, flag: str) -> Guarded:
+            more = {"arguments": ("-server", flag), "data_dir": tmp_path / name, "node_name": name}
+            return await stack.enter_async_context(notifying(chat.section(), **more))
+
+        first = await server("a", "-bootstrap")
+        await until(first.is_ready)
+        second = await server("b", f"-retry-join=127.0.0.1:{first.ports.serf_lan}")
+        await first.until(
+            "operator/raft/configuration", lambda it: sum(s["Voter"] for s in it["Servers"]) == 2
+        )
+        await put(first, "sent", "n1", "passing", "critical")
+        await chat.texts(1)
+        chat.status = 503
+        await put(first, "unsent", "n1", "passing", "critical")
+        await until(lambda: len(chat.stub.requests) > 1)
+        await put(first, "starting", "n1", "critical")
+        await first.ok("POST operator/raft/transfer-leader")
+        await second.until("status/leader", lambda it: it.endswith(f":{second.ports.server}"))
+        chat.status = 200
+        for service in ("sent", "unsent"):
+            await put(second, service, "n1", "passing")
+        await chat.texts(4)
+        texts = [text.partition(":")[0] for text in await chat.texts_until_now(second)]
+    assert texts == ["sent is down", "unsent is down", "sent is back", "unsent is back"]
