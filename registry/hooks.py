@@ -306,10 +306,34 @@ class ServiceTransform(msgspec.Struct, frozen=True, kw_only=True):
     transform: Callable[[dict[str, Any], str], Mapping[str, Any]]
 
 
+_CheckSeconds = Annotated[float, msgspec.Meta(ge=0, le=365 * 86400)]
+
+
+class SourcedCheck(msgspec.Struct, frozen=True, kw_only=True):
+    """A check that the agent runs for a `SourcedService`. Set `http`, `tcp`, `grpc` or `ttl_s`.
+
+    The fields mean the same as in a check definition. There is none for a script or a token,
+    because a source often lists what others have written.
+    """
+
+    http: str = ""
+    method: str = ""
+    expect_status: tuple[int, ...] = ()  # with a code of a redirect, no redirect is followed
+    tcp: str = ""
+    grpc: str = ""
+    grpc_use_tls: bool = False
+    tls_skip_verify: bool = False
+    ttl_s: _CheckSeconds = 0
+    interval_s: _CheckSeconds = 10  # not used with `ttl_s`
+    timeout_s: _CheckSeconds = 0  # 0: the default
+    status: Literal["passing", "warning", "critical"] = "critical"  # until the first result
+
+
 class SourcedService(msgspec.Struct, frozen=True, kw_only=True):
     """A service instance in the list of a `ServiceSource`, with the limits of any other service.
 
     `status` and `output` appear as its check `_source:ID`. An empty `address` is that of the node.
+    A `check` is a second check, `service:ID`, which keeps its state while it is listed unchanged.
     """
 
     name: str
@@ -320,6 +344,7 @@ class SourcedService(msgspec.Struct, frozen=True, kw_only=True):
     meta: dict[str, str] = {}
     status: Literal["passing", "warning", "critical"] = "passing"
     output: str = ""
+    check: SourcedCheck | None = None
 
     @property
     def service_id(self) -> str:

@@ -12,8 +12,8 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.errors import RegistryError, StorageError
-from registry.hooks import PluginContext, ServiceSource, SourcedService
-from registry.plugins.fields import field_error
+from registry.hooks import PluginContext, ServiceSource, SourcedCheck, SourcedService
+from registry.plugins.fields import field_error, struct_error
 from registry.plugins.record import PluginRecord
 from registry.values.quote import quote
 
@@ -134,11 +134,15 @@ def _validated(services: object) -> tuple[list[SourcedService], list[tuple[str, 
     for each in services:
         if not isinstance(each, SourcedService):
             raise TypeError(f"returned {type(each).__name__}, expected SourcedService")
-        if error := field_error(each) or _encoding_error(each):
+        if error := field_error(each) or _check_error(each) or _encoding_error(each):
             invalid.append((str(each.service_id), error))
         else:
             valid.append(replace(each, tags=tuple(each.tags), meta=dict(each.meta)))
     return valid, invalid
+
+
+def _check_error(service: SourcedService) -> str | None:
+    return None if service.check is None else struct_error(service.check, SourcedCheck)
 
 
 def _encoding_error(service: SourcedService) -> str | None:

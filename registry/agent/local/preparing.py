@@ -20,9 +20,10 @@ from registry.config.definition_rules import (
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import Rejected
-from registry.hooks import CheckRunner, CheckType
+from registry.hooks import CheckRunner, CheckType, SourcedService
 from registry.plugins.isolation import IsolatedCheckType
 from registry.values.catalog import ServiceAddress, usual_port
+from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
@@ -88,6 +89,27 @@ def service_checks(definition: ServiceDefinition) -> list[CheckDefinition]:
         )
         for number, check in enumerate(definition.checks, 1)
     ]
+
+
+def listed_check(service: SourcedService, service_id: str) -> CheckDefinition | None:
+    """Return the check that a service source wants the agent to run, or None."""
+    if (check := service.check) is None:
+        return None
+    definition = CheckDefinition(
+        http=check.http,
+        method=check.method,
+        expect_status=tuple(check.expect_status),
+        tcp=check.tcp,
+        grpc=check.grpc,
+        grpc_use_tls=check.grpc_use_tls,
+        tls_skip_verify=check.tls_skip_verify,
+        ttl_ns=round(check.ttl_s * SECOND),
+        interval_ns=0 if check.ttl_s else round(check.interval_s * SECOND),
+        timeout_ns=round(check.timeout_s * SECOND),
+        status=check.status,
+    )
+    owner = ServiceDefinition(id=service_id, name=service.name, checks=(definition,))
+    return service_checks(owner)[0]
 
 
 def complete_check(definition: CheckDefinition, config: AgentConfig) -> CheckDefinition:

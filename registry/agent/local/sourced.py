@@ -12,6 +12,7 @@ from functools import partial
 from itertools import islice
 
 from registry.agent.local.change_queue import GROUP_MAX
+from registry.agent.local.preparing import listed_check
 from registry.agent.local.state import LocalState
 from registry.agent.records import Listing
 from registry.config.definition_rules import DefinitionRefused, validate_service
@@ -66,6 +67,7 @@ class SourcedServices:
 
     async def _add(self, listing: Listing) -> None:
         given = listing.service
+        check = listed_check(given, given.service_id)
         definition = ServiceDefinition(
             id=given.service_id,
             name=given.name,
@@ -73,6 +75,7 @@ class SourcedServices:
             port=given.port,
             tags=given.tags,
             meta=given.meta,
+            checks=(check,) if check else (),
         )
         validate_service(definition)
         authorize = partial(self._validate_owner, listing)

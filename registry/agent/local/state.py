@@ -36,6 +36,7 @@ from registry.agent.local.preparing import (
     FindCheckType,
     complete_check,
     complete_service,
+    listed_check,
     plugin_runner,
     prepare_check,
     service_checks,
@@ -355,16 +356,17 @@ class LocalState:
         self, definition: ServiceDefinition, listing: Listing, authorize: _Authorize
     ) -> None:
         """Register a service of a service source. Raises like `add_service`."""
-        check_id = listing_check_id(definition.id)
+        check_ids = [listing_check_id(definition.id), *(each.id for each in definition.checks)]
 
         def plan() -> LocalChange:
             authorize()
-            if (check := self.check(check_id)) and check.source != FROM_PLUGIN:
-                raise Rejected(f"the id of its check {quote(check_id)} is in use")
+            for check_id in check_ids:
+                if (check := self.check(check_id)) and check.source != FROM_PLUGIN:
+                    raise Rejected(f"the id of its check {quote(check_id)} is in use")
             (service,), _ = self._respelled([complete_service(definition)], ())
             return LocalChange(service=StoredService(service=service, listing=listing))
 
-        await self._changes.submit(plan, definition.id, check_id)
+        await self._changes.submit(plan, definition.id, *check_ids)
 
     async def remove_service(
         self,
@@ -586,12 +588,31 @@ class LocalState:
         source = FROM_PLUGIN if listing else FROM_API
         self._put_service(LocalService(definition, definition, source, listing))
         if listing is not None:
-            # The check is not stored, because it follows from the listing.
-            check_id, name = listing_check_id(definition.id), f"Status from {listing.source}"
-            check = CheckDefinition(id=check_id, name=name, service_id=definition.id)
-            self._put_check(LocalCheck(check, "source", FROM_PLUGIN))
-            output = _capped(listing.service.output, self.output_bytes_max(check))
-            self._set_state(self.checks[check_id], listing.service.status, output)
+            self._put_listed_checks(definition.id, listing)
+
+    def _put_listed_checks(self, service_id: str, listing: Listing) -> None:
+        """These checks are not stored, because they follow from the listing."""
+        check_id, name = listing_check_id(service_id), f"Status from {listing.source}"
+        status = CheckDefinition(id=check_id, name=name, service_id=service_id)
+        wanted = {check_id: LocalCheck(status, "source", FROM_PLUGIN)}
+        if given := listed_check(listing.service, service_id):
+            wanted[given.id] = self._prepare_listed(given)
+        for check in self.checks_of(service_id):
+            if check.source == FROM_PLUGIN and check.check_id not in wanted:
+                self._drop_check(check.check_id)
+        for check in wanted.values():
+            self._put_check(check)
+            if check.type_name == UNUSABLE:
+                self._set_state(self.checks[check.check_id], CRITICAL, check.definition.notes)
+        output = _capped(listing.service.output, self.output_bytes_max(status))
+        self._set_state(self.checks[check_id], listing.service.status, output)
+
+    def _prepare_listed(self, given: CheckDefinition) -> LocalCheck:
+        definition = complete_check(given, self.config)
+        try:
+            return prepare_check(definition, FROM_PLUGIN, self.config, self._check_types)
+        except (Rejected, DefinitionRefused) as error:
+            return LocalCheck(stand_in(definition, error), UNUSABLE, FROM_PLUGIN)
 
     def _put_service(self, service: LocalService) -> None:
         definition = service.definition

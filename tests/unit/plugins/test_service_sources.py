@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from registry.hooks import PluginContext, ServiceSource, SourcedService, hookimpl
+from registry.hooks import PluginContext, ServiceSource, SourcedCheck, SourcedService, hookimpl
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.timing.waiting import until
 
@@ -74,6 +74,34 @@ async def test_registry_service_sources() -> None:
         (check,) = (await agent.http.get("/v1/health/checks/web")).json()
         assert (check["CheckID"], check["Output"]) == ("_source:web", "it is down")
         assert agent.report("mine")["Errors"] == []
+
+
+async def test_the_agent_runs_a_listed_check() -> None:
+    source, check = Source(), SourcedCheck(ttl_s=600)
+    async with agent_in_process({"mine": source}) as agent:
+        await source.give([SourcedService(name="web", check=check)])
+        await shows(agent, web="passing critical")
+        await agent.http.put("/v1/agent/check/pass/service:web")
+        await source.give([SourcedService(name="web", check=check, status="warning")])
+        await shows(agent, web="warning passing")
+        await source.give([WEB])
+        await shows(agent, web="passing")
+
+
+async def test_a_listed_check_is_valid_and_takes_no_id_of_another() -> None:
+    source = Source()
+    async with agent_in_process({"mine": source}) as agent:
+        taken = {"ID": "service:web", "Name": "mine", "TTL": "10m"}
+        await agent.http.put("/v1/agent/check/register", json=taken)
+        checks = {
+            "web": SourcedCheck(ttl_s=1),
+            "empty": SourcedCheck(),
+            "endless": SourcedCheck(ttl_s=float("inf")),
+        }
+        await source.give([DB, *(SourcedService(name=k, check=v) for k, v in checks.items())])
+        await until(lambda: agent.report("mine")["Errors"])
+        await shows(agent, db="warning")
+        assert "3 skipped" in agent.report("mine")["Errors"][0]
 
 
 async def test_a_source_cannot_take_or_remove_the_services_of_others() -> None:

@@ -1,0 +1,192 @@
+"""Turns a container into service instances, by the `SERVICE_*` labels of Registrator.
+
+Labels are untrusted: they also come with the image. So they never choose an address, and a check
+goes only to the container's own port.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import Literal, NamedTuple, cast, get_args
+
+from msgspec.structs import replace
+
+from registry.hooks import SourcedCheck, SourcedService
+from registry.membership.addresses import format_address
+from registry.values.durations import parse_duration
+
+from .container import Container
+from .settings import Settings
+
+#: So that a container with a range of ports leaves room in the list for the others.
+INSTANCES_MAX = 64
+
+#: A redirect passes and is not followed, or a container could make the agent read any URL.
+_PASSING_CODES = (*range(200, 209), *range(300, 309))
+
+_LABEL = re.compile(r"SERVICE_(?:([0-9]{1,5})_)?(.+)")
+_NO_METADATA = re.compile(r"^(id|name|tags|ignore)$|^check_|token|secret|passw|credential|key")
+
+Status = Literal["passing", "warning", "critical"]
+
+#: By a name such as "check_http".
+Options = dict[str, str]
+
+
+class Endpoint(NamedTuple):
+    """A port of a container, and where others reach it."""
+
+    exposed: int
+    protocol: str
+    address: str  # "": the node's
+    port: int
+
+
+def id_prefix(container: Container, node: str) -> str:
+    """The beginning of the id of each instance that has no `SERVICE_ID`."""
+    return f"{node}:{container.name.removeprefix('/')}:"
+
+
+def instances_of(container: Container, settings: Settings, node: str) -> list[SourcedService]:
+    """An instance for each port that has a name. Raises `ValueError` if none can be made."""
+    by_port = _options(container)
+    common = by_port.pop(None, {})
+    is_named = any(each.get("name") for each in (common, *by_port.values()))
+    if container.state.status not in ("running", "paused") or not is_named or common.get("ignore"):
+        return []
+    endpoints = _endpoints(container, settings, {port for port in by_port if port})
+    if not endpoints:
+        needed = "exposed port in the network" if settings.internal else "published port"
+        raise ValueError(f"it has no {needed}")
+    instances = []
+    for endpoint in endpoints:
+        own = by_port.get(endpoint.exposed, {})
+        options = common | own
+        if options.get("name") and not options.get("ignore"):
+            if len(instances) == INSTANCES_MAX:
+                raise ValueError(f"it has more than {INSTANCES_MAX} ports with a name")
+            if len(endpoints) > 1 and "name" not in own:
+                options["name"] += f"-{endpoint.exposed}"
+            instances.append(_instance(container, node, endpoint, options))
+    return instances
+
+
+def _options(container: Container) -> dict[int | None, Options]:
+    """The options for each port, and under None those for all. A label overrides a variable."""
+    variables = (each.partition("=")[::2] for each in container.config.env or ())
+    found: dict[int | None, Options] = {}
+    for name, value in (*variables, *(container.config.labels or {}).items()):
+        if match := _LABEL.fullmatch(name):
+            found.setdefault(int(match[1]) if match[1] else None, {})[match[2].lower()] = value
+    return found
+
+
+def _endpoints(container: Container, settings: Settings, labelled: set[int]) -> list[Endpoint]:
+    networks = container.network_settings.networks or {}
+    if "host" in networks:
+        address = settings.address
+    elif settings.internal:
+        usable = [networks[name] for name in sorted(networks) if settings.network in ("", name)]
+        addresses = [each.ipv4 or each.ipv6 for each in usable if each.ipv4 or each.ipv6]
+        if not addresses:
+            return []
+        address = addresses[0]
+    else:
+        return _published(container, settings)
+    ports = {_split_port(each) for each in container.config.exposed_ports or ()}
+    ports |= {(number, "tcp") for number in labelled - {number for number, _ in ports}}
+    return [Endpoint(number, protocol, address, number) for number, protocol in sorted(ports)]
+
+
+def _published(container: Container, settings: Settings) -> list[Endpoint]:
+    endpoints = []
+    for port, bindings in (container.network_settings.ports or {}).items():
+        if bindings:
+            address, number = bindings[0].host_ip, int(bindings[0].host_port)
+            if address in ("", "0.0.0.0", "::"):
+                address = settings.address
+            endpoints.append(Endpoint(*_split_port(port), address, number))
+    return sorted(endpoints)
+
+
+def _split_port(text: str) -> tuple[int, str]:
+    number, _, protocol = text.partition("/")
+    return int(number), protocol or "tcp"
+
+
+def _instance(
+    container: Container, node: str, endpoint: Endpoint, options: Options
+) -> SourcedService:
+    status, output = _health(container)
+    try:
+        check = _check(endpoint, options)
+    except ValueError as error:  # without its check, the instance must not count as healthy
+        check, status, output = None, "critical", str(error)
+    suffix = "" if endpoint.protocol == "tcp" else f":{endpoint.protocol}"
+    tags = re.split(r"(?<!\\),", options.get("tags", ""))
+    return SourcedService(
+        name=options["name"],
+        id=options.get("id") or f"{id_prefix(container, node)}{endpoint.exposed}{suffix}",
+        address=endpoint.address,
+        port=endpoint.port,
+        tags=tuple(tag.strip().replace("\\,", ",") for tag in tags if tag.strip()),
+        meta={name: value for name, value in options.items() if not _NO_METADATA.search(name)},
+        status=status,
+        output=output,
+        check=check,
+    )
+
+
+def _health(container: Container) -> tuple[Status, str]:
+    state = container.state
+    word = state.status
+    if word == "running" and state.health is not None and state.health.status != "none":
+        word = state.health.status
+    return "passing" if word in ("running", "healthy") else "critical", f"The container is {word}"
+
+
+def _check(endpoint: Endpoint, options: Options) -> SourcedCheck | None:
+    """The check that the labels ask for, or None. Raises `ValueError` with the label's name."""
+    if options.get("check_script") or options.get("check_cmd"):
+        raise ValueError("A label cannot run a script on the agent. Use Docker's HEALTHCHECK.")
+    target = format_address((endpoint.address or "127.0.0.1", endpoint.port))
+    base = SourcedCheck(
+        interval_s=_seconds(options, "check_interval", 10),
+        timeout_s=_seconds(options, "check_timeout", 0),
+        tls_skip_verify=_is_set(options, "check_tls_skip_verify"),
+        status=_initial_status(options),
+    )
+    for scheme in ("http", "https"):
+        if path := options.get(f"check_{scheme}"):
+            if not path.startswith("/"):  # "@example.com" would change the host
+                raise ValueError(f"SERVICE_CHECK_{scheme.upper()} must be a path, such as /health")
+            url, method = f"{scheme}://{target}{path}", options.get(f"check_{scheme}_method", "")
+            return replace(base, http=url, method=method, expect_status=_PASSING_CODES)
+    if _is_set(options, "check_tcp"):
+        return replace(base, tcp=target)
+    if _is_set(options, "check_grpc"):
+        return replace(base, grpc=target, grpc_use_tls=_is_set(options, "check_grpc_use_tls"))
+    if ttl_s := _seconds(options, "check_ttl", 0):
+        return replace(base, ttl_s=ttl_s)
+    return None
+
+
+def _is_set(options: Options, name: str) -> bool:
+    return options.get(name, "").lower() not in ("", "false", "0")
+
+
+def _seconds(options: Options, name: str, default: float) -> float:
+    if not options.get(name):
+        return default
+    with suppress(ValueError):
+        if (nanoseconds := parse_duration(options[name])) > 0:
+            return nanoseconds / 1e9
+    raise ValueError(f"SERVICE_{name.upper()} must be a duration, such as 10s")
+
+
+def _initial_status(options: Options) -> Status:
+    status = options.get("check_initial_status") or "critical"
+    if status not in get_args(Status):
+        raise ValueError("SERVICE_CHECK_INITIAL_STATUS must be passing, warning or critical")
+    return cast("Status", status)

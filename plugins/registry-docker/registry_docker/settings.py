@@ -1,0 +1,31 @@
+"""The settings in `plugins.settings.docker`."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+
+import msgspec
+
+from registry.values.catalog import PORT_MAX
+
+_HOST = re.compile(r"unix:///.+|tcp://(?:[\w.-]+|\[[0-9a-fA-F:]+\]):([0-9]{1,5})")
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    #: Docker's API, written as in `DOCKER_HOST`.
+    host: str
+    #: Register each container's own address and ports, instead of its published ports.
+    internal: bool = False
+    #: With `internal`, the network of that address; "": the container's first, by name.
+    network: str = ""
+    #: The host's address for published ports; "": the address of the node.
+    address: str = ""
+
+    def __post_init__(self) -> None:
+        if not (match := _HOST.fullmatch(self.host)) or int(match[1] or 0) > PORT_MAX:
+            raise ValueError("host must be like unix:///var/run/docker.sock or tcp://HOST:2375")
+        if self.network and not self.internal:
+            raise ValueError("network needs internal = true")
+        if self.address and ipaddress.ip_address(self.address).is_unspecified:
+            raise ValueError("address must be one address of the host")
