@@ -19,6 +19,7 @@ from registry_notify import following
 from registry.errors import ConfigError
 from registry.plugins import supervisor
 from registry.testing.command_line import Stub, StubRequest
+from registry.testing.process import AgentProcess
 from support.access.guarded import Guarded, guarded_agent
 from support.timing.waiting import until
 
@@ -273,3 +274,20 @@ async def test_a_new_leader_repeats_and_loses_nothing(chat: Chat, tmp_path: Path
         await chat.texts(4)
         texts = [text.partition(":")[0] for text in await chat.texts_until_now(second)]
     assert texts == ["sent is down", "unsent is down", "sent is back", "unsent is back"]
+
+
+@pytest.mark.slow
+async def test_an_announced_restart_is_silent(chat: Chat, tmp_path: Path) -> None:
+    async with notifying(chat.section(), acl={}, node_name="server") as agent:
+        client = AgentProcess(
+            tmp_path, arguments=(f"-retry-join=127.0.0.1:{agent.ports.serf_lan}",)
+        )
+        client.write_config("web.json", {"services": [{"name": "web"}]})
+        try:
+            client.start(wait=False)
+            await agent.until("health/service/web?passing")
+            await asyncio.to_thread(client.stop_for_restart)
+            assert await chat.texts_until_now(agent) == []
+            assert await agent.ok("GET health/service/web?passing")
+        finally:
+            client.kill()
