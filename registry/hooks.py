@@ -313,7 +313,8 @@ class SourcedCheck(msgspec.Struct, frozen=True, kw_only=True):
     """A check that the agent runs for a `SourcedService`. Set `http`, `tcp`, `grpc` or `ttl_s`.
 
     The fields mean the same as in a check definition. There is none for a script or a token,
-    because a source often lists what others have written.
+    because a source often lists what others have written. For the same reason,
+    `enable_agent_tls_for_checks` does not apply: the check never shows the agent's certificate.
     """
 
     http: str = ""

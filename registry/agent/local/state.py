@@ -132,6 +132,8 @@ class LocalState:
         self._resolver = resolver
         self.node_name = config.node_name
         self.dialer = Dialer(client_tls(config))
+        #: A service source lists what others have written, so its checks show no certificate.
+        self._anonymous_dialer = Dialer()
         self.scripts = Scripts()
         self.clock = clock or LoopClock()
         self.rng = rng or random.Random()
@@ -282,6 +284,7 @@ class LocalState:
                 group.create_task(self._persistence.erase_old_values(self.clock))
         finally:
             self.dialer.close()
+            self._anonymous_dialer.close()
             self.scripts.close()
             await self._states.flush()
             await self._persistence.aclose()
@@ -680,7 +683,7 @@ class LocalState:
                     local=self,
                     backend=self._backend,
                     clock=self.clock,
-                    dialer=self.dialer,
+                    dialer=self._anonymous_dialer if check.source == FROM_PLUGIN else self.dialer,
                     scripts=self.scripts,
                     resolver=self._resolver,
                     tokens=self._tokens,

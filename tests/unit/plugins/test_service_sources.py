@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ import pytest
 
 from registry.hooks import PluginContext, ServiceSource, SourcedCheck, SourcedService, hookimpl
 from registry.testing.in_process import InProcessAgent, agent_in_process
+from support.access.authorities import FileAuthority
 from support.timing.waiting import until
 
 WEB, DB = SourcedService(name="web", port=80), SourcedService(name="db", status="warning")
@@ -102,6 +104,34 @@ async def test_a_listed_check_is_valid_and_takes_no_id_of_another() -> None:
         await until(lambda: agent.report("mine")["Errors"])
         await shows(agent, db="warning")
         assert "3 skipped" in agent.report("mine")["Errors"][0]
+
+
+async def test_a_listed_check_does_not_show_the_agents_certificate(tmp_path: Path) -> None:
+    source, authority = Source(), FileAuthority(tmp_path)
+    certificates: dict[bytes, object] = {}
+
+    async def note(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(asyncio.IncompleteReadError, OSError):
+            path = (await reader.readuntil(b"\r\n\r\n")).split()[1]
+            certificates[path] = writer.get_extra_info("peercert")
+
+    files = authority.issue()
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=authority.file)
+    context.load_cert_chain(files["cert_file"], files["key_file"])
+    context.verify_mode = ssl.CERT_OPTIONAL
+    config = files | {"enable_agent_tls_for_checks": True}
+    async with (
+        await asyncio.start_server(note, "127.0.0.1", ssl=context) as target,
+        agent_in_process({"mine": source}, config=config) as agent,
+    ):
+        url = f"https://127.0.0.1:{target.sockets[0].getsockname()[1]}"
+        own = {"Name": "own", "HTTP": f"{url}/own", "Interval": "1s", "TLSSkipVerify": True}
+        await agent.http.put("/v1/agent/check/register", json=own)
+        listed = SourcedCheck(http=f"{url}/listed", interval_s=1, tls_skip_verify=True)
+        await source.give([SourcedService(name="web", check=listed)])
+        await until(lambda: len(certificates) == 2)
+    assert certificates[b"/own"]
+    assert not certificates[b"/listed"]
 
 
 async def test_a_source_cannot_take_or_remove_the_services_of_others() -> None:
