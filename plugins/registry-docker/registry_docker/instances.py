@@ -1,7 +1,7 @@
 """Turns a container into service instances, by the `SERVICE_*` labels of Registrator.
 
 Labels are untrusted: they also come with the image. So they never choose an address, and a check
-goes only to the container's own port.
+goes only to a port of the container. In the host's network, that is any port of the host.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from registry.hooks import SourcedCheck, SourcedService
 from registry.membership.addresses import format_address
+from registry.values.catalog import SERVERS_SERVICE_ID, fold
 from registry.values.durations import parse_duration
 
 from .container import Container
@@ -85,6 +86,9 @@ def _options(container: Container) -> dict[int | None, Options]:
 def _endpoints(container: Container, settings: Settings, labelled: set[int]) -> list[Endpoint]:
     networks = container.network_settings.networks or {}
     if "host" in networks:
+        if settings.internal and not settings.address:
+            # The agent may have a network of its own, where 127.0.0.1 leads to its API.
+            raise ValueError("it is in the host's network, so `internal` needs `address`")
         address = settings.address
     elif settings.internal:
         usable = [networks[name] for name in sorted(networks) if settings.network in ("", name)]
@@ -118,6 +122,8 @@ def _split_port(text: str) -> tuple[int, str]:
 def _instance(
     container: Container, node: str, endpoint: Endpoint, options: Options
 ) -> SourcedService:
+    if fold(options["name"]) == SERVERS_SERVICE_ID:  # clients would send it their tokens
+        raise ValueError(f'the name "{SERVERS_SERVICE_ID}" is reserved for the servers')
     status, output = _health(container)
     try:
         check = _check(endpoint, options)

@@ -89,12 +89,25 @@ def test_names_of_several_ports(labels: dict[str, str], expected: dict[str, str]
         ({"b": "10.0.0.2", "a": "10.0.0.1"}, {"internal": True}, ("10.0.0.1", 80)),
         ({"b": "10.0.0.2", "a": "10.0.0.1"}, {"internal": True, "network": "b"}, ("10.0.0.2", 80)),
         ({"host": ""}, {}, ("", 80)),
+        ({"host": ""}, {"internal": True, "address": "192.0.2.1"}, ("192.0.2.1", 80)),
     ],
 )
 def test_addresses(networks: dict[str, str], settings: Json, expected: tuple[str, int]) -> None:
     answer = container(NAME="web")
     answer["NetworkSettings"]["Networks"] = {k: {"IPAddress": v} for k, v in networks.items()}
     assert [(each.address, each.port) for each in instances(answer, **settings)] == [expected]
+
+
+def test_a_container_cannot_pose_as_a_server() -> None:
+    with pytest.raises(ValueError, match="reserved for the servers"):
+        instances(container(NAME="Consul"))
+
+
+def test_labels_cannot_aim_a_check_at_the_loopback_of_an_agent_in_a_container() -> None:
+    answer = container("shop", (), **{"8500_NAME": "web", "CHECK_HTTP": "/v1/agent/self"})
+    answer["NetworkSettings"]["Networks"] = {"host": {}}
+    with pytest.raises(ValueError, match="needs `address`"):
+        instances(answer, internal=True)
 
 
 @pytest.mark.parametrize(
