@@ -197,6 +197,7 @@ async def test_a_receiver_that_is_down_gets_a_bounded_backlog(
     for service in "abc":
         await put(agent, service, "n1", "passing")
     shown = json.dumps(agent.agent.report("notify")) + caplog.text
+    shown += json.dumps(await agent.ok("GET agent/self"))
     assert "the receiver answered 503" in shown
     assert KEY not in shown
     assert SECRET not in shown
