@@ -103,5 +103,5 @@ def test_a_good_a_broken_and_a_fatal_commit_while_leaders_die(tmp_path: Path) ->
         commits = [each["Commit"] for each in read("release/list")]
         assert commits == [fatal, broken, good, first]
         assert read("appconfig/web") == {"pool": 2}
-        assert "git-releases" not in str(read("operator/findings"))
+        assert broken[:8] not in str(read("operator/findings"))
         assert not any(PASSWORD in each.log_path.read_text() for each in cluster.agents)

@@ -86,11 +86,12 @@ class Follower:
             return [_warning(f"{commit} is refused: {error}", _CORRECT)]
         if result.number:
             self._context.logger.info("%s is release %d", commit, result.number)
-        applied = Applied(wanted.commit, self._repository.path, bool(result.stopped))
+        findings = _stopped(commit, result) + ([] if is_new else _still_behind(commit, result))
+        applied = Applied(wanted.commit, self._repository.path, bool(findings))
         if applied != last:
             index = entry.modify_index if entry else 0
             await store.put(self._name, msgspec.json.encode(applied), cas=index)
-        return _stopped(commit, result)
+        return findings
 
     def _report(self, findings: list[Finding]) -> None:
         for each in findings:
@@ -104,6 +105,15 @@ def _stopped(commit: str, result: ReleaseResult) -> list[Finding]:
         _warning(f"{commit} is stopped for {each.name}: {each.reason}", _CORRECT)
         for each in result.stopped[:FINDINGS_MAX]
     ]
+
+
+def _still_behind(commit: str, plan: ReleaseResult) -> list[Finding]:
+    """An override can end a stop. A second `apply` could undo what a person has released since."""
+    if not (plan.has_changes and plan.applications):
+        return []
+    names = ", ".join(each.name for each in plan.applications[:FINDINGS_MAX])
+    text = f"{commit} is not served to {names}"
+    return [_warning(text, "Push any commit, or run `registry release apply`.")]
 
 
 def _warning(text: str, remedy: str) -> Finding:

@@ -155,6 +155,21 @@ async def test_a_rolled_back_change_needs_a_retry_by_hand(host: GitHost) -> None
         await problem(agent, "")
 
 
+async def test_a_commit_that_an_override_makes_valid_is_shown_until_it_is_served(
+    host: GitHost,
+) -> None:
+    first = host.push({WEB: "pool: 1"})
+    async with agent_for(host) as agent:
+        await released(agent, first)
+        host.push({WEB: "pool: 2", "web/schema.json": '{"required": ["size"]}'})
+        await problem(agent, "is stopped for web")
+        assert await agent.run_command(ROOT, "release set", "web", "size=5", "-m=x") == 0
+        await problem(agent, "is not served to web")
+        await released(agent, host.push({}))
+        await problem(agent, "")
+        assert (await agent.ok("GET appconfig/web"))["pool"] == 2
+
+
 async def test_a_head_is_applied_once(host: GitHost) -> None:
     first = host.push({WEB: "pool: 1"})
     async with agent_for(host, name="shop") as agent:
@@ -298,7 +313,10 @@ async def test_https_needs_a_trusted_certificate_and_the_password(tmp_path: Path
 
 
 @pytest.mark.slow
-def test_ssh_needs_a_known_host_and_the_key(host: GitHost, tmp_path: Path) -> None:
+def test_ssh_needs_a_known_host_and_the_key(
+    host: GitHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", "/usr/sbin", prepend=os.pathsep)
     sshd, (port,) = need("sshd"), free_ports(1)
     for name in ("host", "user", "other"):
         subprocess.run(["ssh-keygen", "-qted25519", "-N", "", "-f", tmp_path / name], check=True)
