@@ -105,7 +105,8 @@ class CheckField(msgspec.Struct, frozen=True):
 
     `name` is its name in files, in lower case with underscores. Over HTTP, the underscores are
     omitted; those of a field that `CheckDefinition` does not have may stay. Case never matters. A
-    duration is read as nanoseconds.
+    duration is read as nanoseconds. A field that a definition omits is absent from
+    `plugin_settings`, so read it with `get`.
     """
 
     name: str

@@ -9,6 +9,7 @@ end, has one line for each type of contribution.
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -87,7 +88,7 @@ DELIVERY_LIMIT_S = 60.0
 
 
 def isolate_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> StorageEngine:
-    """Reports errors while opening the store as errors of the plugin.
+    """Reports errors while opening the store, and an unusable store, as errors of the plugin.
 
     Everything else is not wrapped: a storage engine that the configuration selects is trusted like
     the core, and runs where the store is used.
@@ -96,11 +97,17 @@ def isolate_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> St
     def open_store(directory: Path) -> Any:
         record.calls += 1
         try:
-            return engine.open(directory)
+            store = engine.open(directory)
         except RegistryError:
             raise
         except Exception as error:
             raise record.failed(hook, error) from error
+        if store is None:
+            raise record.failed(hook, "returned NoneType, expected a Store")
+        for name in ("get", "scan", "write", "sync", "stage", "replace", "snapshot", "close"):
+            if inspect.iscoroutinefunction(getattr(store, name, None)):
+                raise record.failed(hook, f"the store's {name} must be `def`, not `async def`")
+        return store
 
     return replace(engine, open=open_store)
 

@@ -89,6 +89,8 @@ class Store(Reader, Protocol):
 
     It also has `get` and `scan` of `Reader`. The agent calls these two and `write` on its event
     loop, so they must be fast. Every engine passes `registry.testing.storage.StoreContract`.
+
+    No method is `async def`. A closed store raises `StorageError` when it is read or written.
     """
 
     def write(self, batch: Batch) -> None:
