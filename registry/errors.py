@@ -1,7 +1,8 @@
 """All exceptions that this project raises on purpose, as one tree.
 
 Errors have fields; the message is made from them and names the remedy. Exceptions of other
-libraries are translated where they enter. `registry.http.errors` maps errors to HTTP statuses.
+libraries are translated where they enter. `registry.http.responses.errors` maps errors to HTTP
+statuses.
 """
 
 from __future__ import annotations

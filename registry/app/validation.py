@@ -15,9 +15,9 @@ from registry.agent.local.preparing import service_checks
 from registry.agent.process.startup import load_plugins, start_errors
 from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.files import ConfigSource, read_paths
-from registry.config.findings import Finding, Verdict
 from registry.config.flags import COMMAND_LINE, AgentFlags
 from registry.config.loading import Examination, LoadedConfig, examine_flags, file_formats, located
+from registry.config.validation_report import Finding, Verdict
 from registry.errors import ConfigError
 from registry.http.watch_data import filter_error
 from registry.plugins import Plugins

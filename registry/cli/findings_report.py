@@ -10,7 +10,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from registry.cli.output import say_styled, table
-from registry.config.findings import Finding, Verdict, file_and_line, warning_lines
+from registry.config.validation_report import Finding, Verdict, file_and_line, warning_lines
 from registry.errors import ConfigError
 
 _WIDTH = 100

@@ -5,7 +5,7 @@ and reads the files, `decoding` validates their keys against `key_table`, `mergi
 together, `finalize` fills in the defaults, and `rules` rejects what cannot work. The result is a
 `values.AgentConfig`. `definition_reader` reads the services, checks and watches of those files.
 `dialects` says which values a file or a registration may write.
-`key_verdicts` lists the keys that do not simply work; `findings` holds the verdicts of a load.
+`key_verdicts` lists the keys that do not simply work; `validation_report` collects the verdicts.
 `reload_plan` computes what a new configuration changes.
 
 Nothing here runs an agent, so `registry validate` needs no more than this package.

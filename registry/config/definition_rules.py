@@ -16,7 +16,7 @@ import msgspec
 
 from registry.config.check_types import schedules
 from registry.config.definitions import CheckDefinition, ServiceDefinition
-from registry.config.findings import Finding, Verdict
+from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, TooLarge
 from registry.values import limits

@@ -10,8 +10,8 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from registry.config.data_dir import own_directory
-from registry.config.findings import Finding, Verdict
 from registry.config.tls import LISTENERS
+from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.errors import Rejected
 from registry.values.certificate_names import client_name_error, covers, server_name

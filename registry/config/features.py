@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.config.findings import Finding, Verdict
+from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.values.kv_versions import KvVersions
 

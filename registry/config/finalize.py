@@ -20,9 +20,9 @@ from registry.config.address_templates import Interface, expand, private_ipv4, p
 from registry.config.encryption import without_unusable_tls
 from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.features import without_disabled_features
-from registry.config.findings import Finding, Verdict
 from registry.config.merging import merged, overlaid, with_field_of
 from registry.config.rules import config_warnings, validate_config
+from registry.config.validation_report import Finding, Verdict
 from registry.config.values import DEV_TIMING, Addresses, AgentConfig
 from registry.errors import ConfigError
 from registry.values.value_room import LARGEST, USUAL

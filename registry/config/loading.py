@@ -37,7 +37,6 @@ from registry.config.encryption import override_warning
 from registry.config.error_collector import ErrorCollector, InvalidKey, MissingOnHost
 from registry.config.files import ConfigSource, Unreadable, read_paths, read_source
 from registry.config.finalize import HostFacts, finalize
-from registry.config.findings import Finding, Verdict, of_warning, warning_lines
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
 from registry.config.former_names import spellings, with_new_names
@@ -45,6 +44,7 @@ from registry.config.merging import flattened, merged, overlaid
 from registry.config.rules import validate_host
 from registry.config.tls import certificate_paths
 from registry.config.unsupported import no_effect_reason, refused_keys
+from registry.config.validation_report import Finding, Verdict, of_warning, warning_lines
 from registry.config.values import DEV, AgentConfig
 from registry.config.watched_paths import FileVersion, file_versions
 from registry.errors import ConfigError

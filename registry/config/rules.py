@@ -28,12 +28,12 @@ from registry.config.encryption import (
     tls_errors,
 )
 from registry.config.error_collector import ErrorCollector, InvalidKey, MissingOnHost
-from registry.config.findings import Finding, Verdict
 from registry.config.key_table import KEYS
 from registry.config.kv_versions import kv_versions_errors
 from registry.config.log_levels import level_of
 from registry.config.telemetry import telemetry_warnings
 from registry.config.tls import LISTENERS, tls_warnings, validate_files, version_errors
+from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig, SecretsConfig
 from registry.config.web_ui import ui_path
 from registry.errors import SecretUnavailable

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from registry.config.findings import Finding, Verdict
+from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.values.catalog import PORT_MAX
 

@@ -1,14 +1,15 @@
 """The HTTP API of one agent: Consul's endpoints, with the same error texts and headers.
 
-The life of a request: `protocol` reads it from the connection, and `admission` lets it start.
-`app` is the Starlette application, which selects a route: an endpoint of the core (`routing`), or
-an ASGI application (`mounts`).
-`pipeline` applies the rules common to all of them, and calls the handler. Handlers turn an
-`ApiRequest` into an `ApiResponse`, and `formatting` indents and compresses its body.
-`endpoints` has one module per family of endpoints, and `schemas` the JSON bodies that they read
-and write. A route lists its parameters (`operations`, `params`);
-from them `targets` resolves the datacenter of a request, and `openapi` makes the document.
+A request passes the folders in this order:
 
-A node only uses `server.HttpServer(facade)` with `await start()` and `await stop()`. Start reading
-at `api`, then `pipeline`.
+    connections  reads it from the socket, and refuses it if the agent is overloaded
+    dispatch     finds its route, and applies the rules that are common to all routes
+    requests     parses its parameters and body
+    cache        repeats an earlier response, if that response is still current
+    endpoints    has the handlers, and `schemas` has their JSON types
+    responses    encodes the result or the error
+
+The other modules are for authors of handlers and plugins (`api`, `operations`, `reads`,
+`plugin_routes`), or assemble the server (`app`, `server`).
+Start reading at `api`, then `dispatch.pipeline`.
 """

@@ -39,7 +39,7 @@ from registry.http.operations import (
     indexed,
 )
 from registry.http.operations import HttpError as HttpError
-from registry.http.query_string import Parameters
+from registry.http.requests.query_string import Parameters
 from registry.http.subjects import Subject, Subjects
 from registry.plugin_api import Result
 from registry.runtime.single_flight import SingleFlight
@@ -85,8 +85,8 @@ async def _leave_unfinished(request: ApiRequest, response: ApiResponse) -> None:
 class ApiRequest(msgspec.Struct, frozen=True):
     """A request as a handler gets it.
 
-    `agent`, `options` and `is_cached` are its target, which `registry.http.targets` has resolved:
-    the agent reads and writes in the requested datacenter.
+    `agent`, `options` and `is_cached` are its target, which `registry.http.requests.targets` has
+    resolved: the agent reads and writes in the requested datacenter.
     """
 
     agent: AgentFacade
@@ -163,7 +163,8 @@ class ApiResponse(msgspec.Struct):
     #: Whether `body` is JSON that `?pretty` may re-indent. Set by `json_response`.
     is_json: bool = False
     #: Replaces `body` if that is long. A handler sets JSON arrays, which together form one array
-    #: (`registry.http.long_responses`). After `pipeline`, these are the parts of the body.
+    #: (`registry.http.responses.long_responses`). After `pipeline`, these are the parts of the
+    #: body.
     pieces: deque[bytes] | None = None
     #: Replaces `body`: chunks to send as they arrive (monitor, snapshot).
     stream: AsyncIterator[bytes] | None = None

@@ -16,7 +16,10 @@ from starlette.types import Receive, Scope, Send
 
 from registry.http import openapi
 from registry.http.api import Routes
-from registry.http.asgi import ConnectionRules, respond
+from registry.http.dispatch.asgi import ConnectionRules, respond
+from registry.http.dispatch.mounts import pattern_of
+from registry.http.dispatch.pipeline import RequestPipeline
+from registry.http.dispatch.routing import Router
 from registry.http.endpoints import (
     agent_checks,
     agent_info,
@@ -27,7 +30,6 @@ from registry.http.endpoints import (
     comparison,
     coordinate,
     event,
-    findings,
     health,
     keyring,
     kv,
@@ -37,6 +39,7 @@ from registry.http.endpoints import (
     profiling,
     root,
     secrets_keys,
+    self_checks,
     session,
     snapshot,
     status,
@@ -44,10 +47,7 @@ from registry.http.endpoints import (
     txn,
 )
 from registry.http.extensions import HttpExtension
-from registry.http.mounts import pattern_of
-from registry.http.pipeline import RequestPipeline
 from registry.http.plugin_routes import plugin_route
-from registry.http.routing import Router
 from registry.values.limits import Limit
 
 #: The routes of the core that are the same on every agent.
@@ -65,7 +65,7 @@ TABLES: tuple[Routes, ...] = (
     keyring.routes,
     kv.routes,
     metrics.routes,
-    findings.routes,
+    self_checks.routes,
     ok_to_stop.routes,
     operator.routes,
     profiling.routes,

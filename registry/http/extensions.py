@@ -12,9 +12,9 @@ from registry.plugins.features import FeatureHook
 if TYPE_CHECKING:  # features import this module before the agent opens its ports
     from registry.agent.facade import AgentFacade
     from registry.http.api import Routes
+    from registry.http.dispatch.mounts import ApiRoute
+    from registry.http.dispatch.pipeline import Interceptor, RequestPipeline
     from registry.http.endpoints.stream_topics import Feed
-    from registry.http.mounts import ApiRoute
-    from registry.http.pipeline import Interceptor, RequestPipeline
 
 
 class HttpExtension(msgspec.Struct, frozen=True, kw_only=True):

@@ -22,6 +22,8 @@ from msgspec import UnsetType
 
 from registry import COMPATIBLE_VERSION
 from registry.http.api import JSON_TYPE, ApiRequest, ApiResponse, Routes
+from registry.http.dispatch.pipeline import RESTRICTED
+from registry.http.dispatch.routing import RoutedPattern, Router
 from registry.http.operations import (
     FILTERED_HEADER,
     MAYBE_FILTERED_HEADER,
@@ -33,9 +35,7 @@ from registry.http.operations import (
     SuccessResponse,
     argument,
 )
-from registry.http.params import ABSENT, DATACENTER, PRETTY
-from registry.http.pipeline import RESTRICTED
-from registry.http.routing import RoutedPattern, Router
+from registry.http.requests.params import ABSENT, DATACENTER, PRETTY
 from registry.http.subjects import BLOCKED
 
 PATH: Final = "/v1/openapi.json"

@@ -2,7 +2,8 @@
 
 Each route has an `Operation` for each form of its path. A handler reads a parameter and raises an
 error through the same object that describes it in `/v1/openapi.json`: `FLAGS.of(request)`,
-`raise UNKNOWN.error(name)`. `registry.http.params` has the parameters that operations share.
+`raise UNKNOWN.error(name)`. `registry.http.requests.params` has the parameters that operations
+share.
 
 In the text of an `ErrorResponse`, "…" matches any text: `unknown service ID: …`. From status 500
 up, the listed texts are complete: no other text occurs. Consul's servers return 500 for many client
@@ -20,7 +21,7 @@ import msgspec
 
 from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied, RegistryError
-from registry.http.query_string import Parameters
+from registry.http.requests.query_string import Parameters
 from registry.values.quote import quote
 
 T = TypeVar("T")

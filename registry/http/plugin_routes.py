@@ -24,7 +24,6 @@ from registry.agent.api.api import AgentApi
 from registry.agent.facade import AgentFacade
 from registry.errors import Unavailable
 from registry.http import openapi, subjects
-from registry.http.allowed_hosts import READING
 from registry.http.api import (
     JSON_TYPE,
     ApiRequest,
@@ -34,14 +33,15 @@ from registry.http.api import (
     authorized,
     read_and_render,
 )
-from registry.http.asgi import encode_headers
-from registry.http.mounts import ApiRoute, AsgiCall, takes_names
+from registry.http.dispatch.allowed_hosts import READING
+from registry.http.dispatch.asgi import encode_headers
+from registry.http.dispatch.mounts import ApiRoute, AsgiCall, takes_names
+from registry.http.dispatch.pipeline import RequestPipeline
+from registry.http.dispatch.routing import TokenSources, clean_path
 from registry.http.operations import Requires
-from registry.http.params import CONSISTENT
-from registry.http.pipeline import RequestPipeline
-from registry.http.public_paths import reference
-from registry.http.routing import TokenSources, clean_path
-from registry.http.targets import origin_of, validate_datacenter
+from registry.http.requests.params import CONSISTENT
+from registry.http.requests.targets import origin_of, validate_datacenter
+from registry.http.responses.public_paths import reference
 from registry.plugin_api import Api
 from registry.plugins.applications import IsolatedRoute
 from registry.runtime.shares import current_caller, has_written

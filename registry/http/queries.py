@@ -15,8 +15,8 @@ from __future__ import annotations
 
 from registry.http.api import ApiRequest, HttpError
 from registry.http.operations import INDEX_HEADERS
-from registry.http.params import DATACENTER, READ
-from registry.http.targets import parse_options
+from registry.http.requests.params import DATACENTER, READ
+from registry.http.requests.targets import parse_options
 from registry.state.base import ReadOptions
 
 __all__ = ["INDEX_HEADERS", "READ", "read_options"]

@@ -5,7 +5,8 @@
 
 Both take the token, `?dc=`, the mode, `?index=` and `?cached` from the request. `Query.kept`, and
 not the choice between them, decides whether a view may answer (`registry/agent/views/DESIGN.md`).
-A result that no single query gives has no view: `registry.http.caching` keeps it for `?cached`.
+A result that no single query gives has no view: `registry.http.requests.caching` keeps it for
+`?cached`.
 """
 
 from __future__ import annotations
@@ -28,10 +29,10 @@ from registry.http.api import (
     encode_json,
     index_headers,
 )
-from registry.http.errors import to_error
-from registry.http.filter import filter_errors
-from registry.http.long_responses import set_list
-from registry.http.params import FILTER, NEAR, NO_PATH, NODE_META
+from registry.http.requests.filter import filter_errors
+from registry.http.requests.params import FILTER, NEAR, NO_PATH, NODE_META
+from registry.http.responses.errors import to_error
+from registry.http.responses.long_responses import set_list
 from registry.server.reading.filters import Predicate, compile_soon
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
 

@@ -28,16 +28,16 @@ from registry.agent.process.collector import RequestCollections
 from registry.agent.process.listening import ListenAddress, OpenSockets, open_socket
 from registry.config.tls import server_context
 from registry.errors import ConfigError
-from registry.http.admission import Admission, ConnectionLimit
 from registry.http.app import application_routes, build_routes, create_application
-from registry.http.deadlines import Deadlines
+from registry.http.connections.admission import Admission, ConnectionLimit
+from registry.http.connections.deadlines import Deadlines
+from registry.http.connections.memory import ClientMemory
+from registry.http.connections.protocol import ApiProtocol, ServerState
+from registry.http.connections.relay import PipelineRelay
+from registry.http.connections.screening import area_of, verdict_of
+from registry.http.connections.tls import HttpsContext
+from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.extensions import HttpExtension, http_hook
-from registry.http.memory import ClientMemory
-from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import ApiProtocol, ServerState
-from registry.http.relay import PipelineRelay
-from registry.http.screening import area_of, verdict_of
-from registry.http.tls import HttpsContext
 from registry.membership.addresses import format_address
 from registry.runtime.listener import Accepted, Listener, Screen
 from registry.runtime.open_files import BACKLOG

@@ -24,7 +24,7 @@ from registry.errors import Rejected
 from registry.raft.messages import Entry, EntryKind
 from registry.raft.ready import RaftRole, RoleChange
 from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
-from registry.server.digests.findings import Comparison
+from registry.server.digests.verdicts import Comparison
 from registry.server.reading.reads import Reads
 from registry.server.skipping import log_failure
 from registry.state.backup.dump import StateDump

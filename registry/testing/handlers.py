@@ -8,8 +8,8 @@ import msgspec
 
 from registry.agent.facade import AgentFacade
 from registry.http.api import ApiResponse, Routes
-from registry.http.pipeline import IncomingRequest, RequestPipeline
-from registry.http.routing import Router
+from registry.http.dispatch.pipeline import IncomingRequest, RequestPipeline
+from registry.http.dispatch.routing import Router
 
 
 class Handlers:

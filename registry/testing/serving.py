@@ -16,8 +16,8 @@ from registry.calls.datacenters import DatacenterServers
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.errors import NotFound, Unavailable
-from registry.http.deadlines import Deadlines
-from registry.http.pipeline import RequestPipeline
+from registry.http.connections.deadlines import Deadlines
+from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN

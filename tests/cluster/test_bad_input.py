@@ -18,8 +18,8 @@ from typing import Any
 import pytest
 
 from registry.http import openapi
+from registry.http.dispatch.routing import Router
 from registry.http.operations import JSON_MEDIA, matches
-from registry.http.routing import Router
 from registry.testing.process import AgentProcess, wait_until
 from support.http_api.endpoints import TABLES
 from support.runs.campaign import assert_in_time, size

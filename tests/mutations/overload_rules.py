@@ -4,7 +4,7 @@ from mutations.rule import Rule, Seed
 from registry.agent.client_backend import ClientBackend
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.subscription import Subscription
-from registry.http.admission import Admission
+from registry.http.connections.admission import Admission
 from registry.http.plugin_routes import PluginAgent
 from registry.membership.shell.streams import Streams
 from registry.runtime.fair_queue import FairQueue

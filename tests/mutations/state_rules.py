@@ -1,7 +1,7 @@
 """Rules of the replicated state, of reads, and of the leader's tasks."""
 
 from mutations.rule import Rule, Seed
-from registry.server.digests import findings
+from registry.server.digests import verdicts
 from registry.server.expiry import SessionExpiry, SessionTimers
 from registry.server.leader import Housekeeping
 from registry.server.peers.forwarding import Forwarding
@@ -43,7 +43,7 @@ STATE_RULES = {
     ),
     "digest-minority": Rule(
         "servers with the same fault find each other equal, and their difference is forgotten",
-        [(findings.judge, "elif len(digests) >= needed:", "elif digests:")],
+        [(verdicts.judge, "elif len(digests) >= needed:", "elif digests:")],
         "server/test_digests.py::test_the_verdicts",
     ),
     "node-gone": Rule(

@@ -19,7 +19,12 @@ EXCEPTIONS = {
     # All settings are in one value, and a disabled feature must have none.
     "external[-_]?checks": {"config/features.py"},
     # The API for plugins is typed.
-    "timeline": {"agent/api/api.py", "agent/extensions.py", "plugin_api.py", "http/params.py"},
+    "timeline": {
+        "agent/api/api.py",
+        "agent/extensions.py",
+        "plugin_api.py",
+        "http/requests/params.py",
+    },
     # These refusals and the freeze hold without the feature, and name their remedy.
     r"\b(from|to)[-_]consul": {
         "agent/consul_import.py",

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from registry_consul_move.from_consul.clusters import RaftPeer
-from registry_consul_move.from_consul.findings import (
+from registry_consul_move.from_consul.preflight import (
     AgentSettings,
     SourceSurvey,
     Trial,

@@ -18,7 +18,7 @@ from registry_consul_move.bridge.methods.rows import rows_of
 
 from registry.errors import LeaderRateLimited, NoLeader, Overloaded, RateLimited, TokenNotFound
 from registry.http.api import HttpError
-from registry.http.errors import to_response
+from registry.http.responses.errors import to_response
 from registry.plugin_api import RelayedResponse
 from support.from_consul.bridge_calls import Bridge, bridged, caller
 

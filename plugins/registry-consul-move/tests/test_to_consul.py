@@ -11,10 +11,10 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 from registry_consul_move.from_consul.clusters import RaftPeer
-from registry_consul_move.from_consul.findings import AgentSettings, Level, Trial
+from registry_consul_move.from_consul.preflight import AgentSettings, Level, Trial
 from registry_consul_move.to_consul import arrival, handover, in_place
-from registry_consul_move.to_consul.findings import Cluster, of_copy, of_our_side
 from registry_consul_move.to_consul.in_place import command_line
+from registry_consul_move.to_consul.preflight import Cluster, of_copy, of_our_side
 
 from registry.cli.command import CommandError
 from registry.client import Client, Settings

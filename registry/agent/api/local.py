@@ -17,7 +17,7 @@ from registry.agent.local.permissions import LocalPermissions
 from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import STATUSES, service_warnings, validate_service
-from registry.config.findings import of_warning, warning_lines
+from registry.config.validation_report import of_warning, warning_lines
 from registry.errors import CommandRefused, ConfigError, Rejected
 from registry.values.catalog import Service
 

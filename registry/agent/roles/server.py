@@ -34,7 +34,7 @@ from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.agent.views.local import LocalViews
 from registry.agent.views.restart_age import RestartAge
-from registry.calls.findings import (
+from registry.calls.self_checks import (
     AllFindingsCall,
     OwnFindingsCall,
 )

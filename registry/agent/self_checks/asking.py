@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.facade import AgentFacade
-from registry.calls.findings import AllFindingsCall, Findings
+from registry.calls.self_checks import AllFindingsCall, Findings
 from registry.errors import NoPath, PermissionDenied, RegistryError, Unavailable
 from registry.values.certificate_expiry import expiry_findings
 from registry.values.findings import LOG_ENGINE, SERVERS, Finding

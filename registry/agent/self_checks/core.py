@@ -15,7 +15,7 @@ from registry.calls.cluster import FactsCall
 from registry.errors import ConfigError, RegistryError, Rejected
 from registry.hooks import SelfCheck
 from registry.server.datacenters import RemoteBackend
-from registry.server.secrets.findings import undecryptable, unshared_keys
+from registry.server.secrets.self_checks import undecryptable, unshared_keys
 from registry.server.server import Server
 from registry.values.findings import LOG_ENGINE, RESTART, TLS, Finding
 

@@ -16,7 +16,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.self_checks.core import core_checks
 from registry.agent.self_checks.settings import differences, plugin_settings, shared_settings
 from registry.calls.base import Call
-from registry.calls.findings import (
+from registry.calls.self_checks import (
     AllFindingsCall,
     Findings,
     OwnFindings,

@@ -12,7 +12,7 @@ from registry.app.reference.writing import blocks, escaped, link, table
 from registry.http import openapi
 from registry.http.app import build_routes
 from registry.http.extensions import http_hook
-from registry.http.params import ABSENT, PRETTY
+from registry.http.requests.params import ABSENT, PRETTY
 from registry.testing.serving import make_facade
 
 #: Titles by the tags of the document, in the order of the page. Any other tag is its own title.

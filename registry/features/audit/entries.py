@@ -13,9 +13,9 @@ from datetime import UTC, datetime
 from typing import Any, Final, TypeVar
 
 from registry.http.api import encode_json
+from registry.http.dispatch.routing import Match
 from registry.http.operations import valid_text
-from registry.http.query_string import Parameters
-from registry.http.routing import Match
+from registry.http.requests.query_string import Parameters
 from registry.http.subjects import Subject
 from registry.redaction import redact_urls
 from registry.values.acl import HIDDEN

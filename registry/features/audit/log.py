@@ -23,10 +23,10 @@ from registry.features.audit.entries import (
 )
 from registry.features.audit.writer import AuditWriter, open_sink
 from registry.http.api import ApiResponse, decode_path, text_response
-from registry.http.errors import DENIED_HEADER
-from registry.http.pipeline import CallNext, IncomingRequest, sent_token
-from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
-from registry.http.routing import Match, Router, clean_path
+from registry.http.dispatch.pipeline import CallNext, IncomingRequest, sent_token
+from registry.http.dispatch.routing import Match, Router, clean_path
+from registry.http.requests.query_string import NO_PARAMETERS, Parameters, parse_query
+from registry.http.responses.errors import DENIED_HEADER
 from registry.http.subjects import Subject
 from registry.membership.addresses import format_address
 from registry.runtime.log_limiter import LogLimiter

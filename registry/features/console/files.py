@@ -31,9 +31,9 @@ from starlette.types import Scope
 from registry.config.values import AgentConfig
 from registry.config.web_ui import ui_path
 from registry.http.api import HTML_TYPE, ApiRequest, ApiResponse, HttpError
-from registry.http.mounts import ApiRoute, AsgiCall
-from registry.http.pipeline import RequestPipeline
-from registry.http.public_paths import named_prefix, way_up
+from registry.http.dispatch.mounts import ApiRoute, AsgiCall
+from registry.http.dispatch.pipeline import RequestPipeline
+from registry.http.responses.public_paths import named_prefix, way_up
 
 BUILT = Path(__file__).parents[2] / "ui" / "built"
 

@@ -16,10 +16,10 @@ from registry.features.dns.rules import Rules
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.operations import ErrorResponse, Parameter
-from registry.http.params import CONSISTENCY, DATACENTER
 from registry.http.reads import ask, read_response
+from registry.http.requests.params import CONSISTENCY, DATACENTER
+from registry.http.requests.targets import in_datacenter
 from registry.http.schemas.objects import ApiObject
-from registry.http.targets import in_datacenter
 from registry.runtime.background import in_background
 from registry.state.base import ReadResult
 from registry.state.catalog.health import ServiceHealth

@@ -11,7 +11,7 @@ from registry.features.external_checks.definitions import has_kind
 from registry.http import subjects
 from registry.http.api import ApiRequest, Routes
 from registry.http.operations import Parameter
-from registry.http.params import DATACENTER
+from registry.http.requests.params import DATACENTER
 from registry.values.catalog import Check
 
 routes = Routes(is_namespaced=True)

@@ -6,12 +6,12 @@ from registry.features.leases.relay import LeaseRelay
 from registry.features.leases.state import DeregisterLease, RegisterLease, RenewLease
 from registry.http import subjects
 from registry.http.api import ApiRequest, Routes
-from registry.http.bodies import json_body
 from registry.http.operations import ErrorResponse, Parameter
-from registry.http.params import DATACENTER, REASON
+from registry.http.requests.bodies import json_body
+from registry.http.requests.params import DATACENTER, REASON
+from registry.http.requests.targets import with_origin
 from registry.http.schemas.body_readers import duration, fields, object_schema, read_body, text
 from registry.http.schemas.catalog_bodies import SERVICE_KIND
-from registry.http.targets import with_origin
 from registry.values.catalog import PASSING, Service
 from registry.values.durations import MILLISECOND
 from registry.values.leases import REMOVE_AFTER_MS, Lease

@@ -7,8 +7,8 @@ from typing import TypedDict
 from registry.calls.credentials import NO_ISSUER, AuthorityCall
 from registry.http.api import ApiRequest, ApiResponse, Parts, Routes, index_headers
 from registry.http.operations import OPEN, TEXT, ErrorResponse, QueryFlag, indexed, rejections
-from registry.http.params import READ
 from registry.http.reads import ask, read_response
+from registry.http.requests.params import READ
 from registry.state.authority import GetAuthorityCertificate
 
 routes = Routes()

@@ -7,8 +7,6 @@ from typing import Annotated, Any, TypedDict
 from registry.features.mesh import entries
 from registry.features.mesh.settings import SETTINGS
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, index_headers
-from registry.http.bodies import json_body, read_json
-from registry.http.errors import accepted
 from registry.http.operations import (
     ErrorResponse,
     argument,
@@ -17,9 +15,11 @@ from registry.http.operations import (
     rejections,
     valid_text,
 )
-from registry.http.params import CAS, FILTER, KNOWN_DATACENTER, READ, WRITTEN
 from registry.http.reads import JsonList, ask, read_response, respond
-from registry.http.targets import denial_first, write
+from registry.http.requests.bodies import json_body, read_json
+from registry.http.requests.params import CAS, FILTER, KNOWN_DATACENTER, READ, WRITTEN
+from registry.http.requests.targets import denial_first, write
+from registry.http.responses.errors import accepted
 
 routes = Routes(is_namespaced=True)
 

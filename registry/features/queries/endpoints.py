@@ -43,10 +43,7 @@ from registry.http.api import (
     index_headers,
     json_response,
 )
-from registry.http.bodies import json_body
-from registry.http.caching import Headers, cache_headers, parse_cache_control
 from registry.http.endpoints.session import CreatedObject
-from registry.http.errors import accepted, to_error
 from registry.http.operations import (
     BOOLEAN,
     ErrorResponse,
@@ -57,7 +54,17 @@ from registry.http.operations import (
     parse_bool,
     rejections,
 )
-from registry.http.params import (
+from registry.http.reads import (
+    CONSISTENCY_NAMES,
+    JsonList,
+    ask,
+    read_response,
+    refused_read,
+    respond,
+)
+from registry.http.requests.bodies import json_body
+from registry.http.requests.caching import Headers, cache_headers, parse_cache_control
+from registry.http.requests.params import (
     CACHE_CONTROL,
     CACHED,
     DATACENTER,
@@ -68,14 +75,8 @@ from registry.http.params import (
     NO_PATH,
     READ,
 )
-from registry.http.reads import (
-    CONSISTENCY_NAMES,
-    JsonList,
-    ask,
-    read_response,
-    refused_read,
-    respond,
-)
+from registry.http.requests.targets import validate_datacenter, warn_unless_in_dns, write
+from registry.http.responses.errors import accepted, to_error
 from registry.http.schemas.body_readers import (
     fields,
     fields_of,
@@ -94,7 +95,6 @@ from registry.http.schemas.catalog_objects import (
     service_object,
 )
 from registry.http.schemas.objects import ApiObject, derived_from
-from registry.http.targets import validate_datacenter, warn_unless_in_dns, write
 from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.values.catalog import InstanceHealth
 from registry.values.decoding import ObjectKind

@@ -19,11 +19,12 @@ from registry.features.steering.state import (
 )
 from registry.features.steering.storage import StoredDrain, StoredWeight
 from registry.http.api import ApiRequest, ReadResponse, Routes
-from registry.http.bodies import json_body
-from registry.http.errors import to_error
 from registry.http.operations import ErrorResponse, Parameter, QueryFlag
-from registry.http.params import CACHED, DATACENTER, FILTER, READ, REASON, parse_time
 from registry.http.reads import JsonList, respond
+from registry.http.requests.bodies import json_body
+from registry.http.requests.params import CACHED, DATACENTER, FILTER, READ, REASON, parse_time
+from registry.http.requests.targets import with_origin, write
+from registry.http.responses.errors import to_error
 from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.body_readers import (
     duration,
@@ -35,7 +36,6 @@ from registry.http.schemas.body_readers import (
     text,
 )
 from registry.http.schemas.objects import ApiObject
-from registry.http.targets import with_origin, write
 from registry.values.durations import SECOND
 from registry.values.steering import Target
 from registry.values.times import time_text

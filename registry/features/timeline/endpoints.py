@@ -23,10 +23,10 @@ from registry.features.timeline.storage import Entry, Position
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes, encode_json
 from registry.http.endpoints.stream_topics import Item
-from registry.http.long_responses import set_list
 from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
-from registry.http.params import READ, parse_time, parse_uint
 from registry.http.reads import ask, read_response
+from registry.http.requests.params import READ, parse_time, parse_uint
+from registry.http.responses.long_responses import set_list
 from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.objects import ApiObject
 from registry.runtime.background import in_background

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from registry.agent.reading import read_shared
 from registry.http.api import ApiRequest, ApiResponse
-from registry.http.formatting import accepts_gzip
-from registry.http.params import PRETTY
+from registry.http.requests.params import PRETTY
+from registry.http.responses.formatting import accepts_gzip
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.machine import encode_query
 

@@ -8,7 +8,7 @@ import msgspec
 
 from registry.agent.views.renderings import Renderings
 from registry.http.api import ApiResponse
-from registry.http.formatting import accepts_gzip
+from registry.http.responses.formatting import accepts_gzip
 
 #: What determines the response to a GET: the path and the parameters as they were sent, but without
 #: `index` and `wait`; the token; and whether the client accepts gzip.

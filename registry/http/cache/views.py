@@ -9,7 +9,7 @@ from registry.agent.reading import answer
 from registry.agent.views.view import View
 from registry.http.api import ApiRequest, ApiResponse, Render, read_and_render
 from registry.http.cache.responses import ResponseCache
-from registry.http.caching import cache_headers
+from registry.http.requests.caching import cache_headers
 from registry.state.base import Query, ReadOptions, ReadResult
 
 

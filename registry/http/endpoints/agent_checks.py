@@ -11,8 +11,6 @@ from registry.agent.local.permissions import LocalPermissions
 from registry.config.definition_reader import read_check
 from registry.config.definition_rules import STATUSES, validate_check
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
-from registry.http.bodies import UNDECODABLE, json_body, read_json
-from registry.http.costly_writes import change_local
 from registry.http.endpoints.agent_services import (
     NO_SCRIPTS,
     READ_EACH,
@@ -23,7 +21,7 @@ from registry.http.endpoints.agent_services import (
     sync_origin,
     sync_token,
 )
-from registry.http.misdirected import ELSEWHERE, validate_right_agent
+from registry.http.endpoints.misdirected import ELSEWHERE, validate_right_agent
 from registry.http.operations import (
     ACL_HEADERS,
     TEXT,
@@ -33,8 +31,10 @@ from registry.http.operations import (
     argument,
     one_of,
 )
-from registry.http.params import FILTER
 from registry.http.reads import apply_filter, filter_of
+from registry.http.requests.bodies import UNDECODABLE, json_body, read_json
+from registry.http.requests.costly_writes import change_local
+from registry.http.requests.params import FILTER
 from registry.http.schemas.catalog_objects import CheckObject
 from registry.http.schemas.definition_schemas import check_schema
 from registry.values.catalog import CRITICAL, PASSING, WARNING

@@ -41,7 +41,6 @@ from registry.http.api import (
     filter_headers,
     json_response,
 )
-from registry.http.bodies import json_body
 from registry.http.endpoints.coordinate import CoordinateObject, point_object
 from registry.http.operations import (
     ACL_DISABLED,
@@ -60,8 +59,9 @@ from registry.http.operations import (
     one_of,
     rejections,
 )
-from registry.http.params import FILTER
 from registry.http.reads import apply_filter, filter_of
+from registry.http.requests.bodies import json_body
+from registry.http.requests.params import FILTER
 from registry.http.schemas.body_readers import fields, read_body, text
 from registry.http.schemas.debug_config import debug_config, render_config
 from registry.http.schemas.objects import ApiObject, derived_from

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 
 from registry.http.api import ApiRequest, Routes
-from registry.http.costly_writes import change_local
 from registry.http.endpoints.agent_services import (
     UNKNOWN_SERVICE,
     WRITE_EACH,
@@ -20,7 +19,8 @@ from registry.http.operations import (
     Requires,
     argument,
 )
-from registry.http.params import ENABLE
+from registry.http.requests.costly_writes import change_local
+from registry.http.requests.params import ENABLE
 
 routes = Routes(is_namespaced=True)
 

@@ -27,12 +27,10 @@ from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import service_warnings, validate_service
 from registry.config.definitions import ServiceDefinition
-from registry.config.findings import of_warning, warning_lines
+from registry.config.validation_report import of_warning, warning_lines
 from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
-from registry.http.bodies import UNDECODABLE, json_body, read_json
-from registry.http.costly_writes import change_local
-from registry.http.misdirected import ELSEWHERE, validate_right_agent
+from registry.http.endpoints.misdirected import ELSEWHERE, validate_right_agent
 from registry.http.operations import (
     ACL_HEADERS,
     ARGUMENT,
@@ -48,8 +46,11 @@ from registry.http.operations import (
     argument,
     one_of,
 )
-from registry.http.params import BLOCKING, FILTER, WAIT
 from registry.http.reads import apply_filter, filter_of
+from registry.http.requests.bodies import UNDECODABLE, json_body, read_json
+from registry.http.requests.costly_writes import change_local
+from registry.http.requests.params import BLOCKING, FILTER, WAIT
+from registry.http.requests.targets import blocking_ms, origin_of
 from registry.http.schemas.catalog_objects import (
     AddressObject,
     CheckObject,
@@ -64,7 +65,6 @@ from registry.http.schemas.catalog_objects import (
 from registry.http.schemas.definition_schemas import service_schema
 from registry.http.schemas.mesh_settings import proxy_object
 from registry.http.schemas.objects import ApiObject
-from registry.http.targets import blocking_ms, origin_of
 from registry.state.base import WriteOrigin
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold, is_maintenance_id
 from registry.values.limits import printable

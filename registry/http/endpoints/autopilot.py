@@ -11,10 +11,11 @@ from msgspec.structs import replace
 from registry.agent.autopilot import configured_autopilot
 from registry.calls.cluster import AutopilotCall, FactsCall, ServerHealth
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
-from registry.http.bodies import json_body, read_json
 from registry.http.operations import ErrorResponse, SuccessResponse
-from registry.http.params import DATACENTER, NO_UINT, READ, uint_parameter
 from registry.http.reads import ask
+from registry.http.requests.bodies import json_body, read_json
+from registry.http.requests.params import DATACENTER, NO_UINT, READ, uint_parameter
+from registry.http.requests.targets import validate_datacenter, write
 from registry.http.schemas.body_readers import json_kind
 from registry.http.schemas.log_status import (
     EngineConditionObject,
@@ -23,7 +24,6 @@ from registry.http.schemas.log_status import (
     log_field,
 )
 from registry.http.schemas.objects import ApiObject, derived_from
-from registry.http.targets import validate_datacenter, write
 from registry.state.operator import (
     NO_MIN_QUORUM,
     UNSET_INDEX,

@@ -8,10 +8,19 @@ from functools import partial
 from msgspec.structs import replace
 
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
-from registry.http.bodies import json_body
-from registry.http.caching import fetch_or_cached
 from registry.http.operations import ErrorResponse, SuccessResponse, argument, rejections
-from registry.http.params import (
+from registry.http.reads import (
+    JsonList,
+    apply_filter,
+    node_choice,
+    node_meta,
+    read_response,
+    respond,
+    valid_filter,
+)
+from registry.http.requests.bodies import json_body
+from registry.http.requests.caching import fetch_or_cached
+from registry.http.requests.params import (
     CACHED,
     CONSISTENCY,
     DATACENTER,
@@ -23,14 +32,12 @@ from registry.http.params import (
     REASON,
     TAG,
 )
-from registry.http.reads import (
-    JsonList,
-    apply_filter,
-    node_choice,
-    node_meta,
-    read_response,
-    respond,
-    valid_filter,
+from registry.http.requests.targets import (
+    in_datacenter,
+    warn_unless_in_dns,
+    warning_headers,
+    with_origin,
+    write,
 )
 from registry.http.schemas.body_readers import object_schema
 from registry.http.schemas.catalog_bodies import (
@@ -48,13 +55,6 @@ from registry.http.schemas.catalog_objects import (
     node_object,
     service_node_object,
     service_object,
-)
-from registry.http.targets import (
-    in_datacenter,
-    warn_unless_in_dns,
-    warning_headers,
-    with_origin,
-    write,
 )
 from registry.runtime.background import Throttle, in_background
 from registry.server.reading.filters import Predicate

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from registry.http.api import ApiRequest, Routes
 from registry.http.operations import Parameter
-from registry.http.params import DATACENTER
+from registry.http.requests.params import DATACENTER
+from registry.http.requests.targets import validate_datacenter
 from registry.http.schemas.objects import ApiObject
-from registry.http.targets import validate_datacenter
 from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
-from registry.server.digests.findings import Comparison, ServerVerdict
+from registry.server.digests.verdicts import Comparison, ServerVerdict
 from registry.values.times import time_text
 
 routes = Routes()

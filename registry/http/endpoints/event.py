@@ -19,7 +19,6 @@ from registry.http.api import (
     filter_headers,
     json_response,
 )
-from registry.http.bodies import BODY_TOO_LARGE
 from registry.http.operations import (
     ACL_HEADERS,
     ARGUMENT,
@@ -35,7 +34,8 @@ from registry.http.operations import (
     argument,
     rejections,
 )
-from registry.http.params import BLOCKING, DATACENTER
+from registry.http.requests.bodies import BODY_TOO_LARGE
+from registry.http.requests.params import BLOCKING, DATACENTER
 from registry.http.schemas.objects import ApiObject, derived_from
 from registry.values.watch_types import event_index
 

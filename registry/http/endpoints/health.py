@@ -10,9 +10,7 @@ from msgspec.structs import replace
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.catalog import NODE_NAME, SERVICE
-from registry.http.long_responses import in_slices, in_turn
 from registry.http.operations import FLAG, ErrorResponse, Parameter, Parsed, argument, parse_bool
-from registry.http.params import CACHED, FILTER, NEAR, NODE_META, NULL_TAGS, READ, TAG
 from registry.http.reads import (
     NEAR_AGENT,
     JsonList,
@@ -21,6 +19,8 @@ from registry.http.reads import (
     respond,
     valid_filter,
 )
+from registry.http.requests.params import CACHED, FILTER, NEAR, NODE_META, NULL_TAGS, READ, TAG
+from registry.http.responses.long_responses import in_slices, in_turn
 from registry.http.schemas.catalog_objects import (
     CheckObject,
     InstanceObject,

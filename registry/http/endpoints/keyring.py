@@ -7,7 +7,6 @@ from base64 import b64decode
 import msgspec
 
 from registry.http.api import ApiRequest, HttpError, Parts, Routes
-from registry.http.bodies import json_body
 from registry.http.operations import (
     BOOLEAN,
     TEXT,
@@ -17,7 +16,8 @@ from registry.http.operations import (
     parse_bool,
     rejections,
 )
-from registry.http.params import NO_BOOL, NO_INT
+from registry.http.requests.bodies import json_body
+from registry.http.requests.params import NO_BOOL, NO_INT
 from registry.http.schemas.body_readers import fields, read_body, text
 from registry.http.schemas.objects import ApiObject
 from registry.values.fingerprints import Fingerprints

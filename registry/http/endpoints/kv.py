@@ -29,8 +29,7 @@ from registry.http.api import (
     index_headers,
     json_response,
 )
-from registry.http.costly_writes import write_long
-from registry.http.long_responses import set_list
+from registry.http.dispatch.routing import location, redirection
 from registry.http.operations import (
     BYTES,
     BYTES_MEDIA,
@@ -45,11 +44,20 @@ from registry.http.operations import (
     indexed,
     rejections,
 )
-from registry.http.params import CAS, DRY_RUN, READ, REASON, WOULD_WRITE, WRITTEN, uint_parameter
 from registry.http.reads import ask, respond
-from registry.http.routing import location, redirection
+from registry.http.requests.costly_writes import write_long
+from registry.http.requests.params import (
+    CAS,
+    DRY_RUN,
+    READ,
+    REASON,
+    WOULD_WRITE,
+    WRITTEN,
+    uint_parameter,
+)
+from registry.http.requests.targets import with_origin, write, write_or_try
+from registry.http.responses.long_responses import set_list
 from registry.http.schemas.objects import ApiObject
-from registry.http.targets import with_origin, write, write_or_try
 from registry.runtime.shares import LARGE_BYTES
 from registry.state.base import Command, Query, ReadResult
 from registry.state.key_listings import KvKeys, KvList

@@ -10,8 +10,8 @@ from registry.calls.cluster import AutopilotCall, AutopilotReport
 from registry.errors import NoPath, Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.operations import ErrorResponse, Parameter, SuccessResponse
-from registry.http.params import DATACENTER
-from registry.http.targets import validate_datacenter
+from registry.http.requests.params import DATACENTER
+from registry.http.requests.targets import validate_datacenter
 from registry.server.cluster.readiness import Verdict, judge
 from registry.server.peers.members import server_of
 from registry.values.certificate_expiry import expiry_findings

@@ -8,12 +8,12 @@ from registry.calls.cluster import FactsCall, RemoveCall, TransferCall
 from registry.calls.log_engines import MigrateCall
 from registry.errors import NotFound, PermissionDenied, Rejected
 from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes
-from registry.http.errors import accepted
 from registry.http.operations import BOOLEAN, ErrorResponse, Parameter, SuccessResponse
-from registry.http.params import DATACENTER, READ, uint_parameter
 from registry.http.reads import ask, read_response
+from registry.http.requests.params import DATACENTER, READ, uint_parameter
+from registry.http.requests.targets import denial_first
+from registry.http.responses.errors import accepted
 from registry.http.schemas.log_status import LogStatusObject
-from registry.http.targets import denial_first
 from registry.state.catalog.queries import CountUsage, Usage
 from registry.state.freeze import CHANGED, Freeze, GetFreeze, SetFreeze, Stage
 

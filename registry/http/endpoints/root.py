@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from registry.config.web_ui import serves_ui, ui_path
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
+from registry.http.dispatch.routing import redirection
 from registry.http.operations import PLAIN_TEXT, TEXT, SuccessResponse
-from registry.http.routing import redirection
 
 routes = Routes()
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from registry.http.api import ApiRequest, Routes
 from registry.http.operations import ErrorResponse
-from registry.http.params import DATACENTER
+from registry.http.requests.params import DATACENTER
+from registry.http.requests.targets import validate_datacenter, write
 from registry.http.schemas.objects import ApiObject
-from registry.http.targets import validate_datacenter, write
 from registry.server.secrets.calls import KeyReportCall
 from registry.state.reencryption import Reencrypt
 

@@ -10,14 +10,14 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from registry.http.api import ApiRequest, ReadResponse, Routes
-from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.endpoints.catalog import NODE_NAME
 from registry.http.operations import ErrorResponse, argument, rejections
-from registry.http.params import DATACENTER, READ, REASON
 from registry.http.reads import JsonList, respond
+from registry.http.requests.bodies import UNDECODABLE, decode_json, json_body, json_bytes
+from registry.http.requests.params import DATACENTER, READ, REASON
+from registry.http.requests.targets import denial_first, validate_datacenter, with_origin, write
 from registry.http.schemas.body_readers import STRICT_BODY, anything, fields_of, ignore_unknown
 from registry.http.schemas.objects import ApiObject, derived_from
-from registry.http.targets import denial_first, validate_datacenter, with_origin, write
 from registry.state.sessions import (
     SessionCreate,
     SessionDestroy,

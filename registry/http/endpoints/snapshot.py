@@ -20,8 +20,6 @@ from registry.agent.snapshot_file import (
 )
 from registry.errors import Corrupt
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
-from registry.http.bodies import BODY_TOO_LARGE
-from registry.http.errors import accepted
 from registry.http.operations import (
     BYTES,
     NOTHING,
@@ -31,8 +29,10 @@ from registry.http.operations import (
     SuccessResponse,
     indexed,
 )
-from registry.http.params import DATACENTER, STALE
-from registry.http.targets import origin_of, validate_datacenter
+from registry.http.requests.bodies import BODY_TOO_LARGE
+from registry.http.requests.params import DATACENTER, STALE
+from registry.http.requests.targets import origin_of, validate_datacenter
+from registry.http.responses.errors import accepted
 from registry.runtime.background import close_in_thread, file_in_background
 from registry.server.restores import replace_state
 from registry.state.backup.rows import BadRow

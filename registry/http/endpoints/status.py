@@ -6,7 +6,7 @@ from registry.calls.cluster import FactsCall, ReadyCall
 from registry.errors import Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
 from registry.http.operations import PLAIN_TEXT, TEXT, TEXT_MEDIA, SuccessResponse
-from registry.http.params import READ
+from registry.http.requests.params import READ
 
 routes = Routes()
 

@@ -38,11 +38,11 @@ from registry.http.api import ApiRequest, ApiResponse, Routes, encode_json
 from registry.http.endpoints.health import TOO_MANY_SERVICES, UNSUPPORTED, refuse
 from registry.http.endpoints.kv import key_json
 from registry.http.endpoints.stream_topics import Feed, FollowedFeed, FollowedTopic, Item
-from registry.http.formatting import batches
 from registry.http.operations import TEXT, ErrorResponse, Parameter, SuccessResponse
-from registry.http.params import CONSISTENCY, DATACENTER, INDEX
 from registry.http.reads import ask
-from registry.http.targets import validate_datacenter
+from registry.http.requests.params import CONSISTENCY, DATACENTER, INDEX
+from registry.http.requests.targets import validate_datacenter
+from registry.http.responses.formatting import batches
 from registry.runtime.background import in_background
 from registry.runtime.tasks import task_group
 from registry.state.base import Query

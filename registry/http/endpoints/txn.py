@@ -11,17 +11,17 @@ import msgspec
 from registry.errors import OperationsDenied
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers, json_response
-from registry.http.bodies import decode_json, json_body, validate_shape, wait_if_large
-from registry.http.costly_writes import write_long
 from registry.http.endpoints.kv import (
     OVER_LIMIT,
     KvEntryObject,
     body_within,
     entry_object,
 )
-from registry.http.errors import denial_headers
 from registry.http.operations import ErrorResponse, SuccessResponse
-from registry.http.params import (
+from registry.http.reads import ask
+from registry.http.requests.bodies import decode_json, json_body, validate_shape, wait_if_large
+from registry.http.requests.costly_writes import write_long
+from registry.http.requests.params import (
     BLOCKING,
     CONSISTENCY,
     DATACENTER,
@@ -30,7 +30,8 @@ from registry.http.params import (
     REASON,
     WOULD_WRITE,
 )
-from registry.http.reads import ask
+from registry.http.requests.targets import parse_options, warning_headers, write_or_try
+from registry.http.responses.errors import denial_headers
 from registry.http.schemas.body_readers import (
     BodyError,
     Fields,
@@ -52,7 +53,6 @@ from registry.http.schemas.catalog_objects import (
     service_object,
 )
 from registry.http.schemas.objects import ApiObject, derived_from
-from registry.http.targets import parse_options, warning_headers, write_or_try
 from registry.runtime.background import Throttle, in_background
 from registry.state.base import ReadResult
 from registry.state.txn import (

@@ -17,8 +17,8 @@ from typing import Any, Final, get_args, get_origin
 import msgspec
 
 from registry.http.api import ApiRequest
-from registry.http.bodies import UNDECODABLE, read_json
 from registry.http.operations import ErrorResponse
+from registry.http.requests.bodies import UNDECODABLE, read_json
 from registry.state.base import Command
 from registry.values.absent_features import absence_reason, is_absent
 from registry.values.annotations import struct_fields

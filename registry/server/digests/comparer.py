@@ -29,7 +29,8 @@ from registry.server.digests.calls import (
     Progress,
     ReportCall,
 )
-from registry.server.digests.findings import (
+from registry.server.digests.local import LocalDigests
+from registry.server.digests.verdicts import (
     Comparison,
     Digests,
     Findings,
@@ -38,7 +39,6 @@ from registry.server.digests.findings import (
     merge,
     verdicts,
 )
-from registry.server.digests.local import LocalDigests
 from registry.server.peers.peers import Peers
 from registry.state.digest import MARK
 from registry.state.freeze import FROZEN, freeze_of

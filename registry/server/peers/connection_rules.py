@@ -8,8 +8,8 @@ from registry.calls.base import WITH_TOKEN, Call, LeaderCall, TokenEnvelope, dec
 from registry.calls.cluster import HealthCall, LeavingCall, PeersCall, RemoveCall
 from registry.calls.credentials import CertificateCall, KeysCall, ServerTokenCall
 from registry.calls.datacenters import RelayCall
-from registry.calls.findings import OwnFindingsCall
 from registry.calls.log_engines import MovedCall, SealCall
+from registry.calls.self_checks import OwnFindingsCall
 from registry.errors import Rejected
 from registry.rpc.caller import Caller
 from registry.rpc.security import SecurityRules

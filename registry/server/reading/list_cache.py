@@ -77,7 +77,7 @@ class CachedRow(msgspec.Struct, gc=False):
     name: bytes
     row: Any
     size: int
-    #: The JSON of `rendered_by(row)`. `registry.http.long_responses` sets both.
+    #: The JSON of `rendered_by(row)`. `registry.http.responses.long_responses` sets both.
     json: bytes = b""
     rendered_by: Callable[[Any], object] | None = None
 

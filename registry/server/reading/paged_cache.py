@@ -61,7 +61,7 @@ class CachedPage(msgspec.Struct, gc=False):
     #: The name of each row. Empty for a page that belongs to a single answer.
     names: tuple[str, ...] = ()
     #: A function that returns the view of a row, and the JSON array of these views.
-    #: `registry.http.long_responses` sets it.
+    #: `registry.http.responses.long_responses` sets it.
     json: tuple[Callable[[Any], object], bytes] | None = None
 
 

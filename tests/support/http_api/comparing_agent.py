@@ -16,7 +16,7 @@ from unittest.mock import patch
 
 from registry.http.api import ApiResponse
 from registry.http.cache.views import ViewResponder
-from registry.http.pipeline import IncomingRequest, RequestPipeline
+from registry.http.dispatch.pipeline import IncomingRequest, RequestPipeline
 
 _PATHS = (b"/v1/kv/", b"/v1/catalog/", b"/v1/health/")
 _respond, _cached_response = RequestPipeline.respond, RequestPipeline.cached_response

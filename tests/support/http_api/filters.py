@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from registry.http.filter import filter_errors
+from registry.http.requests.filter import filter_errors
 from registry.server.reading.filters import Predicate, compile_expression
 
 

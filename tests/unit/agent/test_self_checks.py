@@ -19,7 +19,7 @@ import pytest
 from registry.agent.self_checks import core, runner, tokens
 from registry.agent.self_checks.settings import differences, shared_settings
 from registry.agent.telemetry import server_gauges
-from registry.calls.findings import (
+from registry.calls.self_checks import (
     AllFindingsCall,
     OwnFindingsCall,
 )

@@ -13,8 +13,8 @@ from registry.cli.table import COMMANDS, load
 from registry.config.flags import AGENT_FLAGS
 from registry.config.key_table import KEYS
 from registry.config.reload_plan import RELOADABLE
+from registry.http.dispatch.routing import Router
 from registry.http.openapi import forms_of
-from registry.http.routing import Router
 from registry.testing.command_line import RunCommand
 from support.http_api.endpoints import TABLES
 

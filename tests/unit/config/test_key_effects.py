@@ -27,8 +27,8 @@ from registry.calls.cluster import FactsCall
 from registry.config.values import AgentConfig, LimitsConfig, Performance, Telemetry, UnixSockets
 from registry.errors import NoLeader, Overloaded
 from registry.http.api import ApiRequest
-from registry.http.query_string import Parameters
-from registry.http.targets import parse_options
+from registry.http.requests.query_string import Parameters
+from registry.http.requests.targets import parse_options
 from registry.rpc.server import RpcServer
 from registry.testing.serving import make_facade
 

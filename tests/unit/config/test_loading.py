@@ -16,7 +16,6 @@ from registry.app.validation import validate_paths
 from registry.config.address_templates import Interface
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.finalize import HostFacts
-from registry.config.findings import Verdict
 from registry.config.flags import AgentFlags, parse_agent_flags
 from registry.config.loading import (
     LoadedConfig,
@@ -25,6 +24,7 @@ from registry.config.loading import (
     plugin_selection,
     reload_definitions,
 )
+from registry.config.validation_report import Verdict
 from registry.errors import ConfigError
 from registry.hooks import CheckType, DefinitionSource, WatchHandler, hookimpl
 from registry.plugins import Plugins

@@ -12,9 +12,9 @@ import pytest
 from registry.agent.process.banner import start_banner
 from registry.app.validation import validate_paths
 from registry.builtins import FEATURES
-from registry.config.findings import Verdict
 from registry.config.loading import load_config
 from registry.config.reload_plan import plan_reload
+from registry.config.validation_report import Verdict
 from registry.errors import ConfigError
 from registry.features.exec.jobs import RemoteExec
 from registry.testing.in_process import agent_in_process

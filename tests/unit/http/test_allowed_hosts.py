@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from registry.config.values import AgentConfig, HttpConfig
-from registry.http import allowed_hosts
+from registry.http.dispatch import allowed_hosts
 from registry.testing.plain_http import plain_client
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent

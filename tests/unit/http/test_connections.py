@@ -15,12 +15,12 @@ import pytest
 from registry.agent.process.listening import ListenAddress, configured_listeners, early_sockets
 from registry.config.values import Addresses, AgentConfig, LimitsConfig, Ports, UnixSockets
 from registry.errors import ConfigError
-from registry.http.admission import ConnectionLimit
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
-from registry.http.deadlines import Deadlines
-from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import PIPELINED_MAX
-from registry.http.routing import Router
+from registry.http.connections.admission import ConnectionLimit
+from registry.http.connections.deadlines import Deadlines
+from registry.http.connections.protocol import PIPELINED_MAX
+from registry.http.dispatch.pipeline import RequestPipeline
+from registry.http.dispatch.routing import Router
 from registry.http.server import HttpServer
 from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
 from registry.testing import storage

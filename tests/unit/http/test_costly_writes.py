@@ -10,8 +10,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from registry import builtins
-from registry.http.costly_writes import change_local
 from registry.http.endpoints import kv
+from registry.http.requests.costly_writes import change_local
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
 from registry.runtime.shares import Slots

@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 
 from registry.agent.process.listening import ListenAddress
-from registry.http import memory
 from registry.http.api import ApiRequest, ApiResponse, Routes
-from registry.http.deadlines import Deadlines
-from registry.http.routing import Router
+from registry.http.connections import memory
+from registry.http.connections.deadlines import Deadlines
+from registry.http.dispatch.routing import Router
 from registry.http.server import HttpServer
 from registry.runtime import listener, open_files
 from registry.testing.serving import make_facade

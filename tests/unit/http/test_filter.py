@@ -11,7 +11,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from registry.http.api import HttpError
-from registry.http.filter import TOO_LARGE
+from registry.http.requests.filter import TOO_LARGE
 from registry.http.schemas.catalog_objects import (
     InstanceObject,
     NodeServiceObject,

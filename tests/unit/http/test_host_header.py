@@ -2,7 +2,7 @@
 
 import pytest
 
-from registry.http.host_header import host_of
+from registry.http.dispatch.host_header import host_of
 from registry.http.server import HttpServer
 from registry.testing.in_process import agent_in_process
 from support.http_api.wire import connect

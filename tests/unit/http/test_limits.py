@@ -16,8 +16,8 @@ from registry.config.definition_reader import read_service
 from registry.config.definition_rules import DefinitionRefused, validate_service
 from registry.errors import ConfigError, TooLarge
 from registry.http.api import HttpError
-from registry.http.bodies import decode_json
 from registry.http.endpoints import agent_services
+from registry.http.requests.bodies import decode_json
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values import limits
 from support.inputs.largest_requests import Shape, send, tiny_chunks

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from registry.http import misdirected
+from registry.http.endpoints import misdirected
 from support.access.guarded import guarded_agent
 
 SERVICE, CHECK = "PUT agent/service/deregister/web", "PUT agent/check/deregister/web-check"

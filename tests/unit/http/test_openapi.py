@@ -18,12 +18,13 @@ from openapi_spec_validator import validate
 
 import registry.http
 from registry import builtins
-from registry.http import openapi, pipeline
+from registry.http import openapi
 from registry.http.app import build_routes
+from registry.http.dispatch import pipeline
+from registry.http.dispatch.routing import RoutedPattern, Router
 from registry.http.extensions import http_hook
 from registry.http.operations import ErrorResponse, Operation, Parameter, QueryFlag, matches
-from registry.http.query_string import Parameters
-from registry.http.routing import RoutedPattern, Router
+from registry.http.requests.query_string import Parameters
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
 from registry.testing.consensus import InstantBackend

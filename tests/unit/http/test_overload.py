@@ -13,8 +13,8 @@ from unittest.mock import Mock
 import pytest
 
 from registry.errors import WaitedTooLong
-from registry.http import protocol
-from registry.http.admission import VITAL, flow_of, urgency_of
+from registry.http.connections import protocol
+from registry.http.connections.admission import VITAL, flow_of, urgency_of
 from registry.http.server import HttpServer
 from registry.runtime import listener
 from registry.runtime.fair_queue import FairQueue, totals
@@ -57,7 +57,7 @@ async def test_a_flow_backs_off_after_a_refusal(
     server: HttpServer, queue: FairQueue, monkeypatch: pytest.MonkeyPatch, is_from_later_queue: bool
 ) -> None:
     monkeypatch.setattr(admission, "BACK_OFF_S", math.inf)
-    monkeypatch.setattr("registry.http.pipeline.resolve", Mock(side_effect=WaitedTooLong))
+    monkeypatch.setattr("registry.http.dispatch.pipeline.resolve", Mock(side_effect=WaitedTooLong))
     async with connect(server.port) as first, connect(server.port) as second:
         await first.send(PUT)
         await until(lambda: len(queue.tickets) == 1, seconds=30)
@@ -196,7 +196,7 @@ async def test_a_body_of_unknown_size_is_not_vital(server: HttpServer, queue: Fa
 async def test_the_write_of_a_client_that_gives_up_is_dropped(
     server: HttpServer, queue: FairQueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("registry.http.admission.HALF_CLOSE_S", 0)
+    monkeypatch.setattr("registry.http.connections.admission.HALF_CLOSE_S", 0)
     async with connect(server.port) as wire:
         await wire.send(PUT)
         wire.writer.write_eof()
@@ -208,7 +208,7 @@ async def test_the_write_of_a_client_that_gives_up_is_dropped(
 async def test_a_client_that_half_closes_gets_its_answer(
     server: HttpServer, queue: FairQueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("registry.http.admission.HALF_CLOSE_S", math.inf)
+    monkeypatch.setattr("registry.http.connections.admission.HALF_CLOSE_S", math.inf)
     monkeypatch.setattr(protocol, "HALF_CLOSED_S_MAX", math.inf)
     connections: Any = server.state.connections
     async with connect(server.port) as wire:
@@ -236,7 +236,7 @@ async def test_429_is_only_for_a_request_without_effect(
         has_written.set(is_second_write)
         raise WaitedTooLong
 
-    monkeypatch.setattr("registry.http.pipeline.resolve", refuse)
+    monkeypatch.setattr("registry.http.dispatch.pipeline.resolve", refuse)
     async with connect(server.port) as wire:
         assert (await wire.request(PUT)).status == status
 

@@ -10,14 +10,14 @@ from hypothesis import strategies as st
 from registry.agent.result_cache import AgeLimits
 from registry.config.values import AgentConfig
 from registry.http.api import ApiRequest, HttpError
-from registry.http.bodies import decode_json
-from registry.http.caching import parse_cache_control
-from registry.http.errors import accepted
-from registry.http.formatting import accepts_gzip, compress
 from registry.http.operations import Operation
-from registry.http.params import READ
-from registry.http.query_string import parse_query
-from registry.http.targets import resolve, validate_datacenter
+from registry.http.requests.bodies import decode_json
+from registry.http.requests.caching import parse_cache_control
+from registry.http.requests.params import READ
+from registry.http.requests.query_string import parse_query
+from registry.http.requests.targets import resolve, validate_datacenter
+from registry.http.responses.errors import accepted
+from registry.http.responses.formatting import accepts_gzip, compress
 from registry.state.base import ReadOptions, Refused
 from registry.testing.serving import make_facade
 

@@ -18,7 +18,7 @@ import pytest
 from registry.config.values import AgentConfig, Performance
 from registry.errors import OutcomeUnknown
 from registry.http.cache.table import ResponseTable
-from registry.http.pipeline import RequestPipeline
+from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.server import HttpServer
 from registry.runtime.single_flight import WOKEN_AT_ONCE, SingleFlight
 from registry.server.reading.cache_validator import PREFIX_BYTES_MAX
@@ -218,7 +218,7 @@ async def test_a_write_during_the_encoding_drops_the_response(single: Server) ->
 
     async with api_of(single) as (_, wire):
         await wire.request(get("kv/a?raw"))
-        with patch("registry.http.pipeline.format_body", write):
+        with patch("registry.http.dispatch.pipeline.format_body", write):
             assert (await wire.request(get("kv/a?raw"))).body == b"1"
         assert (await wire.request(get("kv/a?raw"))).body == b"2"
 

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
-from registry.http.routing import Router, clean_path, is_printable, location
+from registry.http.dispatch.routing import Router, clean_path, is_printable, location
 from support.http_api.endpoints import TABLES
 
 

@@ -15,10 +15,10 @@ from registry.config.definition_rules import DefinitionRefused
 from registry.config.values import Acl, AgentConfig, HttpConfig
 from registry.errors import NoLeader, NoPath, Overloaded
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
-from registry.http.formatting import COMPRESSED_BYTES_MIN, compress
-from registry.http.params import DATACENTER
-from registry.http.pipeline import ERROR_LINES_MAX, RequestPipeline
-from registry.http.routing import Router
+from registry.http.dispatch.pipeline import ERROR_LINES_MAX, RequestPipeline
+from registry.http.dispatch.routing import Router
+from registry.http.requests.params import DATACENTER
+from registry.http.responses.formatting import COMPRESSED_BYTES_MIN, compress
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers

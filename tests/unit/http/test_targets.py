@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from registry.http.api import ApiRequest, Routes
-from registry.http.params import DATACENTER
 from registry.http.queries import read_options
+from registry.http.requests.params import DATACENTER
 from registry.state.base import Command
 from registry.state.kv import KvSet
 from registry.testing.consensus import InstantBackend

@@ -22,7 +22,7 @@ from registry.agent.watches.sources import results
 from registry.config.definitions import WatchDefinition
 from registry.config.values import AgentConfig
 from registry.http.endpoints import health
-from registry.http.long_responses import set_list
+from registry.http.responses.long_responses import set_list
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import ServiceHealth

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from registry.errors import InvalidInput, LocalProtocolError, OverLimit, Overloaded, Unavailable
-from registry.http.errors import to_response
+from registry.http.responses.errors import to_response
 from registry.rpc.faults import error_of, fault_of
 from registry.runtime import memory, sandbox
 from registry.runtime.sandbox import in_sandbox

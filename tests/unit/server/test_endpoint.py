@@ -15,7 +15,7 @@ from registry.calls.cluster import AutopilotCall, RemoveCall
 from registry.calls.credentials import KeysCall, ServerTokenCall
 from registry.calls.datacenters import FireCall, RelayCall
 from registry.calls.dumps import DumpCall
-from registry.calls.findings import (
+from registry.calls.self_checks import (
     AllFindingsCall,
     OwnFindingsCall,
 )

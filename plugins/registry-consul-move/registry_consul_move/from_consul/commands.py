@@ -5,7 +5,7 @@ from __future__ import annotations
 from registry.cli.command import fails_as
 
 from ..command_line import FORMAT, Invocation, command
-from .findings import findings_of
+from .preflight import findings_of
 from .report import print_findings
 from .survey import survey_source
 

@@ -12,7 +12,7 @@ from registry.cli.output import print_json
 
 from ..command_line import Flag, Invocation
 from ..terminal import say_now
-from .findings import Finding, Level
+from .preflight import Finding, Level
 
 ACCEPT = Flag(
     "accept",

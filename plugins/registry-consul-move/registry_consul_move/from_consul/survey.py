@@ -17,7 +17,7 @@ from .clusters import (
     read,
     runs_consul,
 )
-from .findings import AgentSettings, SourceSurvey, Trial, is_management
+from .preflight import AgentSettings, SourceSurvey, Trial, is_management
 
 
 def survey_source(server: Client) -> SourceSurvey:

@@ -21,7 +21,7 @@ from ..from_consul.clusters import (
     read,
     sample,
 )
-from ..from_consul.findings import some
+from ..from_consul.preflight import some
 from ..terminal import say_outline
 from .handover import PLAN_PATH, Advised, Plan, program_at
 

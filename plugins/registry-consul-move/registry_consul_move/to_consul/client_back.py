@@ -18,7 +18,7 @@ from registry.values.members import Member
 
 from ..command_line import Flag, Invocation, command
 from ..from_consul.clusters import STOP_TIMEOUT_S, facts_of, polls, read, runs_consul
-from ..from_consul.findings import Finding, bridge_finding, some
+from ..from_consul.preflight import Finding, bridge_finding, some
 from ..from_consul.report import ACCEPT, validate_findings
 from ..terminal import outliving_the_terminal, say_now, say_outline
 from .handover import program_at

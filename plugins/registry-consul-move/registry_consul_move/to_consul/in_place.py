@@ -32,7 +32,7 @@ from ..from_consul.clusters import (
     read,
     sample,
 )
-from ..from_consul.findings import some
+from ..from_consul.preflight import some
 from ..terminal import say_now, say_outline
 from .arrival import Arrivals, finish
 from .client_back import PATH

@@ -20,9 +20,9 @@ from ..from_consul.clusters import (
     peers_of,
     read,
 )
-from ..from_consul.findings import Trial
+from ..from_consul.preflight import Trial
 from ..from_consul.survey import settings_of
-from . import findings
+from . import preflight
 from .client_back import examine
 from .handover import Plan, report_in, save_copy
 
@@ -34,8 +34,8 @@ class Survey:
         self._ours, cluster, servers = ours, _cluster(ours), peers_of(ours)
         apis = dict(_apis(ours, servers))
         examined = {name: examine(api) for name, api in apis.items()}
-        self.found = list(findings.of_our_side(cluster))
-        self.found += findings.of_unasked([each.name for each in servers if each.name not in apis])
+        self.found = list(preflight.of_our_side(cluster))
+        self.found += preflight.of_unasked([each.name for each in servers if each.name not in apis])
         self.found += (finding for each in examined.values() for finding in each.findings)
         versions = [each.version for each in examined.values() if each.version]
         self.plan = Plan(
@@ -57,12 +57,12 @@ class Survey:
         with tempfile.TemporaryFile() as file:
             save_copy(self._ours, self.plan.version, file)
             trial = Trial(size_bytes=file.tell(), report=report_in(file))
-        self.found += findings.of_copy(trial)
+        self.found += preflight.of_copy(trial)
 
 
-def _cluster(client: Client) -> findings.Cluster:
+def _cluster(client: Client) -> preflight.Cluster:
     settings, members = settings_of(facts_of(client)), members_of(client)
-    return findings.Cluster(
+    return preflight.Cluster(
         settings=settings,
         members=members,
         token=read(client, "/v1/acl/token/self") if settings.has_acls else None,

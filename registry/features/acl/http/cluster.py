@@ -8,9 +8,9 @@ from registry.features.acl.calls import AclBootstrapCall, AclReplicationCall
 from registry.features.acl.http.common import AclRoutes
 from registry.features.acl.http.objects import TokenObject, token_object
 from registry.http.api import ApiRequest
-from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.operations import ErrorResponse, rejections
-from registry.http.params import DATACENTER
+from registry.http.requests.bodies import UNDECODABLE, decode_json, json_body, json_bytes
+from registry.http.requests.params import DATACENTER
 from registry.http.schemas.body_readers import (
     BodyError,
     fields_of,

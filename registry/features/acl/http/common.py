@@ -15,9 +15,9 @@ from registry.http.api import (
     Routes,
     index_headers,
 )
-from registry.http.errors import to_error
 from registry.http.operations import ACL_DISABLED, Body, ErrorResponse
 from registry.http.reads import ask, read_response
+from registry.http.responses.errors import to_error
 from registry.http.schemas.body_readers import Fields, object_schema
 from registry.runtime.wall_clock import now_ms
 from registry.state.base import Query, ReadResult, Refused

@@ -18,10 +18,10 @@ from registry.features.acl.state.explaining import CallerPermissions, GetCallerP
 from registry.features.acl.suggestion import suggest_rules
 from registry.features.acl.usage import GatherUsageCall, ServerUsage
 from registry.http.api import ApiRequest
-from registry.http.bodies import UNDECODABLE
 from registry.http.operations import ErrorResponse, argument
-from registry.http.params import CONSISTENCY, DATACENTER
 from registry.http.reads import ask
+from registry.http.requests.bodies import UNDECODABLE
+from registry.http.requests.params import CONSISTENCY, DATACENTER
 from registry.http.schemas.body_readers import fields, read_body, text
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.wall_clock import now_ms

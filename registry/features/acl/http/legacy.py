@@ -13,13 +13,13 @@ from registry.features.acl.state.legacy import (
 )
 from registry.features.acl.state.tokens import GetOwnToken
 from registry.http.api import ApiRequest, Parts, ReadResponse, index_headers
-from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.operations import ErrorResponse, argument, rejections
-from registry.http.params import KNOWN_DATACENTER, READ
 from registry.http.reads import JsonList, ask, read_response, respond
+from registry.http.requests.bodies import UNDECODABLE, decode_json, json_body, json_bytes
+from registry.http.requests.params import KNOWN_DATACENTER, READ
+from registry.http.requests.targets import write
 from registry.http.schemas.body_readers import BodyError, fields_of, object_schema, read_fields
 from registry.http.schemas.objects import ApiObject
-from registry.http.targets import write
 from registry.values.acl import Token
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)

@@ -38,8 +38,9 @@ from registry.features.acl.state.login import (
 from registry.features.acl.state.tokens import GetOwnToken
 from registry.http.api import ApiRequest, Part, ReadResponse
 from registry.http.operations import ErrorResponse, Parameter, argument, rejections
-from registry.http.params import DATACENTER, READ
 from registry.http.reads import JsonList, ask, respond
+from registry.http.requests.params import DATACENTER, READ
+from registry.http.requests.targets import in_datacenter, write
 from registry.http.schemas.body_readers import (
     STRICT_BODY,
     BodyError,
@@ -49,7 +50,6 @@ from registry.http.schemas.body_readers import (
     read_body,
 )
 from registry.http.schemas.objects import ApiObject, derived_from
-from registry.http.targets import in_datacenter, write
 from registry.state.base import ReadOptions
 from registry.values.decoding import MapKind
 from registry.values.durations import format_duration

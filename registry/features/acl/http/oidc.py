@@ -19,8 +19,8 @@ from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import ListOidcMethods
 from registry.http.api import ApiRequest, ReadResponse
 from registry.http.operations import rejections
-from registry.http.params import DATACENTER, READ
 from registry.http.reads import JsonList, respond
+from registry.http.requests.params import DATACENTER, READ
 from registry.http.schemas.body_readers import fields_of, read_body
 
 routes = AclRoutes(is_namespaced=True)

@@ -34,10 +34,10 @@ from registry.features.acl.state.policies import (
 )
 from registry.http.api import ApiRequest, Parts, ReadResponse
 from registry.http.operations import ErrorResponse, Parameter, argument, rejections
-from registry.http.params import KNOWN_DATACENTER, READ
 from registry.http.reads import JsonList, respond
+from registry.http.requests.params import KNOWN_DATACENTER, READ
+from registry.http.requests.targets import write
 from registry.http.schemas.body_readers import fields_of, read_body, text
-from registry.http.targets import write
 from registry.values.acl import DISPLAY_FIELDS, AclLink, AclRole, Policy
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)

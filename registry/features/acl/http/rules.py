@@ -14,9 +14,9 @@ from registry.features.acl.http.common import NO_UUID, NOT_FOUND, TOO_LARGE, Acl
 from registry.features.acl.http.tokens import ACCESSOR
 from registry.features.acl.state.tokens import GetToken
 from registry.http.api import ApiRequest, ApiResponse, index_headers, text_response
-from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.operations import PLAIN_TEXT, TEXT, TEXT_MEDIA, Body, ErrorResponse
-from registry.http.params import READ
+from registry.http.requests.bodies import UNDECODABLE, json_body, read_json
+from registry.http.requests.params import READ
 from registry.http.schemas.body_readers import STRICT_BODY, BodyError, record
 from registry.http.schemas.objects import ApiObject
 from registry.values.decoding import ListKind

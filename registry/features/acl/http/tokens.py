@@ -34,10 +34,10 @@ from registry.features.acl.state.tokens import (
 )
 from registry.http.api import ApiRequest, Parts, ReadResponse
 from registry.http.operations import ErrorResponse, Parameter, QueryFlag, argument, rejections
-from registry.http.params import DATACENTER, KNOWN_DATACENTER, NO_PATH, READ
 from registry.http.reads import JsonList, ask, read_response, respond
+from registry.http.requests.params import DATACENTER, KNOWN_DATACENTER, NO_PATH, READ
+from registry.http.requests.targets import in_datacenter, write
 from registry.http.schemas.body_readers import BodyError, duration, fields_of, leaf, read_body, text
-from registry.http.targets import in_datacenter, write
 from registry.runtime.background import in_background
 from registry.runtime.wall_clock import now_ms
 from registry.state.base import ReadOptions

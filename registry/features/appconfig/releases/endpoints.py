@@ -67,12 +67,12 @@ from registry.features.appconfig.rollouts.endpoints import (
 from registry.features.appconfig.rollouts.records import State
 from registry.features.appconfig.store.rights import validate_any
 from registry.http.api import ApiRequest, ReadResponse, Routes, index_headers
-from registry.http.bodies import UNDECODABLE, json_body, validate_shape
-from registry.http.errors import accepted, to_error
 from registry.http.operations import UINT64, Parameter, argument
-from registry.http.params import DATACENTER, READ, REASON, parse_uint
 from registry.http.reads import ask, read_response
-from registry.http.targets import origin_of, write
+from registry.http.requests.bodies import UNDECODABLE, json_body, validate_shape
+from registry.http.requests.params import DATACENTER, READ, REASON, parse_uint
+from registry.http.requests.targets import origin_of, write
+from registry.http.responses.errors import accepted, to_error
 from registry.runtime.background import in_background
 from registry.runtime.sandbox import in_sandbox
 from registry.state.base import Query, Refused

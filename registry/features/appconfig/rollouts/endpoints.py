@@ -16,11 +16,11 @@ from registry.features.appconfig.rollouts.schemas import RolloutObject
 from registry.features.appconfig.store.rights import claim_prefix
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes, index_headers
-from registry.http.errors import to_error
 from registry.http.operations import UINT64, ErrorResponse, Parsed, argument
-from registry.http.params import DATACENTER, READ, REASON, parse_uint
 from registry.http.reads import ask, read_response
-from registry.http.targets import origin_of, write
+from registry.http.requests.params import DATACENTER, READ, REASON, parse_uint
+from registry.http.requests.targets import origin_of, write
+from registry.http.responses.errors import to_error
 from registry.state.base import Refused
 
 routes = Routes(is_namespaced=True)

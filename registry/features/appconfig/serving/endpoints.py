@@ -33,7 +33,6 @@ from registry.http.api import (
     Routes,
     index_headers,
 )
-from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.endpoints.kv import RAW_HEADERS
 from registry.http.operations import (
     INDEX_HEADERS,
@@ -46,8 +45,9 @@ from registry.http.operations import (
     argument,
     one_of,
 )
-from registry.http.params import READ
 from registry.http.reads import ask, read_response
+from registry.http.requests.bodies import UNDECODABLE, json_body, read_json
+from registry.http.requests.params import READ
 from registry.http.schemas.objects import ApiObject
 from registry.http.subjects import of_key, of_service
 from registry.runtime.background import Throttle, in_background

@@ -27,7 +27,7 @@ from registry.features.appconfig.serving.reporting import Outbox
 from registry.features.appconfig.serving.status import ReleaseStatus, Status
 from registry.features.appconfig.store.rights import folder_of
 from registry.http.api import ApiRequest
-from registry.http.query_string import NO_PARAMETERS
+from registry.http.requests.query_string import NO_PARAMETERS
 from registry.plugin_api import Configuration, InstanceReport, Read, Result
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import ReadOptions, WriteOrigin

@@ -44,8 +44,8 @@ from registry.http.api import (
     index_headers,
 )
 from registry.http.endpoints import kv
-from registry.http.long_responses import set_list
 from registry.http.operations import ErrorResponse, Parameter
+from registry.http.responses.long_responses import set_list
 from registry.state.base import ReadResult
 
 routes = Routes(is_namespaced=True, is_overlay=True)

@@ -15,8 +15,8 @@ from registry.http.api import (
 )
 from registry.http.endpoints.catalog import NODE_NAME
 from registry.http.operations import ErrorResponse
-from registry.http.params import FILTER, READ
 from registry.http.reads import JsonList, apply_filter, ask, read_response, respond, valid_filter
+from registry.http.requests.params import FILTER, READ
 from registry.http.schemas.catalog_objects import (
     InstanceObject,
     instance_object,

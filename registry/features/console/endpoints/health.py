@@ -10,10 +10,10 @@ import msgspec
 from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, encode_json
-from registry.http.long_responses import set_list
 from registry.http.operations import INDEX_HEADERS, Parameter, SuccessResponse
-from registry.http.params import READ
 from registry.http.reads import ask, read_response
+from registry.http.requests.params import READ
+from registry.http.responses.long_responses import set_list
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.wall_clock import now_ms
 from registry.state.base import Query, ReadResult

@@ -10,7 +10,7 @@ from registry.calls.cluster import FactsCall
 from registry.errors import NoLeader, NotLeader, TokenNotFound
 from registry.http import subjects
 from registry.http.api import ApiRequest, Routes
-from registry.http.params import CONSISTENCY, DATACENTER
+from registry.http.requests.params import CONSISTENCY, DATACENTER
 from registry.http.schemas.objects import ApiObject
 from registry.membership.addresses import format_address
 from registry.raft.shell.reports import NEVER_MS, LogStatus

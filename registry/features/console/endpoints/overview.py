@@ -29,8 +29,8 @@ from registry.http.operations import (
     Requires,
     SuccessResponse,
 )
-from registry.http.params import CONSISTENCY, DATACENTER, READ
 from registry.http.reads import ask, read_response
+from registry.http.requests.params import CONSISTENCY, DATACENTER, READ
 from registry.http.schemas.log_status import EngineConditionObject, condition_field
 from registry.http.schemas.objects import ApiObject
 from registry.state.catalog.queries import CountUsage

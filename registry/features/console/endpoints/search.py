@@ -11,8 +11,8 @@ from registry.http import subjects
 from registry.http.api import ApiRequest, Routes
 from registry.http.endpoints.kv import key_json
 from registry.http.operations import Parameter
-from registry.http.params import CONSISTENCY, DATACENTER
 from registry.http.reads import ask
+from registry.http.requests.params import CONSISTENCY, DATACENTER
 from registry.http.schemas.objects import ApiObject
 
 routes = Routes(is_namespaced=True)

@@ -39,8 +39,8 @@ from registry.agent.local.preparing import (
 from registry.agent.records import FROM_API, LocalCheck
 from registry.config.data_dir import IMPORTED_FILE, MEMBERS_FILE, awaits_consul, own_directory
 from registry.config.definitions import CheckDefinition
-from registry.config.findings import Finding, Verdict
 from registry.config.loading import LoadedConfig
+from registry.config.validation_report import Finding, Verdict
 from registry.errors import ConfigError, Rejected, StorageError
 from registry.features.from_consul.client.formats import TtlState
 from registry.features.from_consul.client.reading import ConsulFiles, read_files

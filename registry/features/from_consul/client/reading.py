@@ -14,7 +14,7 @@ from registry.agent.acl import tokens
 from registry.agent.local.persistence import StoredCheck, StoredService
 from registry.agent.records import UNUSABLE
 from registry.config.data_dir import CANARY_FILE, MEMBERS_FILE
-from registry.config.findings import Finding, Verdict
+from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
 from registry.features.from_consul.client.formats import (

@@ -22,8 +22,8 @@ from registry.agent.data_directory import prepare_data_directory
 from registry.agent.roles.server import open_store
 from registry.agent.snapshot_file import pieces
 from registry.config.data_dir import MEMBERS_FILE, MOVED
-from registry.config.findings import Finding, Verdict
 from registry.config.loading import LoadedConfig
+from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.errors import StorageError
 from registry.features.from_consul.client.directory import error_text, import_directory

@@ -9,7 +9,7 @@ from registry.agent.snapshot_file import save_archive
 from registry.http.api import ApiRequest, ApiResponse, Routes
 from registry.http.endpoints.snapshot import SAVED, file_response
 from registry.http.operations import ErrorResponse, Parameter, QueryFlag
-from registry.http.params import DATACENTER, STALE
+from registry.http.requests.params import DATACENTER, STALE
 from registry.state.backup.consul.exporter import Target, parse_version
 
 routes = Routes()

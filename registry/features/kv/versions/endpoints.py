@@ -22,7 +22,6 @@ from registry.features.kv.versions.storage import PRESENT, Point
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.endpoints.kv import RAW_HEADERS
-from registry.http.errors import accepted
 from registry.http.operations import (
     BYTES,
     BYTES_MEDIA,
@@ -34,7 +33,8 @@ from registry.http.operations import (
     argument,
     indexed,
 )
-from registry.http.params import (
+from registry.http.reads import ask, read_response
+from registry.http.requests.params import (
     CONSISTENCY,
     DATACENTER,
     REASON,
@@ -42,10 +42,10 @@ from registry.http.params import (
     parse_time,
     parse_uint,
 )
-from registry.http.reads import ask, read_response
+from registry.http.requests.targets import origin_of, with_origin, write
+from registry.http.responses.errors import accepted
 from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.objects import ApiObject
-from registry.http.targets import origin_of, with_origin, write
 from registry.values.times import time_text
 
 routes = Routes(is_namespaced=True)

@@ -13,9 +13,9 @@ from typing import Final
 from registry.features.kv.versions.queries import CompareVersions, Difference, DifferencePage
 from registry.features.kv.versions.restoring import RestoreKeys
 from registry.http.api import ApiRequest
-from registry.http.errors import accepted
 from registry.http.operations import ErrorResponse
 from registry.http.reads import ask
+from registry.http.responses.errors import accepted
 from registry.state.base import WOULD_SUCCEED, WriteOrigin
 from registry.state.txn import KvOperation, TxnOutcome
 

@@ -14,8 +14,8 @@ import pytest
 from registry.agent.telemetry import statsd
 from registry.agent.telemetry.metrics import RECENT_VALUES, Metrics
 from registry.agent.telemetry.statsd_lines import DogStatsdLines, StatsdLines, packets
-from registry.config.findings import Finding, Verdict
 from registry.config.telemetry import telemetry_warnings
+from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig, Telemetry
 from registry.testing.in_process import agent_in_process
 from support.timing.waiting import until

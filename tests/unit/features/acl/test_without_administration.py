@@ -17,7 +17,7 @@ from registry.config.loading import load_config
 from registry.errors import Rejected
 from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import GetAuthMethod, SetAuthMethod
-from registry.http.errors import to_response
+from registry.http.responses.errors import to_response
 from registry.server.acl import authorizer
 from registry.state.acl.replicas import ListAclVersions
 from registry.state.base import Query, ReadOptions

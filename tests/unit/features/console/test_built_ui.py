@@ -11,7 +11,7 @@ from html.parser import HTMLParser
 import pytest
 
 from registry.features.console.files import BUILT, PAGE
-from registry.http.formatting import FILE_LEVEL, compress
+from registry.http.responses.formatting import FILE_LEVEL, compress
 
 FIRST_BYTES_MAX = 100_000
 ALL_BYTES_MAX = 375_000  # with the editor, a third of it, which is loaded on first use

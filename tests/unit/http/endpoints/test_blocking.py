@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 import pytest
 
-from registry.http.params import INDEX
-from registry.http.routing import Router
+from registry.http.dispatch.routing import Router
+from registry.http.requests.params import INDEX
 from registry.raft.messages import Entry, EntryKind
 from registry.state.base import Command
 from registry.state.machine import encode_command

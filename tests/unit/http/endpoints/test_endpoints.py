@@ -36,7 +36,7 @@ from registry.config.values import (
 )
 from registry.errors import ConfigError
 from registry.hooks import Secret, hookimpl
-from registry.http.deadlines import Deadlines
+from registry.http.connections.deadlines import Deadlines
 from registry.http.schemas.debug_config import render_config
 from registry.http.server import HttpServer
 from registry.plugins import Plugins

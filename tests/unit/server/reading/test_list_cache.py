@@ -11,9 +11,9 @@ import pytest
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.acl.rules import AclRule
-from registry.http import long_responses
 from registry.http.api import empty_response, encode_json
-from registry.http.long_responses import set_list
+from registry.http.responses import long_responses
+from registry.http.responses.long_responses import set_list
 from registry.server import long_reads
 from registry.server.long_reads import FirstSlice, TakesLong
 from registry.server.reading import list_cache

@@ -15,10 +15,10 @@ import pytest
 from registry.acl.filtering import FilteringPermissions
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.acl.rules import AclRule
-from registry.http import formatting
 from registry.http.api import JSON_TYPE, ApiResponse
-from registry.http.formatting import format_body
-from registry.http.long_responses import set_list
+from registry.http.responses import formatting
+from registry.http.responses.formatting import format_body
+from registry.http.responses.long_responses import set_list
 from registry.http.schemas.catalog_objects import check_object
 from registry.server import long_reads
 from registry.server.reading import paged_cache

@@ -15,8 +15,8 @@ from registry.agent.views.view import Views
 from registry.errors import OverLimit
 from registry.features.appconfig.serving import reading
 from registry.features.appconfig.serving.query import ReadSources
-from registry.http import pipeline
 from registry.http.cache.groups import GroupWait
+from registry.http.dispatch import pipeline
 from registry.runtime.sandbox import in_sandbox
 from registry.server.reading.cache_validator import CacheValidator
 from support.access.configured import after, client_of, get, override, release

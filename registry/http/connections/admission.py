@@ -1,6 +1,7 @@
 """Decides whether an HTTP request starts now, starts later, or is refused.
 
-A connection (`registry.http.protocol`) sees only its `Admission`. Behind that are three limits:
+A connection (`registry.http.connections.protocol`) sees only its `Admission`. Behind that are three
+limits:
 
 * An address may have only so many connections (`ConnectionLimit`).
 * One iteration of the event loop parses only so many packets (`registry.runtime.pacing.bursts`).

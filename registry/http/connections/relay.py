@@ -19,11 +19,11 @@ from starlette.types import Message
 from registry.agent.acl.revocation import PermissionsChanged
 from registry.errors import Overloaded, PermissionDenied
 from registry.http.api import ApiResponse, text_response
-from registry.http.asgi import decode_headers, headers_of
-from registry.http.errors import to_response
-from registry.http.formatting import encode_head
-from registry.http.memory import FREE_BYTES
-from registry.http.pipeline import IncomingRequest, RequestPipeline
+from registry.http.connections.memory import FREE_BYTES
+from registry.http.dispatch.asgi import decode_headers, headers_of
+from registry.http.dispatch.pipeline import IncomingRequest, RequestPipeline
+from registry.http.responses.errors import to_response
+from registry.http.responses.formatting import encode_head
 from registry.plugin_api import RelayedRequest, RelayedResponse
 from registry.runtime.pacing.pacer import Pacer
 from registry.runtime.shares import Budget, caller_at, current_caller

@@ -4,7 +4,7 @@ A row or page that the server caches (`list_cache` and `paged_cache` in `registr
 is encoded only once.
 
 `Pages` are encoded in the background. Each page becomes a JSON array of its own.
-`registry.http.formatting` joins them when it formats and compresses the response.
+`registry.http.responses.formatting` joins them when it formats and compresses the response.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from registry.http.api import ApiResponse, encode_json
-from registry.http.formatting import SharedPiece
+from registry.http.responses.formatting import SharedPiece
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.pacing.admission import run_long
 from registry.server.reading.list_cache import CachedRow, SharedRows

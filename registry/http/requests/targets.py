@@ -22,10 +22,9 @@ from registry.agent.extensions import agent_hook
 from registry.config.definition_rules import fits_dns
 from registry.errors import NoPath
 from registry.http.api import ApiRequest, HttpError
-from registry.http.caching import parse_cache_control
-from registry.http.errors import accepted, to_error
 from registry.http.operations import Operation, Parameter
-from registry.http.params import (
+from registry.http.requests.caching import parse_cache_control
+from registry.http.requests.params import (
     ABSENT,
     CACHE_CONTROL,
     CACHED,
@@ -45,6 +44,7 @@ from registry.http.params import (
     STALE,
     WAIT,
 )
+from registry.http.responses.errors import accepted, to_error
 from registry.runtime.log_limiter import LogLimiter
 from registry.state.acl.tables import AclCommand
 from registry.state.base import WOULD_SUCCEED, Command, ReadOptions, Refused, WriteOrigin

@@ -12,7 +12,7 @@ from typing import Any
 from registry.membership.agent_tags import is_client, is_consul, is_server
 from registry.values.members import Member, MemberStatus
 
-from ..from_consul.findings import (
+from ..from_consul.preflight import (
     BYTES_PER_S,
     RECORDS_PER_S,
     AgentSettings,

@@ -10,8 +10,6 @@ from typing import Final
 
 import msgspec
 
-from registry.http.errors import NO_LEADER
-from registry.http.filter import TOO_LARGE
 from registry.http.operations import (
     BOOLEAN,
     UINT64,
@@ -23,6 +21,8 @@ from registry.http.operations import (
     one_of,
     parse_bool,
 )
+from registry.http.requests.filter import TOO_LARGE
+from registry.http.responses.errors import NO_LEADER
 from registry.runtime.wall_clock import now_ms
 from registry.values.absent_features import DEFAULT_SCOPE
 from registry.values.durations import DURATION, parse_duration
@@ -92,7 +92,7 @@ ABSENT: Final = (
     _absent("sg", _NO_SAMENESS_GROUPS),
 )
 
-# The target. `registry.http.targets` reads these for the operations that declare them.
+# The target. `registry.http.requests.targets` reads these for the operations that declare them.
 
 NO_PATH: Final = ErrorResponse(500, "No path to datacenter")
 CONFLICTING_MODES: Final = ErrorResponse(

@@ -29,7 +29,6 @@ from starlette.types import Receive
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Metrics
 from registry.errors import PermissionDenied, TooLarge, WaitedTooLong
-from registry.http.allowed_hosts import READING, AllowedHosts
 from registry.http.api import (
     ApiRequest,
     ApiResponse,
@@ -40,13 +39,9 @@ from registry.http.api import (
 from registry.http.cache.responses import ResponseCache
 from registry.http.cache.table import cache_key
 from registry.http.cache.views import ViewResponder
-from registry.http.errors import to_response
-from registry.http.formatting import accepts_gzip, encode_head, format_body
-from registry.http.params import PRETTY, STALE
-from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
-from registry.http.reads import NOTHING_READ
-from registry.http.request_metrics import TIMERS_MAX, request_timer
-from registry.http.routing import (
+from registry.http.dispatch.allowed_hosts import READING, AllowedHosts
+from registry.http.dispatch.request_metrics import TIMERS_MAX, request_timer
+from registry.http.dispatch.routing import (
     USUAL_SOURCES,
     Match,
     RoutedPattern,
@@ -56,8 +51,13 @@ from registry.http.routing import (
     location,
     redirection,
 )
+from registry.http.reads import NOTHING_READ
+from registry.http.requests.params import PRETTY, STALE
+from registry.http.requests.query_string import NO_PARAMETERS, Parameters, parse_query
+from registry.http.requests.targets import TARGET_HEADERS, resolve
+from registry.http.responses.errors import to_response
+from registry.http.responses.formatting import accepts_gzip, encode_head, format_body
 from registry.http.subjects import Subject, Subjects
-from registry.http.targets import TARGET_HEADERS, resolve
 from registry.membership.addresses import format_address
 from registry.redaction import redact_url
 from registry.runtime.log_limiter import LogLimiter

@@ -17,7 +17,7 @@ import msgspec
 
 from registry.http.api import HTML_TYPE, ApiResponse, Handler, Route, Routes, decode_path
 from registry.http.operations import Operation
-from registry.http.public_paths import reference
+from registry.http.responses.public_paths import reference
 
 #: Order of methods in `Allow`.
 METHOD_ORDER = ("GET", "POST", "PUT", "PATCH", "DELETE")

@@ -29,15 +29,15 @@ import msgspec
 from starlette.types import ASGIApp, Message, Scope
 
 from registry.agent.acl.revocation import PermissionsChanged
-from registry.http.admission import Admission
 from registry.http.api import TEXT_TYPE, ApiResponse, decode_path
-from registry.http.asgi import FINISHED_RESPONSE, encode_headers, http_date, split_target
-from registry.http.deadlines import Deadlines
-from registry.http.formatting import STATUS_LINES, encode_head
-from registry.http.host_header import host_of
-from registry.http.memory import FREE_BYTES, ClientMemory, ConnectionMemory
-from registry.http.pipeline import IncomingRequest, RequestPipeline
-from registry.http.routing import Match
+from registry.http.connections.admission import Admission
+from registry.http.connections.deadlines import Deadlines
+from registry.http.connections.memory import FREE_BYTES, ClientMemory, ConnectionMemory
+from registry.http.dispatch.asgi import FINISHED_RESPONSE, encode_headers, http_date, split_target
+from registry.http.dispatch.host_header import host_of
+from registry.http.dispatch.pipeline import IncomingRequest, RequestPipeline
+from registry.http.dispatch.routing import Match
+from registry.http.responses.formatting import STATUS_LINES, encode_head
 from registry.runtime.listener import Accepted
 from registry.runtime.pacing.step_queue import call_in_turn, take_turn
 from registry.runtime.shares import current_caller

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from registry.agent.result_cache import AgeLimits
 from registry.http.api import ApiRequest
-from registry.http.params import CACHE_CONTROL, INVALID_CACHE_CONTROL
+from registry.http.requests.params import CACHE_CONTROL, INVALID_CACHE_CONTROL
 
 T = TypeVar("T")
 

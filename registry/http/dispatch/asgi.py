@@ -19,9 +19,9 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from registry.agent.acl.revocation import PermissionsChanged
 from registry.http.api import ApiResponse, HttpError, decode_path
-from registry.http.host_header import host_of
-from registry.http.pipeline import IncomingRequest, RequestPipeline
-from registry.http.routing import Match
+from registry.http.dispatch.host_header import host_of
+from registry.http.dispatch.pipeline import IncomingRequest, RequestPipeline
+from registry.http.dispatch.routing import Match
 from registry.runtime.shares import caller_at, current_caller
 from registry.runtime.tasks import task_group
 from registry.values import limits

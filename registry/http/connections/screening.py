@@ -13,9 +13,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from registry.http.admission import VITAL, ConnectionLimit, flow_of, urgency_of
-from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import RETRY_AFTER, last_response
+from registry.http.connections.admission import VITAL, ConnectionLimit, flow_of, urgency_of
+from registry.http.connections.protocol import RETRY_AFTER, last_response
+from registry.http.dispatch.pipeline import RequestPipeline
 from registry.runtime.fair_queue import Flow
 from registry.runtime.listener import Verdict
 from registry.runtime.shares import CallerPath, Urgency

@@ -18,10 +18,10 @@ from starlette.datastructures import URLPath
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from registry.http.api import ApiRequest, ApiResponse, HttpError
-from registry.http.asgi import decode_headers, respond
+from registry.http.dispatch.asgi import decode_headers, respond
+from registry.http.dispatch.pipeline import RequestPipeline
+from registry.http.dispatch.routing import USUAL_SOURCES, Match, RoutedPattern, TokenSources
 from registry.http.operations import Operation
-from registry.http.pipeline import RequestPipeline
-from registry.http.routing import USUAL_SOURCES, Match, RoutedPattern, TokenSources
 from registry.values import limits
 
 #: A body of known length is collected up to this size, so that it can be compressed.

@@ -1,0 +1,1 @@
+"""Finds the handler of a request (`routing`), and calls it under the common rules (`pipeline`)."""

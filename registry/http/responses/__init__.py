@@ -1,0 +1,1 @@
+"""Turns results and errors into the status, headers and bytes of a response."""
