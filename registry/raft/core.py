@@ -600,6 +600,8 @@ class RaftCore:
 
     def _become_candidate(self, reason: str, *, transfer: bool = False) -> None:
         """Become a candidate in the next term (thesis 3.4)."""
+        assert self._leader is None, "a leader steps down before it campaigns"
+        assert not self._is_quarantined, "a server that forgot its votes does not campaign (R-10)"
         self._replica.set_hard_state(self.term + 1, self.id)
         self._votes = {}
         self._change_role(RaftRole.CANDIDATE, "", reason)
@@ -643,6 +645,8 @@ class RaftCore:
             self._become_leader()
 
     def _become_leader(self) -> None:
+        assert self.role is RaftRole.CANDIDATE, "only an election makes a leader (I-1)"
+        assert self.hard_state.voted_for == self.id, "a leader has voted for itself (I-9)"
         self._votes = {}
         self._is_leader_gone = False
         self._leader = Leader(self._replica)

@@ -61,6 +61,7 @@ def handle_append(replica: Replica, request: AppendRequest) -> None:
 
 
 def _accept(replica: Replica, leader: str, match_index: int) -> None:
+    assert match_index <= replica.log.last_index, "only entries in the log are acknowledged (I-10)"
     replica.promise(
         AppendReply(
             sender=replica.id,

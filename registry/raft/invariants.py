@@ -1,4 +1,8 @@
-"""The error for violated invariants, which stops the server (R-6)."""
+"""A server stops when an invariant of Raft is violated, because it could lose writes (R-6).
+
+If a peer or a disk can cause the violation, the code raises `InvariantViolated` with facts for the
+operator. If only a bug in this server can, an `assert` states the invariant.
+"""
 
 from __future__ import annotations
 

@@ -163,6 +163,8 @@ class Leader:
             log.append([Entry(index, replica.term, EntryKind.BARRIER)])
             return replica.term, index
         self._check_change(change, following)
+        changed_voters = set(voter_ids(following)) ^ set(replica.voters)
+        assert len(changed_voters) <= 1, "quorums overlap (I-11)"
         entry = Entry(index, replica.term, EntryKind.CONFIGURATION, encode_configuration(following))
         replica.append([entry])
         self._configure()
@@ -437,6 +439,7 @@ class Leader:
         """Send the next entries to `peer`, or an empty append. False if the peer must wait."""
         replica, log = self._replica, self._replica.log
         prev_index = progress.next - 1
+        assert prev_index <= log.last_index, "a leader never drops its own entries (I-2)"
         prev_term = log.term(prev_index)
         if prev_term is None:
             self._request_snapshot(peer, progress)

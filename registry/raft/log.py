@@ -152,6 +152,8 @@ class RaftLog:
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Append `entries`, which must continue the log."""
+        assert entries[0].index == self.last_index + 1, "the log has no gaps (I-3)"
+        assert entries[0].term >= self.last_term, "terms never fall along the log (I-3)"
         self._tail.extend(entries)
         self.last_index = entries[-1].index
         self.last_term = entries[-1].term
@@ -173,6 +175,7 @@ class RaftLog:
             raise InvariantViolated(
                 "a committed entry would be overwritten", index=index, commit=self.commit_index
             )
+        assert index <= self.last_index, "only existing entries are dropped"
         self.last_term = self.term(index - 1) or 0
         self.last_index = index - 1
         if index >= self._tail_first:
@@ -198,6 +201,7 @@ class RaftLog:
 
     def restore(self, meta: SnapshotMeta) -> None:
         """Replace the whole log with a snapshot (R-52)."""
+        assert meta.index > self.commit_index, "a snapshot never undoes a commit (I-6)"
         self._restored = meta
         self._snapshot_unsaved = True
         self._tail.clear()
@@ -218,6 +222,7 @@ class RaftLog:
     def take_unsaved(self) -> tuple[tuple[Entry, ...], SnapshotMeta | None]:
         """The entries to write since the last call, and the snapshot to write before them."""
         entries = tuple(self._tail[self._first_unsaved - self._tail_first :])
+        assert self._first_unsaved >= self._tail_first, "unsaved entries stay in memory"
         snapshot = self._restored if self._snapshot_unsaved else None
         self._first_unsaved = self.last_index + 1
         self._snapshot_unsaved = False
@@ -228,6 +233,7 @@ class RaftLog:
         were overwritten meanwhile."""
         if index <= self.durable_index:
             return
+        assert index <= self.last_index, "a dropped entry never counts as durable (I-7)"
         self.durable_index = index
         if self._restored is not None and index >= self._restored.index:
             # The driver has installed the snapshot: the stored log and the state now begin there.
@@ -241,6 +247,8 @@ class RaftLog:
         if self.handed_out >= high:
             return ()
         found = tuple(self.entries(self.handed_out + 1, high + 1, max_bytes))
+        assert found[0].index == self.handed_out + 1, "entries are applied without a gap (I-5)"
+        assert found[-1].index <= self.commit_index, "only committed entries are applied (I-5)"
         self.handed_out = found[-1].index
         self._trim()
         return found

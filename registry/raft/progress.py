@@ -135,6 +135,8 @@ class Progress:
 
     def sent(self, last_index: int, size_bytes: int) -> None:
         """Record that an append with entries up to `last_index` was sent."""
+        assert not self.is_paused, "a paused peer gets no append (I-16)"
+        assert self.match < self.next <= last_index + 1, "appends continue after the match"
         if self.state is ProgressState.REPLICATE:
             self.next = last_index + 1
             self.inflight.add(last_index, size_bytes)

@@ -67,6 +67,7 @@ class Rounds:
     def confirm(self, number: int) -> list[tuple[int, int]]:
         """Extend the lease, because a quorum has answered round `number`. Returns the reads that
         can be answered now as (context, index)."""
+        assert self.confirmed < number <= self.current, "rounds are confirmed in order (I-15)"
         self.confirmed = number
         while self._begun and self._begun[0][0] <= number:
             begun, tick = self._begun.popleft()

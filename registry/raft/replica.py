@@ -48,6 +48,7 @@ class Writes:
         self._under_way: deque[PendingWrite] = deque()
 
     def add(self, write: PendingWrite) -> None:
+        assert not self._under_way or self._under_way[-1].token < write.token, "writes keep order"
         self._under_way.append(write)
 
     def cut(self, last_index: int) -> None:
@@ -131,9 +132,12 @@ class Replica:
         """Set term and vote, which must be durable before any promise relies on them. A higher term
         also drops the unsent promises of earlier terms: no server needs them, and the data that
         they depend on may never be written."""
+        assert term >= self.hard_state.term, "the term never falls (I-6)"
         if term > self.hard_state.term:
             self.after.clear()
             self.leader_round = 0
+        else:
+            assert self.hard_state.voted_for in ("", voted_for), "one vote in each term (I-9)"
         self.hard_state = HardState(term, voted_for)
 
     # -- promises ----------------------------------------------------------------------------
@@ -167,6 +171,7 @@ class Replica:
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries. A configuration among them is in force at once (R-40)."""
+        assert entries[-1].term <= self.hard_state.term, "no entry is from a future term"
         self.log.append(entries)
         configuration = EntryKind.CONFIGURATION
         for entry in entries:

@@ -4,6 +4,7 @@ from mutations.rule import Rule
 from registry.raft.core import RaftCore
 from registry.raft.follower import handle_append, handle_snapshot
 from registry.raft.leader import Leader
+from registry.raft.log import RaftLog
 from registry.raft.replica import Replica
 
 _REGRESSION = "raft/test_regressions.py::"
@@ -11,7 +12,10 @@ _REGRESSION = "raft/test_regressions.py::"
 RAFT_RULES = {
     "S-2": Rule(
         "the vote is forgotten on becoming a follower within a term",
-        [(RaftCore._become_follower, "if term > self.term:", "if True:")],
+        [
+            (RaftCore._become_follower, "if term > self.term:", "if True:"),
+            (Replica.set_hard_state, 'self.hard_state.voted_for in ("", voted_for)', "True"),
+        ],
         _REGRESSION + "test_04_a_vote_is_kept_on_becoming_follower_in_the_same_term[with]",
     ),
     "S-3": Rule(
@@ -230,6 +234,7 @@ RAFT_RULES = {
     "R-52": Rule(
         "an old snapshot replaces newer state",
         [
+            (RaftLog.restore, "meta.index > self.commit_index", "True"),
             (handle_snapshot, "if meta.index <= log.commit_index:", "if False:"),
             (
                 handle_snapshot,

@@ -64,6 +64,7 @@ class Applier:
     def _apply_now(self, entries: Sequence[Entry]) -> None:
         core, committed_s = self._state.core, time.perf_counter()
         results = self._machine.apply(entries)
+        assert len(results) == len(entries), "each proposal gets the result of its own entry"
         self._metrics.applied(len(entries), elapsed_ms(committed_s))
         core.applied(entries[-1].index)
         self._proposals.answer(entries, results, core.leader_id, committed_s)

@@ -130,6 +130,7 @@ class GroupCommit:
             raise self._failure
         if self._synced is None:
             return
+        assert self._syncing, "only a sync that was started makes writes durable (I-10)"
         token, self._synced = self._synced, None
         self._syncing = False
         while self._installed:
