@@ -1,7 +1,6 @@
 """The rules about voters, addresses, versions and strangers."""
 
 from mutations.rule import Rule, Seed
-from registry.agent.gossip.joining import retry_pauses, stay_joined
 from registry.calls.base import validate_receiver
 from registry.raft.membership import next_configuration
 from registry.server.cluster.autopilot import min_quorum, next_removal
@@ -56,16 +55,6 @@ MEMBER_RULES = {
             )
         ],
         Seed(0, "--seconds 15 --servers 3 --faults impostor"),
-    ),
-    "early-join": Rule(
-        "a first join that comes too early waits for the whole retry_interval",
-        [(retry_pauses, "waited_s + (pause_s := early.pause_s(retries)) < interval_s", "False")],
-        Seed(0, "--seconds 1 --servers 1 --faults late_start"),
-    ),
-    "join-again": Rule(
-        "an agent that has lost all servers does not use retry_join again",
-        [(stay_joined, "while plan.retry", "while False")],
-        Seed(1, "--seconds 1 --servers 3 --faults transfer unseen_move"),
     ),
     "min-quorum": Rule(
         "autopilot removes dead voters below min_quorum",

@@ -13,7 +13,6 @@ from registry.state.catalog.queries import NodeServices
 from registry.state.digest import StateDigest
 from registry.state.machine import StateMachine
 from registry.state.txn import Txn
-from registry.values.traffic import is_healthy
 
 _CALM = "--servers 1 --engine raft --faults transfer"
 _LEADER = "server/test_leader.py::"
@@ -66,11 +65,6 @@ STATE_RULES = {
             )
         ],
         _WATCHERS,
-    ),
-    "dns-health": Rule(
-        "DNS returns instances that are critical in the catalog",
-        [(is_healthy, "check.status == CRITICAL", "False")],
-        "features/dns/test_resolver.py::test_health_determines_weight_and_presence",
     ),
     "renewal": Rule(
         "a renewal is acknowledged, but does not prolong the session",

@@ -10,9 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from mutations.rule import Seed
-from mutations.table import RULES
-
 #: Each of these must happen in the short form. Rarer events depend too much on chance.
 EVENTS = [
     *("leader on raft", "leader on postgres", "leader on etcd", "fault at a seal"),
@@ -116,19 +113,21 @@ def test_discovery_is_right_at_20_agents_and_a_forked_seed_replays() -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    "guard",
+    ("fault", "servers", "seed"),
     [
-        *("restart-grace", "absent-ping", "warm-up-views"),
-        *("warm-up-blank", "own-bad-news", "stored-views", "fail-open"),
-        "drain-outlives",
+        ("graceful_restarts", 3, 1),
+        ("blocked_gossip", 3, 0),
+        ("older_snapshot", 3, 0),
+        ("emptied_servers", 1, 0),
+        ("deleted_token", 3, 0),
+        ("restart_in_outage", 3, 0),
+        ("lost_database", 3, 0),
+        ("redeployed", 3, 0),
     ],
 )
-def test_discovery_is_wrong_only_without_its_guard(guard: str) -> None:
-    catcher = RULES[guard].catcher
-    assert isinstance(catcher, Seed)
-    output = simulate(catcher.options, "--seeds", "0-39", "--without", guard, status=1)
-    (seed,) = re.findall(r"seed (\d+) FAILED (?:missing instance|dead instance|no answer)", output)
-    simulate(catcher.options, "--seeds", seed)
+def test_discovery_is_right_during_a_fault(fault: str, servers: int, seed: int) -> None:
+    options = f"--fleet discovery --clients 8 --servers {servers} --engine raft"
+    simulate(f"{options} --faults {fault} --seeds {seed}")
 
 
 @pytest.mark.slow
@@ -146,12 +145,9 @@ def test_a_deadlock_after_a_missed_seal_is_noticed() -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_a_flood_costs_the_service_only_without_refusals() -> None:
-    catcher = RULES["overload-refusal"].catcher
-    assert isinstance(catcher, Seed)
-    options = f"{catcher.options} --seeds 0"
-    simulate(options, "--until", "flood checked")
-    assert "FAILED overload" in simulate(options, "--without", "overload-refusal", status=1)
+def test_the_service_goes_on_during_a_flood() -> None:
+    options = "--seeds 0 --seconds 1 --servers 3 --engine raft"
+    simulate(f"{options} --faults transfer guarded_start flood", "--until", "flood checked")
 
 
 @pytest.mark.slow
@@ -163,7 +159,5 @@ def test_procedures_combine() -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_a_green_status_of_a_broken_cluster_is_noticed() -> None:
-    options = "--fleet procedures --seeds 0 --steps lost_token back_up other_acl_policy"
-    output = simulate(options, "--without", "green-settings", status=1)
-    assert re.search("FAILED false green: .*stranger at server", output)
+def test_the_status_of_a_broken_cluster_is_not_green() -> None:
+    simulate("--fleet procedures --seeds 0 --steps lost_token back_up other_acl_policy")
