@@ -1,8 +1,10 @@
 """The agent: the process that runs on every node.
 
-`process.main` starts the process. `build` creates the parts of an agent and connects them: the
-store, the server, local services and checks (`local`, `checks`), anti-entropy, gossip, watches,
-telemetry, and the front ends, such as HTTP. `node` starts them, and stops them in reverse order.
-The front ends see only `facade`. `registry.config` reads the configuration; `reloading` applies a
-new one. Checks and watches reach their targets through `outbound`.
+An agent runs the health checks of its node's services, writes these services to the catalog, and
+answers HTTP and DNS requests. A server agent also holds the replicated state; a client agent sends
+its reads and writes to a server.
+
+Start with `process.main`. `build` creates the parts of an agent and connects them, and `node`
+starts and stops them. Front ends such as HTTP see only `facade`. `registry.config` reads the
+configuration, and `reloading` applies a new one.
 """

@@ -90,7 +90,7 @@ class FrontEnds(NamedTuple):
 
 
 class Resources:
-    """What the role and the other parts share. It needs no event loop."""
+    """The objects that the role and the other parts of an agent share. Needs no event loop."""
 
     def __init__(self, startup: AgentStartup) -> None:
         """Read or create the id of this node; a server opens its store for this.
@@ -118,7 +118,8 @@ class Resources:
                     configured, self.data_dir, startup.loaded, self.plugins.check_types()
                 )
         self.tokens = AgentTokens(config.acl, self.data_dir)
-        #: Set once the catalog has no healthy state that this agent lost at its start.
+        #: Set once the catalog no longer shows a check as healthy whose state was lost in the
+        #: restart.
         self.has_caught_up = asyncio.Event()
         #: Records the use of permissions in the agent and its server, if the configuration asks for
         #: it.
@@ -176,7 +177,7 @@ def build_role(
 
 
 class AgentParts:
-    """The parts around the role: connected, but not started."""
+    """All parts of an agent except its server or client role: connected, but not started."""
 
     def __init__(
         self,
@@ -361,7 +362,8 @@ class AgentParts:
     def _cluster_size(self) -> int:
         return len(self._role.pools.members())
 
-    # The reloader updates the other parts, so it is created last. Two of them need it too.
+    # The reloader is created last, because it updates the other parts. Parts that need the reloader
+    # reach it through these methods.
 
     async def _reload(self) -> ReloadReport:
         return await self.reloader.reload()
@@ -378,11 +380,13 @@ class AgentParts:
     def _tell_fingerprints(self, query: QueryEvent) -> None:
         encrypt = self.reloader.loaded.config.encrypt
         answer = self._files.answer(encrypt, was_federated=self._role.pools.was_federated)
-        with suppress(RegistryError):  # too late or too long: the asker reports the silence
+        # If the answer is too late or too long, the sender of the query reports it as missing.
+        with suppress(RegistryError):
             self._role.pools.lan.respond(query, answer)
 
     def _config_changed(self) -> None:
-        files = LoadedFiles(self.facade.config)  # first, to be never newer than the contexts
+        # read first, so that it is never newer than the TLS contexts
+        files = LoadedFiles(self.facade.config)
         self._role.configure(self.facade)
         self._files = files
         self.expiries.reloaded()

@@ -5,15 +5,19 @@ servers. It changes servers when that one fails, and at random intervals, so tha
 servers get their share. A busy agent whose requests mostly need the leader changes to the leader,
 because a follower would only forward them.
 
-A request that was not sent, or is safe to repeat, is retried with the next server. Any other whose
-answer was lost raises `OutcomeUnknown` (R-66). If no server answers, requests wait up to the hold
-time and then raise `NoLeader`. A server itself holds requests while its cluster has no leader, so
-its `NoLeader` is not retried, unless it is `NotServing`. A request that a server's rate limit
-refuses goes to the next server, and is retried with growing pauses for the hold time. So are the
-agent's own calls to an overloaded server. Its clients get that refusal: retries would add load.
+When a request fails:
 
-A server without a leader still answers stale reads, so no error ends their use of it. The
-subscription of the views finds a better server (`needs_leader_status`, `move_stale_waits`).
+* If it was not sent, or is safe to repeat, it is retried at the next server. Otherwise a lost
+  answer raises `OutcomeUnknown` (R-66).
+* If no server answers, it waits up to the hold time (`rpc_hold_timeout`) and raises `NoLeader`.
+* A server's `NoLeader` is not retried, because that server has already waited for a leader. The
+  exception is `NotServing`.
+* If a rate limit refuses it, it is retried with growing pauses during the hold time.
+* If the server is overloaded, only the agent's own calls are retried, because retries add load.
+
+A server without a leader still answers stale reads, so no error makes these reads leave it. The
+subscription of the views finds a better server for them (`needs_leader_status`,
+`move_stale_waits`).
 """
 
 from __future__ import annotations
@@ -68,14 +72,15 @@ T = TypeVar("T")
 #: An agent changes its server after a random time in this range, in seconds.
 REBALANCE_S = (120.0, 180.0)
 
-#: An agent is busy if, within this time, it has this many more requests for the leader than other
-#: reads. A leader can serve only a few hundred such agents, which bounds its further connections.
+#: An agent connects to the leader directly if, within `BUSY_WITHIN_S`, its requests for the leader
+#: outnumber its other reads by `BUSY_REQUESTS`. A leader can serve only a few hundred such agents,
+#: so it does not get too many connections.
 BUSY_REQUESTS, BUSY_WITHIN_S = 200, 10.0
 
 #: Pause before all servers are tried again after each of them failed. A change in gossip ends it.
 RETRY_S = 0.1
 
-#: The pauses before a request is sent again that rate limits have refused.
+#: Pauses between the retries of a request that was refused by a rate limit.
 AFTER_RATE_LIMIT = Backoff(0.2, 1.0)
 
 #: Allowance for the network, on top of the hold time.
@@ -124,7 +129,7 @@ class ClientBackend:
         self._stale_waits: dict[str, dict[asyncio.Timeout, None]] = {}
         #: Publishes when a stale read begins to wait, or a server without a leader has answered.
         self.needs_leader_status = Publisher[None]()
-        #: Of all answers to reads in this datacenter.
+        #: The highest index that any read of this datacenter has returned.
         self.highest_index = 0
 
     async def run(self) -> None:
@@ -150,7 +155,7 @@ class ClientBackend:
             with suppress(RegistryError, TimeoutError):
                 async with asyncio.timeout(BUSY_WITHIN_S):
                     leader = await self._leader_known_to(await self.wait_for_server())
-                    # This agent may be unable to reach the leader, so it asks there too.
+                    # Ask the leader too, to be sure that this agent can reach it.
                     is_listed = leader in self.servers.servers
                     if is_listed and await self._leader_known_to(leader) == leader:
                         self.servers.prefer(leader)
@@ -179,7 +184,7 @@ class ClientBackend:
                 await ended.wait()
 
     def _retry_in_s(self) -> float:
-        """The pause after all servers have failed: until the first may be dialled again."""
+        """Return the pause after all servers have failed: the time until one may be redialled."""
         return max(RETRY_S, min(map(self._pool.retry_in, self.servers.servers), default=0))
 
     def set_servers(self, addresses: Sequence[str], failed: Sequence[str] = ()) -> None:
@@ -349,7 +354,7 @@ class ClientBackend:
                         wait.reschedule(now_s + count / _MOVES_PER_S)
 
     async def _back_off(self, server: str, refusal: Overloaded, refusals: int, hold: Hold) -> None:
-        """Change to the next server if that can help. Pause if not, or after all have refused."""
+        """React to a refusal: try the next server, or pause if that cannot help or all refused."""
         rounds, rest = refusals, 0
         if not isinstance(refusal, LeaderRateLimited | WaitedTooLong):
             self.servers.failed(server)
@@ -358,7 +363,7 @@ class ClientBackend:
             await hold.spend(asyncio.sleep(AFTER_RATE_LIMIT.pause_s(rounds - 1, self._random)))
 
     async def connect(self, server: str) -> Connection:
-        """Return the connection to a server, for calls that depend on it. Raises `Unreachable`."""
+        """Return the connection to one specific server. Raises `Unreachable`."""
         return await self._pool.connect(server)
 
     def server_failed(self, server: str) -> None:

@@ -1,8 +1,8 @@
 """`ConsulImport`: what the core does with a data directory or a snapshot of Consul.
 
 The core only recognizes them. This class refuses both, and the feature `from_consul` replaces it
-with a subclass that imports them. That is no field of `AgentExtension`, because it is needed before
-the agent opens its ports, and by commands that run without an agent.
+with a subclass that imports them. The import has its own hook, apart from `AgentExtension`, because
+it is needed before the agent opens its ports, and by commands that run without an agent.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class ConsulImport:
     # The data directory of a Consul agent, in the order of an agent's start
 
     def directory_error(self, config: AgentConfig) -> ConfigError | None:
-        """Return why no agent can start in `data_dir`. After an import, it needs no feature."""
+        """Return an error if `data_dir` has files of Consul that prevent a start, or None."""
         if config.dev_mode or not config.data_dir:
             return None
         if awaits_move(config.data_dir):
@@ -69,12 +69,15 @@ class ConsulImport:
         """
 
     def take_back(self, data_dir: Path) -> None:
-        """Prepare the import, if Consul has run on files that we wrote. Raises `StorageError`."""
+        """Prepare a new import after a return to Consul. Raises `StorageError`."""
 
     def import_directory(
         self, source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]
     ) -> None:
-        """Store in `own` what is new in `source`. Raises `StorageError` and `ConfigError`."""
+        """Import new files from Consul's directory `source` into our directory `own`.
+
+        Raises `StorageError` and `ConfigError`.
+        """
 
     def preview(self, loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
         """Return what `import_directory` would import, and what not. Consul may still run."""
@@ -104,7 +107,7 @@ def _is_imported(source: Path, own: Path) -> bool:
             not members.exists() or digests.get(MEMBERS_FILE) == digest_of(members.read_bytes())
         )
     except (OSError, StorageError):
-        return False  # the import tells what is wrong
+        return False  # the import will meet the same error and report it
 
 
 def imported_digests(own: Path) -> dict[str, str] | None:
@@ -128,5 +131,5 @@ import_hook: FeatureHook[[], ConsulImport] = FeatureHook("registry_consul_import
 
 
 def consul_import(plugins: Plugins) -> ConsulImport:
-    """Return the import of the enabled feature, or the one that refuses."""
+    """Return the importer of the feature `from_consul`, or a refusing stub if it is disabled."""
     return next(iter(plugins.from_features(import_hook)), ConsulImport())

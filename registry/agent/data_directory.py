@@ -14,7 +14,7 @@ from registry.errors import OtherFormat, StorageError
 from registry.runtime.private_files import make_private_directory, open_private, sync_directory
 from registry.values.format import format_error
 
-#: Files that Consul does not write.
+#: Files that only our agent writes. They tell our data directory from Consul's.
 _OWN_FILES = ("registrations", "check-states", "cluster-id", "node-id.crc")
 
 

@@ -26,31 +26,33 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
 class AgentExtension(msgspec.Struct, frozen=True, kw_only=True):
     """What one feature adds to one agent. The agent calls each function when it needs the part."""
 
-    #: Each runs from the start of the front ends until the agent stops. A failure ends the agent.
+    #: Background tasks, started with the front ends. If a task fails, the agent stops.
     tasks: Sequence[Callable[[AgentFacade], Coroutine[None, None, None]]] = ()
-    #: Each creates work for every full sync. Its argument returns the facade, which exists by then.
+    #: Factories of steps that run at each full sync. The argument returns the facade, which does
+    #: not exist yet when the factory is called.
     sync_steps: Sequence[Callable[[Callable[[], AgentFacade]], SyncStep]] = ()
-    #: For front ends such as DNS, by the kind of name, such as "query".
+    #: Ways for front ends such as DNS to find instances, by the kind of name, such as "query".
     lookups: Mapping[str, InstanceLookup] = msgspec.field(default_factory=dict)
-    #: Each creates a cache for the agent's server. A server needs them before its `server_hook`.
+    #: Factories of a server's query caches, which must exist before `server_hook` runs.
     query_caches: Sequence[Callable[[StateMachine], QueryCache]] = ()
-    #: They run on a server when its metrics are read and the state has changed.
+    #: Functions that measure the state. A server runs them when metrics are read after a change.
     state_gauges: Sequence[MeasureState] = ()
     #: Creates `api.configurations` for a plugin, or for the client of its route.
     configurations: Callable[[Actor], Configurations] | None = None
-    #: The same for `api.releases`.
+    #: Creates `api.releases`.
     releases: Callable[[Actor], Releases] | None = None
-    #: The same for `api.drains`.
+    #: Creates `api.drains`.
     drains: Callable[[Actor], Drains] | None = None
-    #: The same for `api.timeline`.
+    #: Creates `api.timeline`.
     timeline: Callable[[Actor], Timeline] | None = None
-    #: The same for `api.leases`.
+    #: Creates `api.leases`.
     leases: Callable[[Actor], Leases] | None = None
-    #: Each returns warnings for a client that has written these checks, which have definitions.
+    #: Functions that return warnings for a client about the check definitions that it has written.
     check_warnings: Sequence[Callable[[AgentFacade, Sequence[Check]], Awaitable[list[str]]]] = ()
     #: All metrics that the feature can record, for the reference in the manual.
     metrics: Sequence[MetricSpec] = ()
 
 
-#: Called by each part of the agent that uses a field, so it must create nothing itself.
+#: Returns a feature's `AgentExtension`. It is called several times, so it must have no side
+#: effects.
 agent_hook: FeatureHook[[AgentConfig], AgentExtension] = FeatureHook("registry_agent")

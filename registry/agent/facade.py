@@ -34,21 +34,21 @@ from registry.values.bounded_dict import BoundedDict
 
 T = TypeVar("T")
 
-#: Limits for the facades that are kept by token. Any client can send any text as a token.
+#: Limits of the cache in `acting_as`. They are needed because a client can send any text as a
+#: token.
 _BOUND_MAX, _TOKEN_LENGTH_MAX = 4096, 256
 
 
 @dataclass(slots=True)
 class AgentFacade:
-    """The interface of an agent for its front ends, watches and plugins. `registry.agent.build`
-    creates it."""
+    """The interface of an agent for its front ends, watches and plugins."""
 
     config: AgentConfig
     node_name: str
     node_id: str
     datacenter: str
     backend: Backend
-    #: Results that the agent keeps current. Those of other datacenters are not kept.
+    #: Query results of this datacenter that the agent keeps current.
     views: Views
     local: LocalState
     #: Writes the changes of `local` to the catalog now, if possible: `AntiEntropy.flush`.
@@ -65,15 +65,15 @@ class AgentFacade:
     #: This server's own view of the log; None on a client agent.
     own_log_status: Callable[[], LogStatus | None] = lambda: None
     has_failed_reload: bool = False
-    #: `Reloader.validate_files`. It blocks.
+    #: Checks the configuration files without applying them. It blocks.
     validate_files: Callable[[], None] = lambda: None
     #: The command line, which names the configuration files.
     flags: AgentFlags = field(default_factory=lambda: AgentFlags(values={}), repr=False)
-    #: Announces a restart and ends the process. It stays in the gossip pool, for another program
-    #: that continues as this node.
+    #: Announces a restart and ends the process without leaving the gossip pool, so that another
+    #: program can continue as this node.
     stop_for_successor: Callable[[], None] = lambda: None
     metrics: Metrics = field(default_factory=Metrics)
-    #: Kept results that no view can follow (`registry.agent.reading.fetch_or_kept`).
+    #: Cache for queries that cannot have a view (`registry.agent.reading.fetch_or_kept`).
     results: ResultCache = field(default_factory=ResultCache)
     events: Events = field(default_factory=LocalEvents)
     #: Live view of the agent's log, for `/v1/agent/monitor`.
@@ -85,7 +85,7 @@ class AgentFacade:
     resolver: PermissionsSource | None = None
     #: None unless this agent records the use of permissions.
     used_permissions: UsedPermissions | None = None
-    #: None on a client agent, which has no state to keep answers from.
+    #: Tells whether a cached response is still valid. None on a client agent, which has no state.
     cache_validator: CacheValidator | None = None
     #: The token of this server for its plugins; "" on a client agent, and without access control.
     server_token: str = field(default="", repr=False)
@@ -94,13 +94,13 @@ class AgentFacade:
     #: Whether the last sync with the catalog has found no leader.
     is_in_outage: Callable[[], bool] = lambda: False
     refusals: Refusals = field(default_factory=Refusals)
-    #: For `part`. All copies of the facade share it.
+    #: The objects that `part` has created. All copies of the facade share them.
     parts: dict[type, Any] = field(default_factory=dict, repr=False)
     #: The token with which this facade acts; "" is anonymous.
     token: str = ""
     #: Whether `permissions` may use the state of a server that has no leader.
     accepts_stale: bool = False
-    #: Whether `permissions` only admit a cached read, and so do not wait for servers that are away.
+    #: Whether `permissions` only guards a cached read, and so need not wait in an outage.
     accepts_cached: bool = False
     _stale: AgentFacade | None = field(init=False, default=None, repr=False)
     _bound: BoundedDict[str, AgentFacade] = field(
@@ -131,7 +131,10 @@ class AgentFacade:
         return await resolve(self.token, for_cache_hit=self.accepts_cached)
 
     def part(self, kind: type[T]) -> T:
-        """Return the agent's one object of a feature's class, which its routes and tasks share."""
+        """Return this agent's single instance of `kind`, which is created at the first call.
+
+        A feature uses this to share an object between its routes and tasks.
+        """
         if kind not in self.parts:
             self.parts[kind] = kind()
         found: T = self.parts[kind]

@@ -1,8 +1,8 @@
 """The id of this node (compatibility.md, section 10).
 
 A client agent stores its id in the file `node-id` of the data directory. A server stores its id in
-its store, because other servers rely on the promises that this store made under this id. The file
-of a server is only a copy for people and scripts.
+its store, because its Raft votes and acknowledgements are tied to that id. The file of a server is
+only a copy for people and scripts.
 """
 
 from __future__ import annotations

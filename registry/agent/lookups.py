@@ -18,28 +18,32 @@ from registry.values.catalog import InstanceHealth, Locality
 
 class LookupRequest(msgspec.Struct, frozen=True, kw_only=True):
     name: str
-    client: str = ""  # its IP address, for lookups that sort by distance
-    locality: Locality = Locality()  # of the client
+    client: str = ""  # the client's IP address, for lookups that sort by distance
+    locality: Locality = Locality()  # the client's region and zone
 
 
 class LookupResult(msgspec.Struct, frozen=True, kw_only=True):
     """The healthy instances for a name. The defaults describe a name that does not exist."""
 
     instances: Sequence[InstanceHealth] = ()
-    in_all_zones: Sequence[InstanceHealth] = ()  # if `instances` may be only the nearest
+    # All healthy instances, if `instances` may have been narrowed to the nearest zone.
+    in_all_zones: Sequence[InstanceHealth] = ()
     is_sorted: bool = False  # otherwise the front end may shuffle them
-    datacenter: str = ""  # of the instances; "" = the one that was asked
+    datacenter: str = ""  # where the instances are; "" = the datacenter of the request
     ttl_ns: int | None = None  # None = the front end's TTL for `service`
     service: str = ""
-    has_names_below: bool = False  # without instances: other names may end with ".NAME"
+    # for an empty result: whether names that end in ".NAME" may exist
+    has_names_below: bool = False
     read: ReadResult | None = None  # tells how stale the result is
 
 
-#: Reads with the token and in the datacenter of the facade. Raises the errors of
-#: `AgentFacade.read`, `Rejected` for an invalid name, and `Unavailable`.
+#: Finds the instances for a name. It reads with the token and in the datacenter of the facade.
+#: Raises the errors of `AgentFacade.read`, `Rejected` for an invalid name, and `Unavailable`.
 InstanceLookup = Callable[[AgentFacade, LookupRequest, ReadOptions], Awaitable[LookupResult]]
 
 
 async def read_for_lookup(agent: AgentFacade, query: Query, options: ReadOptions) -> Found:
-    """Read what the agent keeps if the front end accepts stale results. Do not change the value."""
+    """Read a query, from the agent's cache if `options` allow stale data. Do not change
+    the value.
+    """
     return await (read_kept if options.mode == "stale" else read_shared)(agent, query, options)

@@ -70,7 +70,7 @@ class AgentNode:
         self._diagnose: Callable[[Exception], Exception] = lambda cause: cause
         #: The failure that stops the agent, if any.
         self.failure: Exception | None = None
-        #: Publishes that failure at once, before anything is closed.
+        #: Publishes the fatal error at once, before anything is closed.
         self.failed = Publisher[Exception]()
         #: Publishes before closing, after leadership was transferred and the cluster was left.
         self.closing = Publisher[None]()
@@ -120,7 +120,7 @@ class AgentNode:
                     task.cancel()
         except Exception as cause:
             if self.failure is None and (found := role.diagnose(cause)) is not cause:
-                self._fail(found)  # a part around the role has met a damaged row
+                self._fail(found)  # code outside the server has read a damaged row
             raise
         finally:
             role.close()
@@ -196,7 +196,7 @@ class AgentNode:
                 finally:
                     await parts.lifecycle.stop()
                 for task in (*joins, warning):
-                    task.cancel()  # a join or new tags would revoke the leave
+                    task.cancel()  # a later join or tag change would undo the leave
                 await self._stop_gracefully(role, parts)
                 self._left.set()
                 for front_end in parts.front_ends:
@@ -232,7 +232,7 @@ class AgentNode:
             logger.warning("could not leave gracefully: error=%s", why)
 
     async def _announce_restart(self, role: AgentRole, parts: AgentParts) -> bool:
-        """Ask for a grace if this agent can return with its state. Returns whether it has one."""
+        """Ask the servers to keep this node during a restart. Returns whether a grace applies."""
         grace_s = math.ceil(self.config.restart_grace_ns / SECOND)
         if not self._is_restart or grace_s <= 0 or self.resources.data_dir is None:
             return False

@@ -31,7 +31,7 @@ class PluginMessage(msgspec.Struct, frozen=True, array_like=True):
     plugin: str
     handler: str
     needs: RequiredPermission
-    node: str  # of the calling agent, as it says
+    node: str  # the calling agent's name; not verified
     request: bytes
 
 
@@ -83,7 +83,7 @@ async def send_call(
 
 
 def plugin_call_table(plugins: Plugins) -> CallTable:
-    """The handlers of a server for the calls of all plugins. They follow reloads."""
+    """Return a server's RPC handlers for plugin calls. They always use the current plugins."""
     return {
         PluginCall: partial(_answer, plugins, "server"),
         PluginLeaderCall: partial(_answer, plugins, "leader"),

@@ -36,15 +36,15 @@ from registry.state.results import result_type
 
 T = TypeVar("T")
 
-#: How long a default read waits for the leader if its view has lost contact with that.
+#: How long a default read waits for the leader if its view has lost contact with the leader.
 _LEADER_WAIT_S: Final = AGE_S_MIN
-#: The same once a read has waited in vain. That is enough for a leader that is back.
+#: The shorter wait after such a read has timed out. A leader that is back answers in this time.
 _OUTAGE_WAIT_S: Final = 0.05
 
 
 class Found(NamedTuple):
     result: ReadResult
-    #: For a rendering of the result. None if a server has answered.
+    #: Tells whether bytes rendered from the result are still valid. None if a server has answered.
     source: FromView | None = None
 
 
@@ -100,9 +100,10 @@ async def answer(
     from_view: Callable[[View, bool], Awaitable[T]],
     from_server: Callable[[ReadOptions], Awaitable[T]],
 ) -> T:
-    """Decide where a read waits and who answers it. Return what that function makes of it.
+    """Decide whether a view or a server answers a read, and call `from_view` or `from_server`.
 
-    `from_view` also gets whether the read has waited. `from_server` gets the time that is left.
+    `from_view` is also told whether the read has waited. `from_server` receives the options with
+    the remaining wait time.
     """
     if query.kept is None:
         return await from_server(options)
@@ -122,8 +123,9 @@ async def answer(
     if outlasts and _prefers_leader(view, options):
         with suppress(Unavailable, TimeoutError):
             return await _ask_leader(views, view, from_server(replace(options, min_index=0)))
-        view = await views.open(query, token)  # the token may have ended meanwhile
-        if not view.age_s:  # the answer must not pass for that of the leader
+        view = await views.open(query, token)  # the token may have been revoked meanwhile
+        # Without an age, the client would take the view's answer for the leader's.
+        if not view.age_s:
             aged = replace(view.result, last_contact_ms=int(AGE_S_MIN * 1000))
             view = View(views, query, token, aged)
     has_waited = options.min_index > 0 and view.result.index <= options.min_index
@@ -140,7 +142,7 @@ async def _from_elsewhere(
     from_view: Callable[[View, bool], Awaitable[T]],
     from_server: Callable[[ReadOptions], Awaitable[T]],
 ) -> T:
-    """Answer a cached read of another datacenter, with the last result while that is away."""
+    """Answer a cached read of another datacenter. In an outage there, use the last result."""
     at_once = replace(options, min_index=0, wait_ms=0, takes_pages=False)
     last = (await read_kept(agent, query, at_once)).result
     has_waited = last.index <= options.min_index and options.min_index > 0
@@ -150,7 +152,8 @@ async def _from_elsewhere(
         except Unavailable:
             if last.index < options.min_index:
                 raise  # the caller has a newer result
-        await asyncio.sleep(min(RECENT_S, options.wait_ms / 1000))  # so that no watch spins
+        # Pause, so that a watching client does not retry in a tight loop.
+        await asyncio.sleep(min(RECENT_S, options.wait_ms / 1000))
         last = (await read_kept(agent, query, at_once)).result
     return await from_view(View(agent.views, query, agent.token, last), has_waited)
 
@@ -161,9 +164,9 @@ def _outlasts_servers(query: Query, options: ReadOptions) -> bool:
 
 
 def _prefers_leader(view: View, options: ReadOptions) -> bool:
-    """A default read asks the leader first, so that a client reads its own writes.
+    """Whether to ask the leader before the view, so that a client reads its own writes.
 
-    The view may lag. That does no harm to a read that waits, or whose client has seen no later one.
+    This applies to default reads, unless they block or name an index that the view has reached.
     """
     may_lag = options.min_index and (options.wait_ms or options.min_index <= view.result.index)
     return options.mode == "default" and not may_lag
@@ -185,7 +188,8 @@ async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
         async with asyncio.timeout(limit_s):
             found = await asked
     except (Unavailable, TimeoutError):
-        if time.monotonic() - began_s < limit_s + AGE_S_MIN:  # else this agent was frozen
+        # A much longer wait means that this agent was frozen, which says nothing about the leader.
+        if time.monotonic() - began_s < limit_s + AGE_S_MIN:
             views.unanswered_at_s = began_s
         raise
     views.unanswered_at_s = -math.inf
@@ -193,7 +197,7 @@ async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
 
 
 def _shares_calls(query: Query, options: ReadOptions) -> bool:
-    """Whether equal reads of one iteration share a call: a whole fleet starts at the same time."""
+    """Whether equal reads in one loop iteration share a call, as when a fleet starts at once."""
     is_alone = options.takes_pages or (options.min_index and options.wait_ms)
     return query.kept is not None and query.kept.outlasts_servers and not is_alone
 
@@ -204,9 +208,10 @@ def has_view(agent: AgentFacade, query: Query) -> bool:
 
 
 async def read_kept(agent: AgentFacade, query: Query, options: ReadOptions) -> Found:
-    """A cached `read_shared` that also outlasts the servers where no view can follow the query.
+    """Like a cached `read_shared`, but falls back on `ResultCache` if the query can have no view.
 
-    That is so in another datacenter, and with servers that have no views of this query.
+    So the last result survives an outage also for another datacenter, or with servers that do not
+    support views of this query.
     """
     views = agent.views
     is_refused = views.covers(query) and not views.is_cacheable(query, agent.token)
@@ -220,10 +225,10 @@ async def read_kept(agent: AgentFacade, query: Query, options: ReadOptions) -> F
 async def fetch_or_kept(
     agent: AgentFacade, key: object, fetch: Callable[[], Awaitable[T]], options: ReadOptions
 ) -> tuple[T, float | None]:
-    """`ResultCache.recent` for the agent's token, while that has the same permissions."""
+    """Call `ResultCache.recent`, reusing a result only for the same token and permissions."""
     permissions = None
     if agent.resolver is not None:
-        permissions = NO_PERMISSIONS  # those of any unknown token in an outage
+        permissions = NO_PERMISSIONS  # what an unknown token gets in an outage
         with suppress(TokenNotFound):  # the read may not need the token
             permissions = await agent.resolver.permissions(agent.token, for_cache_hit=True)
     if permissions is NO_PERMISSIONS:
@@ -235,7 +240,7 @@ async def fetch_or_kept(
 
 
 def with_age(result: ReadResult, age_s: float | None) -> ReadResult:
-    """Return a result of `fetch_or_kept` that tells its age as that of a view does."""
+    """Add the cache age to a result of `fetch_or_kept`, in the same fields that a view uses."""
     if age_s is None or age_s < AGE_S_MIN:
         return result
     age_ms = result.last_contact_ms + int(age_s) * 1000
@@ -243,7 +248,10 @@ def with_age(result: ReadResult, age_s: float | None) -> ReadResult:
 
 
 async def unless_away(first: ReadResult, further: Awaitable[T]) -> T | None:
-    """Await a read that only refines `first`. In an outage, return None unless it is kept too."""
+    """Await the optional read `further`, which adds detail to the result `first`.
+
+    If `first` shows an outage, wait only briefly, and return None without an answer.
+    """
     if first.known_leader:
         return await further
     with suppress(Unavailable, TimeoutError):

@@ -16,7 +16,7 @@ from registry.values.catalog import CRITICAL
 #: The source of a record.
 FROM_API, FROM_FILE, FROM_PLUGIN = "api", "file", "plugin"
 
-#: The type of a check that stands in for a stored one that cannot run. It is always critical.
+#: The type of the always critical check that replaces a stored check that cannot run.
 UNUSABLE = "unusable"
 
 
@@ -35,18 +35,19 @@ def listing_check_id(service_id: str) -> str:
 class LocalService(msgspec.Struct):
     """One service instance. Read-only for callers; only `LocalState` changes it."""
 
-    definition: ServiceDefinition  # complete; tags may be those of the catalog (EnableTagOverride)
-    given: ServiceDefinition  # complete, as registered
+    # With defaults filled in. With EnableTagOverride, the tags may come from the catalog.
+    definition: ServiceDefinition
+    given: ServiceDefinition  # as registered, with defaults filled in
     source: str
-    listing: Listing | None = None  # only from a plugin
-    #: It was registered again without a change, so its next sync is no news for the log.
+    listing: Listing | None = None  # set if a plugin's service source lists the service
+    #: True if it was registered again without a change, so that its sync need not be logged as new.
     is_repeated: bool = False
-    #: The request that registered it, until the catalog has it.
+    #: Who registered the service. Cleared once it is written to the catalog.
     origin: WriteOrigin | None = None
 
 
 class CheckProgress(msgspec.Struct):
-    """When a check last ran, and its equal results in a row. It outlives the task of the check."""
+    """When a check last ran, and its streak of equal results. It survives a restart of the task."""
 
     ran_at: float | None = None  # monotonic; for a TTL check, when its TTL began
     successes: int = 0
@@ -60,10 +61,11 @@ class CheckProgress(msgspec.Struct):
 class LocalCheck:
     """One check and its state. Read-only for callers; only `LocalState` changes it."""
 
-    definition: CheckDefinition  # complete
+    definition: CheckDefinition  # with defaults filled in
     type_name: str
     source: str
-    runner: CheckRunner | None = None  # None: maintenance, `UNUSABLE`, or the status of a `Listing`
+    # None for checks that run nothing: maintenance, `UNUSABLE`, and the status of a `Listing`.
+    runner: CheckRunner | None = None
     status: str = CRITICAL
     output: str = ""
     service_name: str = ""
@@ -71,16 +73,16 @@ class LocalCheck:
     critical_since: float | None = None  # on the clock's monotonic time
     #: Runs while a changed output is held back from the catalog, because the status is the same.
     output_timer: ScheduledCall | None = None
-    #: When the changes of the output so far would have been written, at one per update interval.
+    #: Rate limit for output changes: each change moves this time on by about one update interval.
     outputs_written_by: float = 0.0
     progress: CheckProgress = field(default_factory=CheckProgress)
     #: The check was taken over from Consul, and has neither a result nor the catalog's state yet.
     awaits_state: bool = False
     #: Whether it has had a result since the agent started; before, its status is only assumed.
     has_result: bool = False
-    #: The request that registered it, until the catalog has it.
+    #: Who registered the check. Cleared once it is written to the catalog.
     origin: WriteOrigin | None = None
-    #: Somebody waits for a pass after this monotonic time. Until then, the check runs early.
+    #: If set, the check runs ahead of schedule until it has passed after this monotonic time.
     wanted_since: float | None = None
     #: Tells the task of a check with an interval that `wanted_since` has changed.
     wakeup: Wakeup | None = None
@@ -112,13 +114,15 @@ class LocalCheck:
 
     @property
     def has_runs(self) -> bool:
-        """False for a check that follows something, as an alias does: its result is current."""
+        """Whether results come from probes or heartbeats. An alias, by contrast, is
+        always current.
+        """
         return bool(self.definition.ttl_ns) or not (
             self.runner is None or hasattr(self.runner, "follow")
         )
 
     def has_passed_since(self, since: float) -> bool:
-        """A warning counts as a pass."""
+        """Whether the check has passed since this monotonic time. A warning counts as a pass."""
         if not self.has_runs:
             return self.status != CRITICAL and self.has_result
         passed_at = self.progress.passed_at

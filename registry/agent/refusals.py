@@ -1,4 +1,4 @@
-"""Why an agent refuses requests now. It tells the leader, so that `registry status` names it."""
+"""The reasons why an agent currently refuses requests. `registry status` shows them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ from registry.values.publisher import Publisher
 
 
 class Refusals:
-    """A part of the agent that makes requests fail sets its reason, and clears it once it works."""
+    """The current reasons. A failing part of the agent sets its reason, and clears it
+    on recovery.
+    """
 
     def __init__(self) -> None:
         self.changed = Publisher[None]()

@@ -94,7 +94,8 @@ class Reloader:
 
     async def _follow_edits(self, files: tuple[Sequence[str], Sequence[str]]) -> None:
         paths, any_suffix = files
-        # That reload finds the edits since the files were read. It runs after the first step below.
+        # Reload once, to catch edits made before the watcher starts. The reload runs only after the
+        # loop below has begun to watch.
         self._edited.set()
         async for names in edits(paths, lambda: file_formats(self._plugins).keys(), any_suffix):
             logger.info("configuration was edited: files=[%s]", " ".join(sorted(names)))
@@ -104,7 +105,8 @@ class Reloader:
         while True:
             await self._edited.wait()
             if (config := self._facade.config).auto_reload_config:
-                # Files that belong together, like a certificate and its key, then change together.
+                # Wait a moment, so that related edits, like a certificate and its key, are loaded
+                # together.
                 await sleep(config.auto_reload_config_coalesce_interval_ns / SECOND)
             self._edited.clear()
             await self._try_reload(only_if_changed=True)
@@ -150,8 +152,8 @@ class Reloader:
             changed = {name for name in after if after[name] != before.get(name)}
             await self._lifecycle.settings_changed(changed)
         report = replace(report, items=(*report.items, *self._plugins_needing_restart()))
-        # Reports compare with the configuration that was read last, so that a change that needs
-        # a restart is an item only once.
+        # The next reload compares with this configuration, so a change that needs a restart is
+        # reported only once.
         self.loaded = new
         self._watch_files()
         if (pending := self._needing_restart()) != self._facade.pending_restart:
@@ -210,7 +212,7 @@ class Reloader:
 
     async def _configure_plugins(self, settings: Mapping[str, msgspec.Struct]) -> None:
         """Apply settings. A plugin is enabled if it has the settings that it requires."""
-        await asyncio.to_thread(self._plugins.configure, settings)  # it calls the plugins
+        await asyncio.to_thread(self._plugins.configure, settings)  # in a thread: plugins may block
         if self._plugins.generation != self._plugin_generation:
             self._plugin_generation = self._plugins.generation
             self._on_plugins()

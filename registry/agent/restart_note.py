@@ -1,4 +1,4 @@
-"""A small JSON file that a stopping agent leaves for its next run, which can do without it."""
+"""A small JSON file with optional hints that a stopping agent leaves for its next run."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class RestartNote(Generic[T]):
-    """Without a data directory it stores nothing."""
+    """One file of hints for the next run. Without a data directory it stores nothing."""
 
     def __init__(self, data_dir: Path | None, name: str, kind: type[T]) -> None:
         self._path, self._kind = data_dir / name if data_dir else None, kind
@@ -35,7 +35,7 @@ class RestartNote(Generic[T]):
         return value
 
     async def write(self, value: T) -> None:
-        """A failure is only logged."""
+        """Store the note. A failure is only logged."""
         if self._path is None:
             return
         try:

@@ -1,7 +1,7 @@
-"""Keeps the results that no view can follow, such as those of other datacenters.
+"""A cache for query results that cannot have a view, such as results of other datacenters.
 
-Readers refresh them, and say how old a result may be. Source: "Simple Caching" in Consul's API
-documentation.
+No server pushes changes to this cache. Each reader says how old a result may be, and fetches it
+again if it is older. Source: "Simple Caching" in Consul's API documentation.
 """
 
 from __future__ import annotations
@@ -28,15 +28,16 @@ T = TypeVar("T")
 #: The memory of all results, as `ViewTable` estimates it: about 9 MiB of encoded results.
 BYTES_MAX: Final = 64 << 20
 
-#: No older result is returned.
+#: A result older than this is never returned.
 AGE_S_MAX: Final = 72 * 3600
 
 #: `recent` reuses a result for this long, and waits as long for a newer one.
 RECENT_S: Final = 1.0
-#: Most fetches that go on without a reader.
+#: Most refreshes that may run in the background at once.
 _REFRESHES_MAX: Final = 256
 
-#: A result outlasts its datacenter by this time: a server that has just started knows no others.
+#: How long a result is still used after its datacenter is reported as unknown. A server that has
+#: just started does not know the other datacenters yet.
 NO_PATH_S: Final = 60.0
 
 
@@ -44,7 +45,7 @@ class AgeLimits(NamedTuple):
     """The ages, in seconds, below which a client accepts a cached result."""
 
     usual_s: float = math.inf
-    if_error_s: float = 0  # if no server answers
+    if_error_s: float = 0  # the limit if no server answers
 
 
 class _Entry(msgspec.Struct):
@@ -55,7 +56,7 @@ class _Entry(msgspec.Struct):
 
 
 def _digest(name: object) -> ViewKey:
-    """The cache keeps no token, and no long name."""
+    """Hash a key, so that the cache holds no tokens and no long names."""
     return hashlib.sha256(repr(name).encode()).digest(), ""
 
 
@@ -69,7 +70,7 @@ class ResultCache:
         self._deadlines_s: dict[ViewKey, float] = {}
 
     async def run(self) -> None:
-        """Own the refreshes of `recent`."""
+        """Run the background refreshes that `recent` starts, until cancelled."""
         async with task_group() as self._tasks:
             try:
                 await asyncio.Event().wait()
@@ -106,10 +107,11 @@ class ResultCache:
         return value, age_s
 
     def _start(self, digest: ViewKey, refresh: Callable[[], Awaitable[object]]) -> float:
-        """Keep a refresh going until it ends. Return the deadline of its readers."""
+        """Start a refresh in the background. Return the time until which readers wait for it."""
 
         async def finish() -> None:
-            with suppress(Exception):  # `get` has dropped the result, so a reader gets the error
+            # `get` has dropped the cached result, so the next reader fetches and sees the error.
+            with suppress(Exception):
                 await refresh()
             del self._deadlines_s[digest]
 
@@ -141,10 +143,11 @@ class ResultCache:
         *,
         is_reserved: bool = False,
     ) -> tuple[T, float | None]:
-        """Return a cached result with its age in seconds, or that of `fetch` with None.
+        """Return a cached result and its age in seconds, or a freshly fetched result and None.
 
-        The `repr` of `key` names the result. It is only for the same `permissions` object. Callers
-        must not change it. `is_reserved` is for `ViewTable`. Raises what `fetch` raises.
+        Results are cached by the `repr` of `key`, and reused only with the same `permissions`
+        object. Callers must not change them. `is_reserved` protects the result from eviction (see
+        `ViewTable`). Raises what `fetch` raises.
         """
         digest = _digest(key)
         if self._entries.get(digest):
@@ -159,7 +162,7 @@ class ResultCache:
                 return found
             raise
         except Exception:
-            self._drop(digest)  # the servers no longer give that result
+            self._drop(digest)  # the servers have refused the read, so the old result is invalid
             raise
         self._drop(digest)
         entry, size = _Entry(value, permissions, began_s), len(msgspec.msgpack.encode(value))

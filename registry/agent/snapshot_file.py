@@ -45,7 +45,7 @@ from registry.values.quote import quote
 #: Largest uncompressed `state.bin`, as a protection from zip bombs.
 STATE_BYTES_MAX = 8 << 30
 
-#: Largest size of the other members, which have some hundred bytes.
+#: Size limit of `meta.json` and `SHA256SUMS`, which normally have a few hundred bytes.
 _TEXT_BYTES_MAX = 1 << 20
 
 #: Temporary files up to this size are kept in memory.
@@ -58,7 +58,7 @@ _PART_BYTES = 1 << 20
 
 _STATE, _META, _SUMS = "state.bin", "meta.json", "SHA256SUMS"
 
-#: Makes a rewound dump of Consul's `state.bin` and the content of its `meta.json`.
+#: Converts Consul's `state.bin`, given its `meta.json`, to a file with our dump, at offset 0.
 ConvertState = Callable[[IO[bytes], dict[str, Any], Throttle], IO[bytes]]
 #: Like `write_archive`, for another format.
 WriteArchive = Callable[[StateDump, list[dict[str, Any]], Throttle], IO[bytes]]
@@ -93,7 +93,8 @@ async def save_archive(
     """
     servers = (await backend.ask(FactsCall())).configuration
     dump = await backend.ask(DumpCall())
-    unclaimed = [dump]  # of the thread and the caller, only one gets the dump and closes it
+    # Either the thread or the caller pops the dump from this list, and must then close it.
+    unclaimed = [dump]
 
     def write(throttle: Throttle) -> IO[bytes]:
         return (writer or write_archive)(unclaimed.pop(), servers, throttle)
@@ -189,9 +190,9 @@ def read_archive(
 ) -> IO[bytes]:
     """Return the verified and rewound `state.bin` of a snapshot file.
 
-    Every row can be restored. Raise `Corrupt` if the file is damaged or not a snapshot, and
-    `BadRow` if this version does not support the state. For a snapshot of Consul, return what
-    `convert` makes of it. For our own, fill in `content`.
+    Raises `Corrupt` if the file is damaged or not a snapshot, and `BadRow` if this version could
+    not restore one of its rows. A snapshot of Consul is passed through `convert`. For our own
+    snapshots, `content` is filled in.
     """
     state = spool()
     try:
@@ -208,7 +209,7 @@ def read_archive(
 
 
 def is_consul_state(state: IO[bytes]) -> bool:
-    """Whether Consul has written this rewound `state.bin`. It is rewound again."""
+    """Whether Consul wrote this `state.bin`. The file is at offset 0 before and after the call."""
     head = state.read(64)
     state.seek(0)
     return b"\x81" <= head[:1] <= b"\x8f" and b"\xa9LastIndex" in head

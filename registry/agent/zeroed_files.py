@@ -1,7 +1,8 @@
 """Lets a client agent start after a power failure has left its files empty or full of zeros.
 
 A disk that ignores syncs leaves such files. They have nothing that an operator could save, and no
-other agent relies on a client's files. A server has made promises, so it refuses to start.
+other agent relies on a client's files. A server refuses to start instead, because other servers
+rely on its votes and its log.
 """
 
 from __future__ import annotations
@@ -29,16 +30,16 @@ _EFFECTS = {
 
 
 def discard_zeroed_files(data_dir: Path, *, has_gossip_key: bool) -> None:
-    """Delete each such file with its checksum. Raises `StorageError`."""
+    """Delete empty or zeroed files together with their checksums. Raises `StorageError`."""
     for name, effect in _EFFECTS.items():
         if name == _KEYRING and not has_gossip_key:
-            continue  # its loss would turn encryption off
+            continue  # deleting the keyring would turn encryption off
         path = data_dir / name
         try:
             if not path.is_file() or any(content := path.read_bytes()):
                 continue
             if name == _REGISTRATIONS and content:
-                continue  # valid: without records, it has only its reserved zeros
+                continue  # a registrations file without records is rightly all zeros
             crc_path(path).unlink(missing_ok=True)
             path.unlink()
         except OSError as error:

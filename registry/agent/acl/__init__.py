@@ -1,4 +1,4 @@
-"""Access control for what an agent holds itself.
+"""Access control for the data that an agent holds itself.
 
 Servers decide about the replicated state (`registry.server.acl`). Local services and checks,
 members, events and logs never reach a server, so the agent decides. `tokens` has the agent's own

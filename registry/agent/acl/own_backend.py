@@ -1,4 +1,4 @@
-"""The backend for the agent's own reads and writes: those of its syncs, and its coordinate."""
+"""The backend through which the agent syncs its services, checks and coordinate to the catalog."""
 
 from __future__ import annotations
 

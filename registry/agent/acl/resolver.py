@@ -9,9 +9,10 @@ server can answer, `down_policy` decides:
     extend-cache    the last answer, however old; no permissions without one
     async-cache     the same, and an old answer is also used while it is being renewed
 
-Unless the policy is `deny`, a known token waits only `KNOWN_WAIT_S` for a server, and is then
-renewed in the background: probes and heartbeats cannot wait for the hold time. The tokens of the
-agent's last run count as known. An unknown token waits, so that an election decides nothing.
+Health probes and TTL heartbeats cannot wait seconds for a server. So unless the policy is `deny`, a
+request with a token that the agent already knows, also from its last run, waits only
+`KNOWN_WAIT_S`, and the lookup continues in the background. A request with an unknown token waits
+the full time, so that a short election does not bring the down policy into force.
 
 A read with `?stale` does not wait for a leader: it uses the copy of a server without one. Any
 client can ask for that during an election, so such a read does not get the rights of `allow`.
@@ -63,15 +64,15 @@ logger = logging.getLogger("registry.agent")
 KEPT_MAX: Final = 4096
 #: Time limit of one blocking read that waits for a change of permissions.
 WAIT_MS: Final = 60_000
-#: Pause after that read has failed.
+#: Pause before a failed blocking read for permission changes is retried.
 RETRY_S: Final = 1.0
-#: How long a cached result waits for the renewal of its token.
+#: How long a request for a cached result waits for a server to confirm its token.
 CACHE_HIT_WAIT_S: Final = 0.5
-#: How long any other request waits if the agent knows its token.
+#: How long other requests wait for a server to confirm a token that the agent already knows.
 KNOWN_WAIT_S: Final = 1.0
-#: For this long after no server has answered for a token, its requests hardly wait.
+#: After a token lookup got no answer, the agent assumes an outage for this long.
 OUTAGE_S: Final = 10.0
-#: That wait. It is enough for a server that is back.
+#: How long a request waits for a token lookup in an outage. A working server answers in this time.
 OUTAGE_WAIT_S: Final = 0.05
 #: The tokens of TTL checks are looked up at this interval, even if unused.
 PREFETCH_INTERVAL_S: Final = 3600.0
@@ -93,7 +94,8 @@ class _Kept(msgspec.Struct, frozen=True):
     permissions: Permissions
     read_at: float  # on the monotonic clock
     fresh_until: float
-    #: `OUTAGE_S` after a renewal has failed, and after a request has stopped waiting.
+    #: The agent assumes an outage until these times: `down_until` after a lookup has failed,
+    #: `slow_until` after a request has stopped waiting for a lookup.
     down_until: float = -math.inf
     slow_until: float = -math.inf
 
@@ -112,11 +114,11 @@ class TokenResolver:
         age_in_outage_s: Callable[[str], float | None] = lambda token: None,
         stored_grant: Callable[[str], tuple[Grant, float] | None] = lambda token: None,
     ) -> None:
-        """`age_in_outage_s` and `stored_grant` are those of the agent's `Views`."""
+        """`age_in_outage_s` and `stored_grant` are the methods of `Views` with these names."""
         self._age_in_outage_s, self._stored_grant = age_in_outage_s, stored_grant
-        #: Each token for which a server has reported another grant than the kept one.
+        #: Publishes a token when a server reports a grant that differs from the cached grant.
         self.grant_changes = Publisher[str]()
-        #: Each token for which a server has confirmed the kept grant.
+        #: Publishes a token when a server confirms its cached grant.
         self.confirmations = Publisher[str]()
         self._acl, self._is_server = config.acl, config.server
         self._datacenter = config.datacenter
@@ -133,18 +135,18 @@ class TokenResolver:
         #: Token -> the listeners, each with the permissions that it relies on.
         self._listeners: dict[str, dict[Callable[[], None], Permissions]] = {}
         self._followers = TaskSupervisor(self._follow)
-        #: The event of each token is set when its renewal has ended.
+        #: The tokens that are being looked up, each with an event that is set at the end.
         self._renewing: dict[str, asyncio.Event] = {}
-        #: Those of them that have changed since their renewal asked.
+        #: Tokens that changed during their lookup, so that its answer may be outdated.
         self._overtaken: set[str] = set()
-        #: Those of them that no request has asked for.
+        #: Tokens that are being looked up in advance, with no request waiting.
         self._prefetching: set[str] = set()
-        #: Has each token that is kept, or has views, once at most.
+        #: Tokens to look up. Bounded, because each known token is queued at most once.
         self._renewals: asyncio.Queue[str] = asyncio.Queue()
         tokens.listeners.append(self._end_old_master)
 
     async def run(self) -> None:
-        """Follow and renew tokens until cancelled."""
+        """Watch tokens for changes and renew their cached permissions, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._followers.run())
             while True:
@@ -155,8 +157,9 @@ class TokenResolver:
 
         On a server that has stopped answering it raises `NotServing`.
 
-        `for_cache_hit`: they only decide whether the token gets a result that it has had before.
-        While the token's views answer without a server, no down policy waits for one.
+        Set `for_cache_hit` if the permissions only guard a cached result that this token has
+        already received. In an outage, such a call does not wait for a server as long as the
+        token's views still answer.
         """
         began_s = time.perf_counter()
         try:
@@ -203,7 +206,10 @@ class TokenResolver:
         return CommonPermissions(self._compile(grant, token), _ONLY_READS)
 
     def prefetch(self, token: str, age_s_min: float = 0) -> None:
-        """Look a token up for a later outage. No TTL begins: its next request asks a server."""
+        """Look a token up in the background, so that it is known if an outage comes.
+
+        The answer does not count as fresh: the token's next request still asks a server.
+        """
         kept = self._kept.get(token)
         is_due = kept is None or self._clock.monotonic() >= kept.read_at + age_s_min
         if is_due and token not in self._renewing:
@@ -211,7 +217,7 @@ class TokenResolver:
             self._start_renewal(token)
 
     def last_permissions(self, token: str) -> Permissions:
-        """The permissions for an answer without a server: no more than this agent last knew."""
+        """Return the token's last known permissions, without asking a server."""
         if (found := self._last_grant(token)) is None:
             return NO_PERMISSIONS
         grant, at_s = found
@@ -236,7 +242,7 @@ class TokenResolver:
         return list(self._kept)[::-1]
 
     def implicit_tokens(self) -> list[str]:
-        """The tokens of requests that have none: those of DNS and of HTTP."""
+        """Return the tokens used for DNS questions and for HTTP requests without a token."""
         return self._tokens.implicit()
 
     def forget(self, token: str) -> None:
@@ -276,7 +282,10 @@ class TokenResolver:
         return self._unexpired(self._kept.get(token))
 
     def _may_extend(self, token: str) -> bool:
-        """Whether old permissions can replace a late answer. A server waits only after a start."""
+        """Whether the token's last known permissions may be used if a lookup is slow.
+
+        A server uses only the permissions that it stored before its restart.
+        """
         known = self._stored_grant(token) if self._is_server else self._last_grant(token)
         return known is not None and self._acl.down_policy != "deny"
 
@@ -284,16 +293,17 @@ class TokenResolver:
         return kept is not None and self._clock.monotonic() < max(kept.down_until, kept.slow_until)
 
     async def _is_renewed_soon(self, token: str) -> bool:
-        """Look a known token up. If that takes long, continue in the background."""
+        """Look a known token up. If that is slow, return False and continue in the background."""
         is_unanswered = self._is_unanswered(self._kept.get(token))
         if is_unanswered and token in self._renewing:
             return False
-        is_brief = is_unanswered and self._acl.down_policy != "allow"  # that needs more evidence
+        # The policy `allow` grants extra rights, so it always gets the full wait.
+        is_brief = is_unanswered and self._acl.down_policy != "allow"
         with suppress(TimeoutError):
             async with asyncio.timeout(OUTAGE_WAIT_S if is_brief else KNOWN_WAIT_S):
                 await self._look_up(token)
                 return True
-        if (kept := self._kept_or_stored(token)) is None:  # it has changed meanwhile
+        if (kept := self._kept_or_stored(token)) is None:  # the token was forgotten meanwhile
             await self._look_up(token)
             return True
         self._kept[token] = replace(kept, slow_until=self._clock.monotonic() + OUTAGE_S)
@@ -301,18 +311,25 @@ class TokenResolver:
         return False
 
     def _while_slow(self, token: str) -> Permissions:
-        """A client can cause a delay, so `allow` adds nothing before a renewal has failed."""
+        """Return the permissions to use while a lookup is slow.
+
+        A client can cause such a delay on purpose. So the down policy `allow` grants nothing extra
+        until a lookup has really failed.
+        """
         kept = self._kept[token]
         permissions = self._unexpired(kept)
         if self._clock.monotonic() < kept.down_until:
             return self._while_down(token, NoLeader())
         if self._acl.down_policy == "allow":
             permissions = CommonPermissions(permissions, _DOWN_ALLOWED)
-            permissions.accessor = ""  # else `following` takes them for outdated ones
+            permissions.accessor = ""  # or `following` would report these permissions as changed
         return permissions
 
     def _kept_or_stored(self, token: str) -> _Kept | None:
-        """Call this only after no server has answered: it keeps a grant of the last run."""
+        """Return the cached grant, or else load the grant of the agent's last run into the cache.
+
+        Call this only after no server has answered.
+        """
         if token not in self._kept and (stored := self._stored_grant(token)):
             grant, at_s = stored
             self._kept[token] = _Kept(grant, self._compile(grant, token), at_s, -math.inf)
@@ -504,7 +521,7 @@ class TokenResolver:
 
 
 class PrefetchTokens(msgspec.Struct, frozen=True):
-    """A `SyncStep`. The first question of these tokens may come when the servers are away."""
+    """A `SyncStep` that looks tokens up in advance, in case their first use is in an outage."""
 
     resolver: TokenResolver
     of_heartbeats: Callable[[], Iterable[str]]

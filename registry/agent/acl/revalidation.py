@@ -1,7 +1,8 @@
-"""Finds out which grants of a client agent are outdated, also those that no request uses.
+"""Drops a client agent's cached grants (the permissions of tokens) when they become outdated.
 
-Otherwise an outage would bring back the permissions of a revoked token. One blocking read covers
-all grants. It wakes for their tokens, and for policies and roles, but not for other logins.
+In an outage the agent falls back on cached grants. If it checked a grant only when a request uses
+it, an outage would bring back the permissions of a revoked token. So one blocking read watches all
+cached grants. It wakes when one of their tokens, a policy or a role changes.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _WAIT_S: Final = 300
 
 
 class Revalidation:
-    """Use: `await run()` in a task, and set `has_new_grants` when `held` has more."""
+    """Watches the grants that `held` returns. Set `has_new_grants` after adding a grant."""
 
     def __init__(
         self,
@@ -31,7 +32,7 @@ class Revalidation:
         held: Callable[[], dict[bytes, Grant]],
         drop: Callable[[set[bytes]], None],
     ) -> None:
-        """Tokens are named by `token_digest`."""
+        """`held` and `drop` identify a token by its `token_digest`."""
         self._backend, self._held, self._drop = backend, held, drop
         self.has_new_grants = asyncio.Event()
 
@@ -42,7 +43,8 @@ class Revalidation:
             async with task_group() as group:
                 following = group.create_task(self._follow(has_asked))
                 await self.has_new_grants.wait()
-                await is_set_within(has_asked, _WAIT_S)  # new tokens must not starve the read
+                # Let the read run once, or a stream of new tokens would restart it forever.
+                await is_set_within(has_asked, _WAIT_S)
                 await asyncio.sleep(PAUSE_S)
                 following.cancel()
 

@@ -1,4 +1,4 @@
-"""Ends waits and endless answers when the permissions of their token change."""
+"""Ends blocking requests and streamed responses when the permissions of their token change."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from registry.agent.protocols import PermissionsSource
 
 
 class PermissionsChanged(Exception):
-    """A stream is cut off. Its client must not take it for complete."""
+    """Aborts a stream whose token has changed, so that the client sees that it is incomplete."""
 
 
 class TokenHolder(Protocol):
-    """Acts with a token. `resolver` is None while access control is off."""
+    """An object that makes requests with a token. `resolver` is None without access control."""
 
     @property
     def token(self) -> str: ...

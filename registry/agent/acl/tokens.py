@@ -28,7 +28,7 @@ KINDS: Final = (
     "config_file_service_registration",
     "plugins",
 )
-#: Former names, in requests and in the file.
+#: Older names of the token kinds, still accepted in requests and in the token file.
 OLD_KINDS: Final = {
     "agent_master": "agent_recovery",
     "acl_token": "default",
@@ -60,7 +60,7 @@ class AgentTokens:
     dns: str
     #: For services and checks from files that have no token of their own.
     config_file_service_registration: str
-    #: For what plugins do on a client agent or in other datacenters. By default the agent token.
+    #: For calls of plugins on a client agent or to other datacenters. Defaults to the agent token.
     plugins: str
 
     def __init__(self, acl: Acl | None = None, data_dir: Path | None = None) -> None:
@@ -81,11 +81,13 @@ class AgentTokens:
         return bool(own) and hmac.compare_digest(given, own)
 
     def implicit(self) -> list[str]:
-        """The tokens of requests that have none: those of DNS and of HTTP."""
+        """Return the tokens used for DNS questions and for HTTP requests without a token."""
         return list(dict.fromkeys((self.dns, self.default)))
 
     def reported(self) -> dict[TokenKind, str]:
-        """The tokens that the leader checks. One that only repeats the default is left out."""
+        """Return the tokens for the leader to check, by kind, without copies of the
+        default token.
+        """
         own: dict[TokenKind, str] = {"agent": self.agent, "dns": self.dns}
         found = {kind: token for kind, token in own.items() if token != self.default}
         if self.default:

@@ -15,19 +15,19 @@ from registry.server.acl.observer import PermissionsObserver
 
 logger = logging.getLogger("registry.agent.acl")
 
-#: Different uses that may wait for a server. Further ones are lost.
+#: Most uses of permissions that are buffered until the next report. Further uses are lost.
 WAITING_MAX: Final = 20_000
 
-#: Stands for each name that fits in no rule. The server then marks its record as incomplete.
+#: Replaces a name that is too long for an ACL rule. The server then marks its record as incomplete.
 _TOO_LONG: Final = "?" * (NAME_BYTES_MAX + 1)
 
 
 class UsedPermissions:
-    """Exists in observe mode and with `acl.record_usage`."""
+    """A buffer of used permissions. It exists only in observe mode or with `acl.record_usage`."""
 
     def __init__(self, observer: PermissionsObserver, backend: Backend) -> None:
         self._observer = observer
-        #: For the reports. They must not use up the rate limit of the front ends.
+        #: A separate backend, so that reports do not use up the rate limit of the front ends.
         self.backend = backend
         self._loop = asyncio.get_running_loop()
         self._lock = threading.Lock()  # plugins ask for permissions in their own threads

@@ -45,23 +45,27 @@ C = TypeVar("C", bound=Command)
 #: What a call reaches: a key, all keys with a prefix, a service, a node, or an endpoint's path.
 Subject = Literal["key", "prefix", "service", "node", "path"]
 
-#: Is told when a call has executed a command. `has_written` stays in the task of that call.
+#: Called after an API call has written. The caller cannot read `has_written` instead, because that
+#: context variable is set in another task.
 note_write: ContextVar[Callable[[], None]] = ContextVar("note_write", default=lambda: None)
 
 
 class Actor(msgspec.Struct, frozen=True, kw_only=True):
-    """A plugin, or the client of a plugin's route. Its methods may be called on any event loop."""
+    """The caller of the plugin API: a plugin, or an HTTP client of a plugin's route.
+
+    The methods may be called on any event loop.
+    """
 
     agent: AgentFacade
     loop: asyncio.AbstractEventLoop
-    #: None for a client, whose requests are limited already.
+    #: Limits the calls. None for an HTTP client, whose requests are limited already.
     budget: CallBudget | None
     caller: CallerPath
-    #: None for the plugin itself.
+    #: The token to act with, or None if the plugin acts on its own behalf.
     token: str | None
     #: Returns the permissions that the plugin declares now; all permissions for a client.
     declared: Callable[[], Permissions]
-    #: Is told what each call reaches, and may raise to refuse it.
+    #: Called with each key, service or other subject of a call. It may raise to refuse the call.
     reaches: Callable[[Subject, str], None]
     origin: WriteOrigin | None
     options: ReadOptions
@@ -69,14 +73,14 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
     is_cached: bool = False
     #: Whether a read returns a view's own value, and not a copy.
     is_shared: bool = False
-    #: Is told the age of each cached result, in milliseconds.
+    #: Called with the age of each cached result, in milliseconds.
     note_age: Callable[[int], None] | None = None
 
     # Permissions
 
     @property
     def is_server(self) -> bool:
-        """Whether calls have the authority of this server, which ends with its datacenter."""
+        """Whether calls use this server's own token, which is valid only in its datacenter."""
         is_home = self.options.datacenter == self.agent.datacenter
         return self.token is None and is_home and bool(self.agent.server_token)
 
@@ -93,7 +97,7 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         permissions = await (agent.for_cached_read() if self.is_cached else agent).permissions()
         if (
             permissions is NO_PERMISSIONS and self.token is None
-        ):  # from the down policy, so worth a retry
+        ):  # the down policy caused this, so the plugin should retry
             raise Unavailable("no server can resolve the token for plugins")
         return permissions
 
@@ -109,7 +113,7 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
             raise self._undeclared(Permission(resource, name, access))
 
     def require_some(self, resource: str, prefix: str = "") -> None:
-        """The same for a list that would always be empty."""
+        """Raise `PermissionDenied` if the plugin has declared no read access under `prefix`."""
         if self.declared().hides_all(resource, name_bytes(prefix)):
             raise self._undeclared(Permission(resource, prefix, "read"))
 
@@ -120,14 +124,15 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
 
     @contextmanager
     def explaining_denials(self) -> Iterator[None]:
-        """Add to a `PermissionDenied` what is missing, in the declaration or in the token."""
+        """Make a `PermissionDenied` say whether the declaration or the token lacks the right."""
         try:
             yield
         except PermissionDenied as error:
             if (decision := error.decision) is None:
                 raise
             if decision.permission.name == HIDDEN and decision.accessor:
-                raise  # without the name, it could be either
+                # the name is hidden, so we cannot tell whether declaration or token is at fault
+                raise
             if not self.declared().allows(*decision.permission):
                 raise self._undeclared(decision.permission) from error
             if self.token is None:
@@ -137,7 +142,7 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
     # Calls
 
     async def run(self, work: Callable[[], Awaitable[T]], *, blocks: bool = False) -> T:
-        """Await `work` on the agent's event loop, within the caller's share."""
+        """Await `work` on the agent's event loop, once the caller's `budget` admits it."""
         admitted = self._admitted(work, blocks)
         if asyncio.get_running_loop() is self.loop:
             return await admitted
@@ -202,7 +207,9 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
     def read(
         self, query: Query, validate: Callable[[], None], convert: Callable[[Any], T]
     ) -> Read[T]:
-        """Return a read that calls `validate`, and `convert` with the value that may be seen."""
+        """Return a read of `query`. Each run calls `validate`, and passes the part of the result
+        that the caller may see to `convert`.
+        """
 
         async def run(index: int, wait_s: float) -> Result[T]:
             validate()

@@ -131,7 +131,7 @@ def _plugin_actor(agent: AgentFacade, plugin: str) -> Actor:
         caller=("plugins", plugin),
         token=None,
         declared=lambda: agent.plugins.declared_permissions(plugin),
-        reaches=lambda subject, name: None,  # `block_endpoints` and audits are about clients
+        reaches=lambda subject, name: None,  # `block_endpoints` and audits do not apply to plugins
         origin=WriteOrigin(identity=f"plugin:{plugin}"),
         options=ReadOptions(datacenter=agent.datacenter),
     )

@@ -1,4 +1,4 @@
-"""`api.catalog` and `api.health`."""
+"""Implements `api.catalog` and `api.health` for plugins."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from registry.values.catalog import Check, InstanceHealth, Node, Service, aliase
 
 
 def _require_read(actor: Actor, resource: Literal["node", "service"], name: str = "") -> None:
-    """Require the permission for one name, or without it for a list."""
+    """Require read access to `name`, or to at least some name if `name` is empty."""
     actor.reaches(resource, name)
     if name:
         actor.require(resource, name, "read")
@@ -68,12 +68,14 @@ class AgentCatalog(msgspec.Struct, frozen=True):
     ) -> None:
         actor = self._actor
         actor.reaches("path", "/v1/catalog/register")
-        # A token needs this less often. But what a write replaces is only known to the leader.
+        # This is stricter than the rule for tokens, because only the leader knows whether the write
+        # changes the node.
         actor.require("node", node.node, "write")
         if service is not None:
             require_service_write(actor, service)
         for check in checks:
-            if check.service_name and not check.service_id:  # it is listed with that service
+            # the check will appear among the checks of the named service
+            if check.service_name and not check.service_id:
                 actor.require("service", check.service_name, "write")
         if node.id and not actor.declared().allows_all("node", "write"):
             # The node that has this id would be renamed, and lose its services.
@@ -131,7 +133,7 @@ class AgentHealth(msgspec.Struct, frozen=True):
         async def run(index: int, wait_s: float) -> Result[Sequence[InstanceHealth]]:
             result = await instances.fetch(index=index, wait_s=wait_s)
             if not result.value and result.filtered is not Filtered.NO:
-                # "No instances" would look like an outage of the service.
+                # Raise a denial: an empty list would look like an outage of the service.
                 with actor.explaining_denials():
                     (await actor.permissions()).validate("service", name, "read")
             return result

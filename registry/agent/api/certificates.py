@@ -1,4 +1,4 @@
-"""`api.certificates`."""
+"""Implements `api.certificates` for plugins."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class AgentCertificates(msgspec.Struct, frozen=True):
 
 
 def _with_trust(issued: IssuedCertificate, config: AgentConfig) -> AgentCertificate:
-    from cryptography.hazmat.primitives.serialization import Encoding  # late: it loads slowly
+    from cryptography.hazmat.primitives.serialization import Encoding  # slow to import
 
     from registry.runtime.certificates import read_certificate_files
 

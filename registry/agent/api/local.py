@@ -69,7 +69,8 @@ class AgentServices(msgspec.Struct, frozen=True):
             transforms = agent.plugins.service_transforms()
             service = await transformed(transforms, service, "http", check_types)
             if actor.is_server and any(c.alias_node or c.alias_service for c in service.checks):
-                # It would read beyond the declaration, and its token may be sent to the primary.
+                # An alias check could read more than the plugin has declared, and the check's token
+                # may be sent to the primary datacenter.
                 raise Rejected("an alias check needs a token: register it with api.using(token=…)")
             checks = tuple(replace(check, token="") for check in service.checks)
             service = replace(service, token=self._sync_token(), checks=checks)
@@ -117,7 +118,8 @@ class AgentServices(msgspec.Struct, frozen=True):
         await actor.run(update)
 
     async def _permissions(self) -> LocalPermissions:
-        actor = replace(self._actor, is_cached=False)  # they also decide about writes
+        # cached permissions must not authorize a write
+        actor = replace(self._actor, is_cached=False)
         return LocalPermissions(actor.agent.local, await actor.permissions())
 
     def _sync_token(self) -> str:

@@ -1,4 +1,4 @@
-"""`api.sessions`."""
+"""Implements `api.sessions` for plugins."""
 
 from __future__ import annotations
 

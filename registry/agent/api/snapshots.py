@@ -1,4 +1,4 @@
-"""`api.snapshots`."""
+"""Implements `api.snapshots` for plugins."""
 
 from __future__ import annotations
 

@@ -40,7 +40,9 @@ class _Caller(NamedTuple):
     resolver: PermissionsSource
 
     async def permissions(self) -> Permissions:
-        """Raises `NoLeader` if the down policy gives none: that says nothing about the target."""
+        """Return the token's permissions. Raises `NoLeader` if an outage leaves it with none, so
+        that the target is not reported as failing.
+        """
         if (permissions := await self.resolver.permissions(self.token)) is NO_PERMISSIONS:
             raise NoLeader
         return permissions

@@ -46,7 +46,7 @@ class LocalRecords(Protocol):
 
 
 class CheckContext(msgspec.Struct, frozen=True):
-    """What a check can use of the agent."""
+    """The parts of the agent that a check may use."""
 
     check_id: str
     node_name: str

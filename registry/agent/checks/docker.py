@@ -17,8 +17,8 @@ from registry.values.catalog import CRITICAL, WARNING
 
 DOCKER = "docker"
 
-#: Errors of the client itself, if it did not reach the program in the container. Its exit status is
-#: then 1, which would otherwise mean a warning.
+#: Messages of the docker client when it could not run the program. The client then exits with
+#: status 1, which would otherwise be taken for the check's warning.
 _CLIENTS_OWN = (
     "Error response from daemon",
     "Error: No such",

@@ -30,7 +30,8 @@ METHOD = "/grpc.health.v1.Health/Check"
 SERVING = 1
 _FIELD_1_STRING, _FIELD_1_VARINT = 0x0A, 0x08
 _WIRE_VARINT, _WIRE_64, _WIRE_BYTES, _WIRE_32 = 0, 1, 2, 5
-#: grpcio has only a text for this error. With IPv6, it may also mean that no local address fits.
+#: Matches grpcio's message for "out of local ports", which has no error code. Only for IPv4: with
+#: IPv6 the same text may mean that the host has no suitable address.
 _NO_LOCAL_PORT = re.compile(r"failed to connect to all .* ipv4:.*assign requested address")
 
 
@@ -103,7 +104,7 @@ class GrpcRunner(BoundRunner):
         self._server_name = definition.tls_server_name
 
     async def run(self) -> CheckResult:
-        raise_if_out_of_files()  # grpcio aborts the process if it starts without a free file
+        raise_if_out_of_files()  # grpcio aborts the process if no file descriptor is free
         # Importing grpcio takes 0.1 s and some MiB, so only agents with gRPC checks do it.
         with own_time():
             await import_in_thread("grpc.aio")
@@ -159,7 +160,11 @@ class GrpcRunner(BoundRunner):
         return grpc.aio.secure_channel(target, credentials, options=options)
 
     async def _resolved_target(self) -> str:
-        """Return the allowed addresses. grpcio would resolve again, or open a socket file."""
+        """Resolve the target to addresses that checks may reach, in grpcio's syntax.
+
+        Given the plain name, grpcio would resolve it without that restriction, or open a Unix
+        socket.
+        """
         host, port = split_address(self._target)
         addresses = await self.context.dialer.resolve(host)
         mapped = (each if ":" in each else f"::ffff:{each}" for each in addresses)

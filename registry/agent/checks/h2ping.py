@@ -22,7 +22,7 @@ _HEAD = struct.Struct(">BHBBI")  # length in three bytes, type, flags, stream
 _PAYLOAD = b"registry"
 #: Largest frame that a server may send before it receives other settings.
 _FRAME_BYTES_MAX = 16384
-#: Frames that may come before the acknowledgement. Our answers to them could fill the memory.
+#: Most frames read before the acknowledgement. Without a limit, our replies could fill the memory.
 _FRAMES_MAX = 1000
 
 

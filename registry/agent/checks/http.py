@@ -53,7 +53,7 @@ class HttpRunner(BoundRunner):
 
     @cached_property
     def _request(self) -> Request | CheckResult:
-        """The request of all runs, or their result if the definition gives no valid request."""
+        """Return the request that each run sends, or a critical result if it would be invalid."""
         definition = self.definition
         if not TOKEN.fullmatch(self._method):
             return CheckResult(CRITICAL, f"net/http: invalid method {quote(self._method)}")
@@ -69,7 +69,7 @@ class HttpRunner(BoundRunner):
 
     @cached_property
     def _secrets(self) -> list[str]:
-        """The credentials in the request's headers. Some targets repeat the request."""
+        """Return the credentials in the headers, to be hidden if the target echoes the request."""
         assert isinstance(self._request, Request)
         values = (value for name, value in self._request.headers if value and sounds_secret(name))
         return [part for value in values for part in (value, value.partition(" ")[2]) if part]

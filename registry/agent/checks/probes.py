@@ -1,16 +1,16 @@
-"""Runs single probes, and never blames a target for the agent's own overload.
+"""Runs health probes so that an overloaded agent does not report healthy targets as failed.
 
-Overload makes a check late. It waits for a slot before its timeout starts, the timeout does not
-count stalls (`registry.agent.outbound.overload`), and a run that lacks a file or a port has no
-result.
+Overload should only make a check late. So a probe's timeout starts after it has got a slot, and
+does not count stalls of the agent (`registry.agent.outbound.overload`). A probe that finds no free
+file descriptor or port has no result.
 
-Three bounds apply, each first come, first served:
+Three limits apply, each first come, first served:
 
-* Slow checks, whose previous run took long, share three quarters of the next bound. So targets that
-  hang leave room for all others.
-* All probes in flight share the files that are reserved for checks.
-* Few probes are young. A probe stops being young when it ends or has waited a moment for its
-  target. So checks that are due together flood neither the event loop nor a target's backlog.
+* All running probes share the file descriptors that are reserved for checks.
+* Checks whose previous run was slow may take only three quarters of these slots, so that hanging
+  targets leave room for the others.
+* Only a few probes may be "young", which means started a moment ago and not yet finished. So checks
+  that are due together flood neither the event loop nor a target's backlog.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
-#: How many probes may be young, and for how long.
+#: At most `YOUNG_MAX` running probes may have started within the last `YOUNG_S`.
 YOUNG_MAX = 64
 YOUNG_S = 0.025
 #: A run that takes this long, or its whole timeout, is slow.
 SLOW_S = 1.0
 #: A result that is later than this counts as late.
 LATE_S = 1.0
-#: An overload has ended after this time without a late check. The next one has its own warning.
+#: After this time without a late check, an overload is over and a new one is logged again.
 CALM_S = 300.0
 
 _NO_BOUND = nullcontext()
@@ -71,8 +71,8 @@ class Probes:
     ) -> tuple[CheckResult | None, bool]:
         """Run a check that has been due for `late_s`, as soon as the bounds allow.
 
-        Returns the result, or None if the agent is overloaded, and `was_slow` for the next run.
-        `has_failed` says that the previous run failed, so that a traceback is no news.
+        Returns the result, or None if the agent is overloaded, and `was_slow` for the next run. If
+        the previous run `has_failed`, a traceback is logged only at DEBUG.
         """
         clock = self._clock
         due = clock.monotonic() - late_s
@@ -134,7 +134,7 @@ async def _run_once(
         raise
     except Exception as error:
         raise_if_exhausted(error)
-        if not isinstance(error, RegistryError):  # else the output says all
+        if not isinstance(error, RegistryError):  # for our own errors, the check's output is enough
             level = logging.DEBUG if has_failed else logging.ERROR
             logger.log(level, "check failed to run: check=%s", check_id, exc_info=True)
         return CheckResult(CRITICAL, str(error) or type(error).__name__)

@@ -33,17 +33,18 @@ FIRST_RUN_S = (1.0, 2.0)
 FIRST_RUN_PART = (0.05, 1.0)
 #: Time between the first runs of checks that start together, and the longest wait for that.
 START_GAP_S, START_WAIT_S_MAX = 0.004, 10.0
-#: Runs begin at multiples of this time. They share a wake-up, which costs as much as a probe.
+#: Runs begin at multiples of this time to share wake-ups, because a wake-up costs as much as a
+#: probe.
 TICK_S = 1 / 16
-#: A check that waits longer than this is one of a crowd.
+#: A longer wait in the `StartQueue` means that many checks are starting together.
 CROWD_WAIT_S = 0.2
-#: How often a `Follower` confirms its state, which shows the age of a stored one.
+#: How often a `Follower` confirms its state, so that the age of a stored state is known.
 CONFIRM_S = 30.0
 #: Pause before a `Follower` that failed is started again.
 FOLLOW_RETRY_SECONDS = 10.0
-#: Mean pause before a run is repeated that the agent's overload has left without a result.
+#: Mean pause before retrying a probe that had no result because the agent was overloaded.
 OVERLOAD_RETRY_S = 1.0
-#: The shortest pause before an early run. It lets a change of the program take effect first.
+#: Shortest pause before a run ahead of schedule, so that the service has time to apply a change.
 EARLY_RUN_S = 5.0
 
 Job = Callable[[], Coroutine[None, None, None]]
@@ -55,9 +56,9 @@ def period_s(definition: CheckDefinition) -> float:
 
 
 def counted_result(check: LocalCheck, result: CheckResult) -> CheckResult | None:
-    """Count a result. Returns it if it is accepted, a warning in its place, or None.
+    """Apply the check's thresholds: a status changes only after enough equal results in a row.
 
-    Another status is accepted after enough successes or failures in a row.
+    Returns the result if it is accepted, a warning in its place, or None to keep the status.
     """
     definition, progress = check.definition, check.progress
     if result.status == CRITICAL:
@@ -71,7 +72,8 @@ def counted_result(check: LocalCheck, result: CheckResult) -> CheckResult | None
     if count >= needed or result.status == check.status:
         return result
     logger.log(
-        logging.WARNING if count == 1 else logging.DEBUG,  # once for each series
+        # warn only at the first result of a series
+        logging.WARNING if count == 1 else logging.DEBUG,
         "Check %s but has not reached %s threshold: check=%s status=%s count=%d threshold=%d",
         outcome, kind, check.check_id, result.status, count, needed,
     )  # fmt: skip
@@ -88,7 +90,7 @@ class StartQueue:
         self._free_at = 0.0
 
     def wait_s(self) -> float:
-        """Take the next place, and return the time until it."""
+        """Reserve the next start time, and return the seconds until then."""
         now = self._clock.monotonic()
         wait_s = max(0.0, self._free_at - now)
         if wait_s > START_WAIT_S_MAX:
@@ -110,9 +112,9 @@ async def run_check(
 ) -> None:
     """Run a check at its interval until cancelled, or let it report by itself (`Follower`).
 
-    It goes on where `check.progress` stands. `report` receives the accepted results. `ran` is
+    The schedule resumes from `check.progress`. `report` receives the accepted results. `ran` is
     called after each change of the progress, with True if a counter has changed. Each run holds
-    `turn`, which bounds a group of checks.
+    `turn`, which limits how many checks of a group run at once.
     """
     runner, definition, progress = check.runner, check.definition, check.progress
     assert runner is not None, "maintenance checks do not run"
@@ -153,8 +155,9 @@ async def run_check(
 async def _until_due(check: LocalCheck, pause_s: float, clock: Clock) -> float:
     """Wait for the next run, and return the time at which it was due.
 
-    Early runs go on until one passes, ever more rarely. Otherwise one that meets a restart would
-    keep the instance out of service for a whole interval.
+    If a run ahead of schedule was requested (`wanted_since`), it is repeated with growing pauses
+    until it passes. Otherwise a run that hits a restart of the service would leave the check
+    critical for a whole interval.
     """
     start = clock.monotonic()
     wakeup = check.wakeup = Wakeup(clock)
@@ -168,7 +171,7 @@ async def _until_due(check: LocalCheck, pause_s: float, clock: Clock) -> float:
 
 
 def _without_credentials(result: CheckResult, definition: CheckDefinition) -> CheckResult:
-    """Replace the output if the check's address has a user: errors quote any part of an address."""
+    """Hide the output if the check's address contains credentials, which an error might quote."""
     settings = definition.plugin_settings
     for address in (definition.tcp, definition.grpc, settings.get("udp"), settings.get("h2ping")):
         if isinstance(address, str) and "@" in address and (safe := redact_url(address)) != address:
@@ -181,7 +184,7 @@ def _first_pause(
 ) -> tuple[float, float]:
     """Return the time until the first run, and by how much the second one comes early.
 
-    The checks of a crowd would otherwise run together at every interval.
+    Without that offset, checks that start together would run together at every interval.
     """
     if progress.ran_at is not None and (left_s := progress.ran_at + interval_s - now) > 0:
         return left_s, 0.0

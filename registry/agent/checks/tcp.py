@@ -58,7 +58,7 @@ def split_address(address: str) -> tuple[str, int]:
 def dial_text(address: str, error: Exception, network: str = "tcp") -> str:
     """Return why a connection could not be opened, in the words of Consul.
 
-    Raises `Overloaded` if the reason is not the target.
+    Raises `Overloaded` if the agent itself has run out of a resource, such as ports.
     """
     raise_if_exhausted(error)
     if isinstance(error, socket.gaierror):

@@ -16,7 +16,8 @@ _BEFORE_OUTPUT = " (last output before timeout follows): "
 
 #: A timer that is later than this shows that the agent was stalled.
 STALL_S = 0.02
-#: After a stall, reports get at least this time to be read. A deadline is put off only so often.
+#: After a stall of the agent, the deadline is extended by at least `GRACE_S_MIN`, so that waiting
+#: reports can be read. It is extended at most `GRACES_MAX` times.
 GRACE_S_MIN, GRACES_MAX = 0.25, 4
 
 
@@ -42,7 +43,7 @@ class TtlRunner:
         self._deadline = self._clock.monotonic() + self._ttl_s
 
     def resume(self, began: float, output: str) -> CheckResult | None:
-        """Go on with a TTL that began at this time. Returns the result if it has expired."""
+        """Continue a TTL that started at `began`. Returns the result if it has already expired."""
         self._last_output = output.removeprefix(_EXPIRED + _BEFORE_OUTPUT)
         if output == _EXPIRED:
             self._last_output = ""

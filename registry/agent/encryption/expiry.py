@@ -58,7 +58,8 @@ def read_certificates(config: AgentConfig) -> list[WatchedCertificate]:
     first: dict[bool, WatchedCertificate] = {}
     in_use = (name for name in LISTENERS if name != "https" or config.listen_addresses(name))
     found = [each for name in in_use for each in _certificates_of(config, name)]
-    # By the start of the warning: an issued certificate is short-lived, and would hide the others.
+    # Sort by when the warning starts. Sorted by expiry, the short-lived certificate of
+    # `auto_encrypt` would always hide the others.
     for each in sorted(found, key=lambda each: each.expiry.at_s - each.warning_s):
         first.setdefault(each.expiry.is_authority, each)
     return [first[kind] for kind in sorted(first)]
@@ -88,7 +89,8 @@ def _certificates_of(config: AgentConfig, listener: Listener) -> list[WatchedCer
             watched = watched._replace(warning_s=warning_s, remedy=_NOT_RENEWED)
         found.append(watched)
     if trusted and trusted.keys().isdisjoint(authorities):
-        # It is unknown which one has signed the servers' certificates. The servers warn of that.
+        # We do not know which authority has signed the servers' certificates, so take the last to
+        # expire. The servers warn about their own authority.
         authorities.append(max(trusted, key=lambda each: lifetime_of(each)[1]))
     if authorities:
         first = min(authorities, key=lambda each: lifetime_of(each)[1])
@@ -115,7 +117,7 @@ class ExpiryWarnings:
         metrics.collectors.append(self._set_gauges)
 
     def reloaded(self) -> None:
-        """The agent has read its certificate files again."""
+        """Check the certificates again, because the agent has reloaded their files."""
         self._reloaded.set()
 
     async def run(self) -> None:
@@ -130,7 +132,9 @@ class ExpiryWarnings:
                 pass
 
     def _warn(self) -> float | None:
-        """Returns the seconds until the next call, or None if there is no certificate."""
+        """Log the warnings that are due. Returns the seconds until the next call, or None if there
+        is no certificate.
+        """
         now_s, tags, pauses = self._clock.wall(), {}, []
         for expiry, file, warning_s, remedy in self._watched:
             left_s = expiry.at_s - now_s

@@ -1,4 +1,7 @@
-"""Answers the gossip query for fingerprints. Only gossip reaches all client agents."""
+"""Reports the fingerprints of the agent's certificates and gossip key.
+
+The question comes as a gossip query, because only gossip reaches all client agents.
+"""
 
 from __future__ import annotations
 

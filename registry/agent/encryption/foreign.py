@@ -34,7 +34,9 @@ class ForeignTls:
         self._contexts: BoundedDict[str, ssl.SSLContext] = BoundedDict(_CONTEXTS_MAX)
 
     def context(self, authorities: str) -> ssl.SSLContext | None:
-        """Trust `ca_file`, the authority of `auto_encrypt`, and these; None after an error."""
+        """Return a context that trusts `authorities`, `ca_file` and the authority of
+        `auto_encrypt`, or None after an error.
+        """
         # Read each time, because a restored snapshot may bring another authority.
         if self._config.auto_encrypt.allow_tls and (own := stored_authority(self._reader)):
             authorities = own.certificate + authorities

@@ -1,7 +1,8 @@
 """`auto_encrypt.allow_tls`: a server issues certificates to client agents, and accepts them.
 
-The authority is not that of `ca_file`, and only a separate TLS context trusts it. So a certificate
-of it cannot pass as a server's, or open the HTTPS API, whatever names it has.
+These certificates are signed by an authority of their own, which only a separate TLS context
+trusts. So whatever names they contain, they cannot pass as a server's certificate or open the HTTPS
+API.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from registry.values.certificate_names import client_name_error
 
 logger = logging.getLogger("registry.agent")
 
-#: An agent whose token was deleted can still connect for this long.
+#: Lifetime of an issued certificate. An agent whose token is deleted can connect until it ends.
 LIFETIME = timedelta(hours=72)
 AUTHORITY_LIFETIME = timedelta(days=100 * 365)
 
@@ -46,7 +47,7 @@ class CertificateIssuer:
         self._contexts: dict[str, ssl.SSLContext] = {}
 
     def context(self) -> ssl.SSLContext | None:
-        """The context for callers with an issued certificate; None before the first one."""
+        """Return the context that accepts issued certificates, or None if none was issued yet."""
         # Read each time, because a restored snapshot may bring another authority.
         if (authority := stored_authority(self._reader)) is None:
             return None

@@ -29,7 +29,7 @@ _RESET = "this agent adopts the first cluster that it joins"
 
 
 class ClusterFile:
-    """Follows the members of the LAN pool. `run` stores each change."""
+    """Tracks the cluster id and the servers in the LAN pool. `run` writes each change to disk."""
 
     def __init__(self, node_name: str, data_dir: Path | None) -> None:
         """Read the file. Raises `StorageError`."""
@@ -39,7 +39,8 @@ class ClusterFile:
         self.id = ""
         #: The gossip address of each server, by name.
         self.servers = BoundedDict[str, str](SERVERS_MAX)
-        #: They stay until one of the new cluster is seen. Without any, no successor is recognized.
+        #: Whether `servers` still lists the previous cluster. The list stays until a server of the
+        #: new cluster is seen, because rebuilt servers are recognized by comparing with it.
         self._has_former_servers = False
         if self._path is not None:
             try:
@@ -74,7 +75,7 @@ class ClusterFile:
             self.id, self._has_former_servers = cluster, True
             self._changed.set()
         elif cluster != self.id:
-            return  # an agent that is leaving enters no cluster, but still hears of its servers
+            return  # a member of a cluster that this agent has not entered, as during a leave
         elif is_server(member.tags):
             self._note_server(member.name, address)
 

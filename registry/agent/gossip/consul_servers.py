@@ -1,4 +1,4 @@
-"""The rule about Consul's servers, for the gossip pools and for the leader.
+"""Keeps Consul's servers and our servers out of each other's gossip pools and clusters.
 
 A Consul client sends its requests to any live server of its pool, and Consul's leader adds each one
 to Raft. So servers of both programs in one pool would damage both clusters. One wrong address in
@@ -14,7 +14,8 @@ from registry.membership.merge_rules import ForeignServers
 
 CONSUL_SERVERS: Final = ForeignServers(
     has_tags=is_consul_server,
-    # Consul's versions write either no meta for this service, or more than our leader does.
+    # Recognize a Consul server by its `consul` service in the catalog: the service has either no
+    # meta or a `version`, which our leader does not write.
     has_service=lambda service: not service.meta or "version" in service.meta,
     refusal=(
         "Consul servers are alive in that pool ({names}), and its clients would use both clusters: "

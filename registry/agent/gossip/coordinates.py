@@ -47,7 +47,7 @@ class CoordinateSync(msgspec.Struct, frozen=True):
             except PermissionDenied as denied:
                 level, was_denied = logging.DEBUG if was_denied else logging.WARNING, True
                 logger.log(level, "Coordinate update blocked by ACLs: error=%s", denied)
-                # Short at first: the token may be created soon after the start.
+                # Retry quickly at first: the token may be created soon after the agent's start.
                 await asyncio.sleep(Backoff(RETRY_SECONDS, self.pause_s()).pause_s(denials))
                 denials += 1
                 continue

@@ -30,10 +30,10 @@ logger = logging.getLogger("registry.agent")
 
 PREFIX = "consul:event:"
 
-#: Sent by each new leader, with the name of its node: agents then compare with the catalog.
+#: The event that a new leader sends, with its node name. It makes agents sync with the catalog.
 NEW_LEADER = "consul:new-leader"
 
-#: Sent at a `force-leave`, with the name of a node that has announced a restart.
+#: The event that `force-leave` sends if the node had announced a restart. It has the node's name.
 FORCED_LEAVE = "registry:forced-leave"
 
 #: Longest wait for an agent's own event. It arrives in the next iterations of the loop, unless the
@@ -220,7 +220,7 @@ class GossipEvents(LocalEvents):
         except (ValueError, msgspec.MsgspecError) as error:
             logger.warning("dropped an event that cannot be read: name=%s error=%s", name, error)
             return
-        if name != PREFIX + event.name:  # a server has checked the sender's right only for `name`
+        if name != PREFIX + event.name:  # the sender's permission was checked only for `name`
             logger.warning("dropped an event whose payload has another name")
             return
         self.receive(event)

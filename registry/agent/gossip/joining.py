@@ -5,8 +5,8 @@ retries every `retry_interval`, up to `retry_max` times (0: no limit), and more 
 during the first interval (`retry_pauses`). One address that answers is enough, because gossip finds
 the other members. Each attempt expands templates, asks discovery providers and resolves host names.
 
-Gossip retries failed members only at their old addresses. So an agent that misses its servers joins
-through `retry_join` again, which finds servers that have moved meanwhile (`stay_joined`). If
+Gossip retries failed members only at their old addresses. So an agent that has lost its servers
+joins through `retry_join` again, which finds servers that have moved meanwhile (`stay_joined`). If
 they belong to another cluster, a client agent follows them once none of its own servers is alive.
 """
 
@@ -39,7 +39,8 @@ EARLY_PAUSE_S = 0.2
 #: Random variation of each pause, so that agents that were started together spread their attempts.
 JITTER = 0.2
 
-#: Shortest pause between joins of an agent that misses servers. Gossip retries as often.
+#: Shortest pause between joins of an agent that has lost servers. It equals gossip's retry
+#: interval.
 REJOIN_PAUSE_S = 30.0
 
 #: Returns the discovery providers. Plugins are asked only if an address names one.
@@ -180,9 +181,10 @@ async def _join_all(
                 reasons.append(str(error))
                 if isinstance(error, OtherCluster):
                     foreign.append(address)
-    if foreign and not wan:  # only now: a later address may lead to a server of its own cluster
+    # Only after all addresses were tried, because any of them may lead to our own cluster.
+    if foreign and not wan:
         count += await membership.follow(foreign)
-    if count and of_providers:  # the caller reports only attempts that fail
+    if count and of_providers:  # log partial failures here: the caller logs only if all fail
         logger.warning("Cannot discover servers: error=%s", "; ".join(of_providers))
     return count, of_providers + reasons
 

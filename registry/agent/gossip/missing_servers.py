@@ -10,12 +10,14 @@ from registry.values.members import Member, MemberStatus
 
 
 class MissingServers:
-    """An agent searches while a server has failed, or while none is alive.
+    """Tells an agent to search for servers while a server has failed, or while none is alive.
 
-    A blank server searches until it has state: the servers that it has found may be blank too.
+    A blank server (one without state) always searches, because the servers that it has found may be
+    blank too.
 
-    Clients may be thousands, so one that `is_served()` by a live server leaves the search to the
-    servers. Otherwise the first failure is enough: a lone client needs minutes to see all fail.
+    There may be thousands of clients, so a client that `is_served()` by a live server does not
+    search. Any other client starts at the first failed server, because on its own it would need
+    minutes to detect that all have failed.
     """
 
     def __init__(self, own_name: str, is_served: Callable[[], bool]) -> None:

@@ -44,7 +44,7 @@ logger = logging.getLogger("registry.agent")
 #: Seconds between searches for servers that are in the LAN pool, but not in the WAN pool.
 FLOOD_INTERVAL_S = 60.0
 
-#: How long a stopping agent tries to tell the servers of its restart, and how many of them.
+#: A restarting agent notifies at most this many servers, and tries for at most this time.
 ANNOUNCE_S_MAX, ANNOUNCE_SERVERS_MAX = 2.0, 16
 
 
@@ -101,9 +101,10 @@ class Pools:
                 task.cancel()
 
     async def announce_restart(self, grace_s: int) -> list[Member]:
-        """Ask the servers to keep this node for a time. Returns those that have heard it.
+        """Ask the servers to keep this node in the catalog for `grace_s`.
 
-        They get the tag over TCP, because in gossip the news of a leave would replace it.
+        Returns the servers that have received the request. It is a gossip tag, but is sent over
+        TCP: in ordinary gossip the news of the leave would replace it.
         """
         self.announce(RESTART_TAG, str(min(grace_s, RESTART_GRACE_S_MAX)))
         own = self.local_member().name
@@ -124,7 +125,10 @@ class Pools:
             told.append(member)
 
     def introduce(self) -> None:
-        """Tell a server the members. One with a new disk answers probes, but knows nobody."""
+        """Send our member list to a server.
+
+        A server with a new disk answers probes, so no agent rejoins it, yet it knows no members.
+        """
         if not self.has_started or self._is_leaving:
             return
         own, states = self.local_member().name, (MemberStatus.ALIVE, MemberStatus.FAILED)
@@ -156,14 +160,15 @@ class Pools:
     def announce(self, tag: str, value: str) -> None:
         """Set one tag of this agent in its datacenter. An empty value removes it."""
         own = self.lan.local_member().tags
-        if own.get(tag, "") != value and not self._is_leaving:  # a new tag would revoke a leave
+        # Changing a tag announces this agent as alive, which would undo its leave.
+        if own.get(tag, "") != value and not self._is_leaving:
             tags = {**own, tag: value}
             if not value:
                 del tags[tag]
             self.lan.set_tags(tags)
 
     def announce_expiries(self, tags: Mapping[str, str]) -> None:
-        """Replace the tags that warn of this agent's certificates."""
+        """Replace the gossip tags that announce the expiry of this agent's certificates."""
         own = self.lan.local_member().tags.items()
         kept = {name: value for name, value in own if name not in EXPIRY_TAGS.values()}
         self.lan.set_tags({**kept, **tags})
@@ -210,7 +215,10 @@ class Pools:
                                 await self._join_missing(wan, event.member)
 
     async def _remember_federation(self, wan: GossipPool) -> None:
-        """The pool forgets a datacenter that is down, but a rotation must not cut that one off."""
+        """Record on disk that another datacenter has been seen.
+
+        The WAN pool forgets a datacenter that is down, and a key rotation must not lock it out.
+        """
 
         def is_foreign(member: Member) -> bool:
             return member.tags.get("dc", self._datacenter) != self._datacenter
@@ -276,7 +284,7 @@ class Pools:
         return await self.lan.follow(addresses, default_port=self.lan.settings.bind[1])
 
     async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
-        """Like `mark_left`, and end the grace of a member that has announced a restart."""
+        """Like `mark_left`, and also end the `restart_grace` of a member that is restarting."""
         if not wan and any(m.name == node and RESTART_TAG in m.tags for m in self.members()):
             self.lan.user_event(FORCED_LEAVE, node.encode())
         await self.mark_left(node, prune=prune, wan=wan)
@@ -310,7 +318,7 @@ class Pools:
     async def fingerprints(self) -> dict[str, Fingerprints]:
         found = {}
         for node, payload in (await self.lan.ask_all(NewQuery(name=QUERY)))[1].items():
-            with suppress(msgspec.DecodeError, UnicodeError):  # it counts as no answer
+            with suppress(msgspec.DecodeError, UnicodeError):  # skip a malformed answer
                 found[node] = msgspec.msgpack.decode(payload, type=Fingerprints)
         return found
 
@@ -330,7 +338,7 @@ def _has_member(pool: GossipPool, name: str) -> bool:
 
 
 def _has_others(pool: GossipPool) -> bool:
-    """Members that seem failed count too: perhaps this agent was too slow to hear them."""
+    """Whether the pool has other members, including failed members, which may be alive."""
     return any(
         member.status in (MemberStatus.ALIVE, MemberStatus.FAILED)
         and member.name != pool.local_member().name

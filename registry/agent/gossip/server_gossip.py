@@ -15,8 +15,8 @@ from registry.values.members import Member
 class ServerGossip:
     """Implements `registry.server.host.Gossip`.
 
-    A server runs before the pools have started. Until then it is the only member, and there are no
-    agents to tell anything.
+    A server starts before the pools do. Until they run, it sees itself as the only member, and its
+    announcements are dropped.
     """
 
     def __init__(self, own: Member, pools: Pools) -> None:

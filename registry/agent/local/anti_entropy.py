@@ -1,29 +1,25 @@
 """Anti-entropy: keeps the catalog equal to this agent's services and checks.
 
-There are two kinds of sync. A *partial* sync runs at once after a change and writes the records
-that are marked as unsynced. A *full* sync runs at intervals: it reads this node's records from the
-catalog, marks those that differ, and writes them. It repairs what other writers changed. Both run
-under one lock, so that a comparison never sees half of our own write.
+The agent owns its services, and the catalog on the servers has only a copy. The copy can go wrong:
+a write is lost, a snapshot is restored, another client changes it. Two kinds of sync repair it:
 
-A record that changes while it is written keeps its mark, so that no change is lost.
+* A *partial* sync runs right after a local change, and writes the records marked as unsynced. A
+  record that changes again during the write keeps its mark.
+* A *full* sync runs at intervals. It reads this node's records from the catalog, and writes or
+  removes what differs. It leaves alone the gossip check, the servers' own service, the effects of
+  drains and weights, and the tags of a service with EnableTagOverride.
 
-For a service with EnableTagOverride the tags in the catalog win. Records that only the catalog has
-are removed, except the gossip check and the servers' own service, which the leader maintains.
-The comparison ignores the effects of drains and weights.
+Both hold one lock, so that a comparison never sees half of our own write.
 
-After a reboot or a partition, the catalog may show checks as passing that have failed. Until they
-are written, a gossip tag keeps the leader from marking this node healthy again.
-
-A check that was taken over from Consul starts with its state in the catalog, so that a healthy
-service stays healthy until the check has run here.
+After a reboot or a partition, the catalog may show failed checks as passing. Until they are
+written, a gossip tag keeps the leader from marking this node healthy again. A check that was taken
+over from Consul starts with its state in the catalog, so that its service stays healthy.
 
 With access control on, each record is written with its own token, and the node with the agent
-token. A denial is no failure of the sync: the record loses its mark, so that it holds up no other
-record, and a later full sync finds it again. The same holds for a record with a field that the
-servers are too old for: it is written after their upgrade. Such a record is *blocked*.
-
-If the servers refuse a critical check or the removal of a service, the agent writes it with the
-agent token. So a dead instance also leaves discovery after its own token was deleted.
+token. A record is *blocked* if the servers deny it or are too old for one of its fields. It does
+not hold up other records, and a later full sync tries it again. A denied removal or critical check
+is written with the agent token instead, so that a dead instance leaves discovery even after its
+token was deleted.
 """
 
 from __future__ import annotations
@@ -93,13 +89,13 @@ AFTER_DENIAL = Backoff(1.0, 30.0)
 RECHECKS, RECHECK_INTERVAL_S = 10, 5.0
 #: Shortest time from the start of a full sync to one that is requested "soon".
 FULL_SYNC_GAP_S = 1.0
-#: The interval grows in pools with more nodes than this.
+#: In pools with more nodes than this, full syncs become less frequent.
 UNSCALED_NODES = 128
 #: Limit of concurrent writes: enough to share the servers' group commits, few enough not to crowd
 #: out other writers when an agent with thousands of services starts.
 WRITES_AT_ONCE = 16
-#: A local change waits this long for the catalog in an outage. Before that is known, a heartbeat
-#: waits up to a quarter of its TTL.
+#: How long a request waits for the catalog during a known outage. While no outage is known, a TTL
+#: heartbeat waits up to a quarter of its TTL.
 FLUSH_S_MIN = 1.0
 #: How long `stop` waits for the writes in flight before it cancels them.
 STOP_WAIT_S = 2.0
@@ -162,32 +158,35 @@ class AntiEntropy:
         self._syncing = GroupLock()
         self._is_stopped = False
         self._in_flight: set[asyncio.Timeout] = set()
-        self._synced_version = -1  # of the local state, when the last successful sync began
+        self._synced_version = -1  # `local.version` at the start of the last successful sync
         self._node_in_sync = False
         self._full_began = -math.inf
         self._full_due = self._clock.monotonic()
         self._flushing = 0  # callers that wait in `flush`
-        #: Publishes each write while a caller waits: the name of its service, or "" if unknown.
+        #: Publishes the service name of each write during a `flush`, or "" if it is unknown.
         self.flushed = Publisher[str]()
         self._failures, self._logged_failure = 0, ""
         self.is_outage = False  # whether the last sync has found no leader
         self._unanswered = 0  # syncs that no server has answered
         #: What the servers have denied since the last full sync began: ("service", id) and so on.
         self._denied: dict[tuple[str, str], BlockedRecord] = {}
-        #: The first of them at the end of the last sync.
+        #: The first few entries of `_denied` at the end of the last sync.
         self.blocked: tuple[BlockedRecord, ...] = ()
         self.blocked_changed = asyncio.Event()
         self._own_records = own_records
-        #: Set at the end of the next full sync that begins.
+        #: Events to set when a full sync that began after their creation has ended.
         self._next_full: list[asyncio.Event] = []
         self._denied_syncs = 0  # full syncs in a row that followed a denial
-        self._rechecks = 0  # that are left; see `RECHECKS`
+        self._rechecks = 0  # extra full syncs still to run; see `RECHECKS`
         self._announce, self._is_outdated = announce, False
-        #: Set once the catalog has no healthy state that this agent lost at its start.
+        #: Set once the catalog no longer shows a check as healthy whose state was lost in the
+        #: restart.
         self.has_caught_up = has_caught_up
 
     def begin(self) -> None:
-        """Call this after the start of the local state, and before gossip runs."""
+        """Announce whether check states were lost. Call it after `local.start`, before
+        gossip runs.
+        """
         self._set_outdated(self._local.has_lost_states)
 
     async def stop(self, wait_s: float = STOP_WAIT_S) -> None:
@@ -200,7 +199,7 @@ class AntiEntropy:
             write.reschedule(0)
 
     def _set_outdated(self, is_outdated: bool) -> None:
-        # A new gossip tag would revoke a leave.
+        # Not after a stop: changing a gossip tag would undo the leave.
         if is_outdated != self._is_outdated and not self._is_stopped:
             self._is_outdated = is_outdated
             self._announce(is_outdated)
@@ -259,7 +258,9 @@ class AntiEntropy:
                 self._note_failure(error)
                 is_outage = isinstance(error, Unavailable)
                 is_outdated = self._is_outdated or self._has_bad_news()
-                self._set_outdated(is_outage and is_outdated)  # other errors may never end
+                # Only in an outage. Another error may be permanent, and would keep the node
+                # unhealthy.
+                self._set_outdated(is_outage and is_outdated)
                 await self._back_off(is_outage=is_outage)
                 continue
             await self._wakeup.wait(max(0.0, self._full_due - self._clock.monotonic()))
@@ -302,9 +303,10 @@ class AntiEntropy:
     # Syncing
 
     async def flush(self, *checks: CheckDefinition) -> None:
-        """Write changes now. A failure is only logged: they are durable here, and `run` retries.
+        """Write local changes to the catalog now. A failure is only logged, because `run` retries.
 
-        The caller reports to these `checks`. In an outage, it must not wait until their TTL ends.
+        `checks` are the checks that the caller sends heartbeats for. The wait is cut short so that
+        their TTLs do not expire while the caller is blocked.
         """
         share = 0 if self._logged_failure else 0.25
         limits_s = (
@@ -382,7 +384,8 @@ class AntiEntropy:
         except PermissionDenied as denied:
             cause: Cause = "unknown-token" if isinstance(denied, TokenNotFound) else "denied"
             self._log_blocked(kind, name, "ACLs", f"accessor={denied.accessor} error={denied}")
-            self._retry_later(kind, name, cause)  # not every reader of a report may see the error
+            # Report only the cause: the error's text may name things that a reader may not see.
+            self._retry_later(kind, name, cause)
         except ServerTooOld as error:
             self._log_blocked(kind, name, "an older server", f"error={error}")
             self._retry_later(kind, name, "old-server", str(error))
@@ -403,7 +406,8 @@ class AntiEntropy:
         elif kind == "service" and (found := self._local.services.get(name)):
             service = found.definition.name
         elif kind != "node":
-            shown = "(removed)"  # without its service, it is unknown which tokens may see the id
+            # Hide the check's id: without its service we cannot tell which tokens may see it.
+            shown = "(removed)"
         self._denied[kind, name] = BlockedRecord(
             "", kind, shown[:TEXT_MAX], service[:TEXT_MAX], cause, error[:TEXT_MAX]
         )
@@ -430,11 +434,12 @@ class AntiEntropy:
 
     async def _compare(self) -> None:
         options = ReadOptions(datacenter=self._node.datacenter)
-        known, checks = None, []  # what the agent token cannot read is written again
+        known, checks = None, []  # the agent token cannot read the node: write everything
         with self._unless_denied("node", self._node.node):
             known = (await self._backend.read(NodeServices(node=self._node.node), options)).value
             if self._is_outdated and not self.has_caught_up.is_set():
-                self._trigger_full_soon()  # a server holds reads of checks until these are written
+                # The server holds back reads of checks until the agents have written theirs.
+                self._trigger_full_soon()
             else:
                 query = NodeChecks(node=self._node.node)
                 checks = (await self._backend.read(query, options)).value
@@ -521,7 +526,7 @@ class AntiEntropy:
         self._local.removed_checks.pop(check_id, None)
 
     async def _remove(self, kind: str, name: str, command: Deregister) -> None:
-        """After a denial, a full sync finds the record and removes it with the agent token."""
+        """Remove a record from the catalog. If denied, a full sync retries with the agent token."""
         self._denied.pop((kind, name), None)
         command = replace(command, origin=self._local.removal_origins.get((kind, name)))
         with self._unless_denied(kind, name):
@@ -581,7 +586,7 @@ class AntiEntropy:
                 logger.log(level, "Synced service: service=%s", service_id)
                 service.is_repeated = False
             if checks and ("service", service_id) in self._denied:
-                # The catalog may have an earlier definition, whose health must stay current.
+                # Still write the checks: the catalog may have an earlier version of the service.
                 await self._register_checks(replace(command, service=None), checks)
             service.origin = None
             if self._local.unsynced_services.get(service_id) is service:
@@ -609,11 +614,14 @@ class AntiEntropy:
                     await self._write_checks(part, token)
                 except Rejected:
                     await self._report_failed(records)
-                    if ("service", service_id) not in self._denied:  # else that is the cause
+                    # not if the service itself was denied
+                    if ("service", service_id) not in self._denied:
                         raise
 
     async def _report_failed(self, checks: Sequence[Check]) -> None:
-        """Write the critical checks with the agent token. Long texts may be refused too."""
+        """Write critical checks with the agent token, and with texts cut to a length
+        that passes.
+        """
         for each in checks:
             if each.status == CRITICAL:
                 texts = {key: getattr(each, key)[:TEXT_MAX] for key in ("name", "notes", "output")}
@@ -679,7 +687,7 @@ class AntiEntropy:
 
 
 def _service_name(command: Command, local: LocalState) -> str:
-    """The service that a write is about, or "" if it may concern any."""
+    """Return the name of the service that a write changes, or "" if it may affect any service."""
     match command:
         case Register(service=Service() as service):
             return service.name
@@ -754,7 +762,7 @@ def catalog_check(check: LocalCheck, node: str) -> Check:
 
 
 def _plain_service(service: Service) -> Service:
-    """Return it for a comparison: without what the catalog adds, and empty values as missing."""
+    """Normalize a service for comparison: drop empty values and what the catalog adds."""
     empty = {name: None for name in _OPTIONAL_FIELDS if getattr(service, name) in ((), {})}
     return replace(service, node="", create_index=0, modify_index=0, **empty)
 

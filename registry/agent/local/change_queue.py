@@ -3,9 +3,9 @@
 A change has three steps. It is *planned*, which validates it against the current records. Then it
 is stored, and then installed. Changes that arrive while the disk works form the next group.
 
-All changes of a group are planned before the first one is installed. That equals running them one
-by one, because a group ends before a change that shares a service or check with an earlier one. So
-no id gets a new owner between a decision about permissions and its change.
+All changes of a group are planned before the first is installed. The result is the same as running
+them one by one, because a group never has two changes of the same service or check. So a record
+cannot change between the permission check and the installation.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from registry.errors import Unavailable
 from registry.state.base import WriteOrigin
 from registry.values.catalog import fold
 
-#: Changes in one group. They are planned in one iteration of the loop, and installed in another.
+#: Most changes in one group. A whole group is planned without yielding to the event loop.
 GROUP_MAX = 32
 
 _HELD = "this agent is being replaced; retry later, or undo that with `registry to-consul abort`"
@@ -39,7 +39,8 @@ class LocalChange(msgspec.Struct, kw_only=True):
     removed_checks: Sequence[str] = ()
     token: str = ""  # for the removals from the catalog
     origin: WriteOrigin | None = None  # the author of the change in the catalog; None: the agent
-    is_stored: bool = True  # False: the new records only delete the stored ones that they replace
+    # False: the new records are not written to disk, but stored records with their ids are deleted.
+    is_stored: bool = True
 
     def encoded(self) -> EncodedRecords:
         services: dict[str, StoredService | None] = {}
@@ -76,7 +77,8 @@ class ChangeQueue:
         find_check: Callable[[str], LocalCheck | None],
         install: Callable[[LocalChange], None],
     ) -> None:
-        #: Held while a group runs. Hold it to change the records in another way.
+        #: Held while a group runs. Code that changes the records without the queue must hold it
+        #: too.
         self.lock = GroupLock()
         self.is_held = asyncio.Event()
         self._persistence, self._find_check, self._install = persistence, find_check, install
@@ -87,8 +89,8 @@ class ChangeQueue:
     ) -> bool:
         """Store and install the change that `plan` returns. Returns False if it returns None.
 
-        `plan` may only depend on this service ("" for none) with its checks, and on these checks
-        with their services. Raises its errors and `StorageError`; then nothing has changed. If the
+        `plan` may read only the given service ("" for none) and checks, and the records that belong
+        with them. Raises the errors of `plan` and `StorageError`; then nothing has changed. If the
         caller is cancelled, the change is either both stored and installed, or neither.
         """
         request = _Request(plan, service_id, check_ids)
@@ -127,7 +129,7 @@ class ChangeQueue:
         return [(kind, fold(name)) for kind, name in records]
 
     async def _run(self, group: list[_Request]) -> None:
-        """Plan, store and install a group. Each error is raised by the caller that it concerns."""
+        """Plan, store and install a group. An error is handed to the caller whose change failed."""
         planned: list[tuple[_Request, LocalChange]] = []
         encoded = []
         for request in group:

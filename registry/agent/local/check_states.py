@@ -1,7 +1,7 @@
 """Stores the states of all checks, so that a restart of the agent changes none of them.
 
-After an announced restart, checks go on where they were. After any other start the programs may
-have ended with the agent, so the checks run at once.
+After an announced restart, the checks continue their schedule. After any other start they run at
+once, because the services may have died together with the agent.
 
 The file `check-states` has one line of JSON for each change; the last line of a check counts. Lines
 are not synced: the system's cache outlives the process, and after a reboot no state is trusted.
@@ -37,21 +37,22 @@ logger = logging.getLogger("registry.agent")
 OVERDUE_S_MAX = 60.0
 #: After an announced restart, a program has one TTL to report again, but at most this time.
 REPORT_S_MAX = 30.0
-#: So often without a report. An agent that keeps restarting must not keep a dead program.
+#: How many restarts in a row may extend a TTL. Without a limit, an agent in a restart loop would
+#: keep a dead service healthy.
 EXTENSIONS_MAX = 2
-#: Results that change neither a status nor a counter share one write for this time.
+#: Results that change neither a status nor a counter are written together at this interval.
 WRITE_INTERVAL_S = 1.0
 #: The file is rewritten when it has doubled, and is at least this long.
 REWRITE_BYTES_MIN = 256 * 1024
 
-#: In place of a status: another program ran the check, and only the catalog has its last result.
+#: A stored status that means "take it from the catalog", for checks taken over from Consul.
 IN_CATALOG = "in-catalog"
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 class CheckState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The state of one check. Times are seconds since 1970. No status: the check was removed."""
+    """The state of one check, with times in seconds since 1970. An empty status marks a removal."""
 
     check_id: str
     status: str = ""
@@ -65,7 +66,7 @@ class CheckState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     successes: int = 0
     failures: int = 0
     extensions: int = 0
-    #: The end of the grace, if the agent has announced a restart.
+    #: When `restart_grace` ends, if the agent has announced a restart.
     returns_by: float = 0.0
 
 
@@ -76,7 +77,8 @@ def boot_id() -> str:
     """Return a text that changes when the host reboots."""
     try:
         return _BOOT_ID.read_text().strip()
-    except OSError:  # not Linux; if the minute is rounded otherwise, states are only lost
+    # Not Linux: use the boot time in minutes. A rounding error only discards the stored states.
+    except OSError:
         return str(round((time.time() - time.monotonic()) / 60))
 
 
@@ -135,7 +137,9 @@ class CheckStates:
                 _extend_ttl(check, now)
 
     def expect_restart(self, grace_s: float) -> None:
-        """Keep all states valid for this time: no check runs, and no program can report."""
+        """Keep all stored states valid for `grace_s`, because no results arrive during
+        a restart.
+        """
         self._returns_by = self._clock.wall() + grace_s
         for check_id in self._checks:
             self.note(check_id)
@@ -177,7 +181,8 @@ class CheckStates:
             boot_id=self._boot_id,
             probe=check.probe,
             saved_at=wall,
-            # After the grace the instance has left discovery, and only a new result brings it back.
+            # After `restart_grace` the instance is out of discovery, and needs a new result to
+            # return.
             trusted_until=self._returns_by or due + OVERDUE_S_MAX,
             returns_by=self._returns_by,
             ran_at=ran_at,
@@ -211,12 +216,12 @@ def _extend_ttl(check: LocalCheck, now: float) -> None:
 
 
 class _StateFile:
-    """The methods block, and must not run at the same time. Each line starts with its checksum."""
+    """The file `check-states`, with a checksum on each line. Blocking, and not thread-safe."""
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / "check-states"
         self._lines: dict[str, bytes] = {}
-        self._room_bytes = 0  # until the next rewrite
+        self._room_bytes = 0  # bytes that may be appended before the next rewrite
         self._has_failed = False
 
     def read(self) -> tuple[str, dict[str, CheckState]]:

@@ -1,6 +1,7 @@
 """Tells whether a check of a service has passed since some time, and makes its checks run early.
 
-A status does not tell: it may be restored, given in a definition, or kept by a threshold.
+A passing status does not prove a recent success: it may have been restored after a restart, set by
+the definition, or held by a failure threshold.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ def _with_aliased(local: LocalState, service_id: str) -> Iterator[LocalCheck]:
             yield check
             target = local.service_ids.of(check.definition.alias_service)
             is_here = fold(check.definition.alias_node) in ("", fold(local.node_name))
-            # An alias that may not read its target is critical.
+            # Skip critical aliases: their token may not be allowed to read the target.
             if target and is_here and check.status != CRITICAL and target not in seen:
                 seen.add(target)
                 left.append(target)

@@ -1,4 +1,4 @@
-"""A lock whose holder also does the work of those that wait."""
+"""A lock whose holder can do the work of the waiting tasks too, as in a group commit."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from registry.runtime.shares import expire
 
 
 class GroupLock(asyncio.Lock):
-    """A plain lock lets one waiter go in each iteration of the loop: too few on a busy agent."""
+    """A lock that releases all waiters at once when their work has been done.
+
+    A plain lock wakes only one waiter per loop iteration, which is too slow on a busy agent.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -19,7 +22,10 @@ class GroupLock(asyncio.Lock):
 
     @asynccontextmanager
     async def unless(self, is_done: Callable[[], bool]) -> AsyncIterator[None]:
-        """Hold the lock. Once `is_done`, the block may run without it, and must do nothing."""
+        """Hold the lock for the block, unless `is_done` becomes true while waiting.
+
+        In that case the block runs without the lock, and must do nothing.
+        """
         is_held = False
         with suppress(TimeoutError):
             async with asyncio.timeout(None) as wait:

@@ -1,7 +1,8 @@
 """The permissions that the services and checks of this node need.
 
-A service goes by its name, a check by its service, or by the node if it has none. Ids are shared
-by all clients, so a registration also needs the permission for each record that it would replace.
+Access to a service depends on its name. Access to a check depends on its service, or on the node if
+it has no service. Ids are shared by all clients, so a registration also needs the permission for
+each record that it would replace.
 """
 
 from __future__ import annotations
@@ -28,14 +29,14 @@ class LocalPermissions:
         return self._permissions.allows(*self._need(check.service_id, "read"))
 
     def validate_service(self, service_id: str, access: str) -> None:
-        """With access control on, an unknown id raises `Rejected`, as in Consul."""
+        """Require `access` to a service. With access control on, an unknown id is `Rejected`."""
         if self._local.service(service_id):
             self._validate_owner(service_id, access)
         elif self._permissions is not ALL_PERMISSIONS:
             raise Rejected(f"Unknown service {{{quote(service_id)} {{}}}}")
 
     def validate_check_change(self, check_id: str) -> None:
-        """With access control on, an unknown id raises `Rejected`, as in Consul."""
+        """Require write access to a check. With access control on, an unknown id is `Rejected`."""
         if check := self._local.check(check_id):
             self._validate_owner(check.service_id, "write")
         elif self._permissions is not ALL_PERMISSIONS:
@@ -74,16 +75,16 @@ class LocalPermissions:
         self._validate_check_id(check)
 
     def _enforced(self) -> LocalPermissions:
-        """Return the permissions for a check that runs a program: observe mode does not open
-        that."""
+        """Return permissions that are enforced even in observe mode, for script checks."""
         return LocalPermissions(self._local, self._permissions.enforced)
 
     def _validate_check_id(self, check: CheckDefinition) -> None:
         check_id = check.id or check.name
         if self._local.check(check_id):
             self.validate_check_change(check_id)
-        folded = check_id.lower()  # as the catalog compares ids
-        # A check with such an id would hide the node's failure, or block another's maintenance.
+        folded = check_id.lower()  # the catalog ignores the case of ids
+        # A check with a reserved id could hide the node's failure, or block the maintenance mode of
+        # another service.
         is_reserved = folded == SERF_CHECK_ID.lower() or is_maintenance_id(folded)
         if is_reserved and check_id != maintenance_id(check.service_id):
             self._validate_owner("", "write")

@@ -49,7 +49,7 @@ class StoredService(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class StoredCheck(msgspec.Struct, frozen=True, kw_only=True):
-    """`type` is "maintenance" or "unusable" if the check is always critical, else ""."""
+    """A check on disk. `type` is "maintenance" or "unusable" if it is always critical, else ""."""
 
     check: CheckDefinition
     type: str = ""

@@ -1,4 +1,4 @@
-"""Makes records of definitions: fills in what they omit, validates checks and creates runners."""
+"""Turns definitions into records: fills in defaults, validates checks and creates runners."""
 
 from __future__ import annotations
 
@@ -63,8 +63,7 @@ def _proxy(proxy: dict[str, Any] | None) -> dict[str, Any] | None:
 
 
 def _tagged_addresses(definition: ServiceDefinition) -> dict[str, ServiceAddress]:
-    """Return the given addresses, and the service's own address under unused names of its
-    family."""
+    """Return the tagged addresses, with the service's address as the default for its IP family."""
     if not definition.address:
         return definition.tagged_addresses
     try:
@@ -126,9 +125,10 @@ def cannot_run_text(error: Exception) -> str:
 
 
 def stand_in(check: CheckDefinition, error: Exception) -> CheckDefinition:
-    """Return the definition of an `UNUSABLE` check, whose notes say why `check` cannot run.
+    """Return an always critical check to replace a `check` that cannot run. Its notes say why.
 
-    Without it, the service would count as healthy. It never deregisters the service.
+    With no check at all, the service would count as healthy. The replacement never deregisters the
+    service.
     """
     return CheckDefinition(
         id=check.id,

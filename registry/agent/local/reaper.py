@@ -14,7 +14,8 @@ from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
-#: The shortest pause. After a restart, overdue checks run first: their service may have recovered.
+#: Shortest pause of the reaper. After a restart it lets overdue checks run first, because their
+#: services may have recovered.
 PAUSE_S_MIN = 10.0
 
 
@@ -29,7 +30,7 @@ class ReapedState(Protocol):
 
 
 async def reap(local: ReapedState) -> None:
-    """Remove such services at their deadlines, until cancelled."""
+    """Remove each service that has been critical for too long, until cancelled."""
     while True:
         left_s = min((_left_s(local, check) for check in local.checks.values()), default=math.inf)
         interval_s = local.config.check_reap_interval_ns / SECOND

@@ -43,7 +43,7 @@ RESERVE_BYTES = 64 * 1024
 _REMOVAL_END = b",null]"
 _CHECKSUM = re.compile(rb',\["crc\+?","([^"]*)",null\]\]')
 _STARTS_WRITE = b',["crc","'
-#: The start of a damaged line that was accepted once.
+#: Prefix of a damaged line that was skipped once, and must not fail later reads.
 _SKIPPED = b"damaged: "
 _UNWRITTEN_SECTOR = bytes(512)
 
@@ -63,7 +63,7 @@ def encode_record(kind: str, name: str, value: object) -> bytes:
 
 
 class RecordFile:
-    """Call `read` first. The methods block, raise `OSError`, and belong to one thread."""
+    """A record file. Call `read` first. The methods block, raise `OSError`, and use one thread."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -72,8 +72,8 @@ class RecordFile:
         self._records: dict[tuple[str, str], bytes] = {}
         self._damaged: list[bytes] = []
         self._descriptor: int | None = None
-        self._size_bytes = self._rewrite_at_bytes = 0  # of the complete lines
-        self._capacity_bytes = 0  # with the zeros
+        self._size_bytes = self._rewrite_at_bytes = 0  # the size counts only complete lines
+        self._capacity_bytes = 0  # the file's size, including the reserve of zeros
 
     def read(self) -> None:
         """Read the file, if it was ever written. Raises `Corrupt` if it is damaged or lost."""
@@ -135,7 +135,7 @@ class RecordFile:
             self._write(lines, self._size_bytes)
         except OSError:
             with suppress(OSError):
-                self._open()  # erases the lines
+                self._open()  # erases what the failed write has left
             self.close()
             raise
         self._size_bytes = end
@@ -145,8 +145,8 @@ class RecordFile:
     def _open(self) -> None:
         """Open the file, and erase all that a crash or a failed write left after the last line."""
         self.close()
-        # With O_DSYNC a write includes its sync. After each system call, this thread has to wait
-        # for the interpreter lock.
+        # O_DSYNC saves a separate `fsync`. That matters because this thread has to wait for the
+        # interpreter lock after each system call.
         self._descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_DSYNC, 0o600)
         self._capacity_bytes = os.fstat(self._descriptor).st_size
         rest = os.pread(self._descriptor, self._capacity_bytes, self._size_bytes)
@@ -205,7 +205,7 @@ def _has_damaged_line_feed(rest: bytes) -> bool:
 
 
 def _is_torn(tail: bytes) -> bool:
-    """Whether a power failure explains a bad first line: it lacks a sector of the last write."""
+    """Whether the bad line that starts `tail` is a last write torn by a power failure."""
     line, _, later = tail.partition(b"\n")
     return (line.startswith(b"\0") or _UNWRITTEN_SECTOR in line) and _STARTS_WRITE not in later
 

@@ -28,7 +28,7 @@ class SourcedServices:
 
     def __init__(self, local: LocalState) -> None:
         self._local = local
-        #: A list is applied as a whole before the next one, or before its source is removed.
+        #: Held while a list is applied, so that the next list or the source's removal waits.
         self._lock = asyncio.Lock()
         self._sources: Collection[str] = ()
 

@@ -74,18 +74,19 @@ from registry.values.quote import quote
 
 logger = logging.getLogger("registry.agent")
 
-#: Bytes that a check may add to an output that is already limited, for its own text.
+#: Room beyond the output limit for text that the check adds itself, such as the HTTP status.
 _WORDS_BYTES_MAX = 1024
 
-#: Changes of a check's output that reach the catalog at once. After them, it gets one for each
-#: `check_update_interval`: each write wakes every reader of the service.
+#: The first changes of a check's output, up to this number, are written to the catalog at once.
+#: Later changes are written once per `check_update_interval`, because each write wakes every reader
+#: of the service.
 OUTPUT_BURST = 10
 
 _ANY = ("any",)
 
 _Records = Mapping[str, LocalService | LocalCheck]
 
-#: Raises if the caller may not make a change. It sees the records that the change will replace.
+#: Raises if the caller may not make a change. It is called just before the change is planned.
 _Authorize = Callable[[], None]
 
 
@@ -93,7 +94,7 @@ def _allow() -> None:
     """The agent's own changes need no permissions."""
 
 
-#: Enough for the user and the password of a URL.
+#: Characters read beyond the cut of an output, so that a password in a URL there is still redacted.
 _URL_CHARACTERS = 1024
 
 
@@ -132,7 +133,8 @@ class LocalState:
         self._resolver = resolver
         self.node_name = config.node_name
         self.dialer = Dialer(client_tls(config))
-        #: A service source lists what others have written, so its checks show no certificate.
+        #: For checks from service sources. Third parties write these checks, so they must not
+        #: present the agent's certificate.
         self._anonymous_dialer = Dialer()
         self.scripts = Scripts()
         self.clock = clock or LoopClock()
@@ -140,22 +142,22 @@ class LocalState:
         #: The records by id; read-only for callers.
         self.services: dict[str, LocalService] = {}
         self.checks: dict[str, LocalCheck] = {}
-        #: The methods that take an id from a client accept it in any case.
+        #: Map an id in any letter case to the id of the record.
         self.service_ids, self.check_ids = Spellings(), Spellings()
-        #: What the catalog does not have yet, so that a sync costs what changed, not what exists.
-        #: Anti-entropy removes an entry after it has written it.
+        #: Changes not yet written to the catalog, so that a sync need not scan all records.
+        #: Anti-entropy removes an entry after writing it.
         self.unsynced_services: dict[str, LocalService] = {}
         self.unsynced_checks: dict[str, LocalCheck] = {}
-        self.removed_services: dict[str, str] = {}  # with their name, or "" if unknown
-        self.removed_checks: dict[str, str] = {}  # with the id of their service
+        self.removed_services: dict[str, str] = {}  # id -> service name, or "" if unknown
+        self.removed_checks: dict[str, str] = {}  # check id -> service id
         #: The tokens for these removals, by ("service", id) or ("check", id).
         self.removal_tokens: dict[tuple[str, str], str] = {}
-        #: The requests that asked for them, by the same keys.
+        #: The author of each removal, by the same keys as `removal_tokens`.
         self.removal_origins: dict[tuple[str, str], WriteOrigin | None] = {}
-        #: What drains and weights do to the services, by id, as the leader has last said.
+        #: The effect of drains and weights on each service, by id, as last reported by the leader.
         self.adjustments: dict[str, Adjustment] = {}
         self.adjustment_changes = Publisher[None]()
-        #: Rises with each change that the catalog needs.
+        #: Incremented by each change that must be written to the catalog.
         self.version = 0
         self.sync_wanted = Wakeup(self.clock)
         self._checks_by_service: dict[str, dict[str, LocalCheck]] = {}  # "" = the node
@@ -169,11 +171,13 @@ class LocalState:
         #: While it is set, registrations and their removals raise `Unavailable`.
         self.is_held = self._changes.is_held
         self._starts = StartQueue(self.clock, self.rng)
-        self.probes = Probes(metrics or Metrics(), LoopClock())  # targets answer in real time
+        # Always the real clock, even in tests, because probes wait for real targets.
+        self.probes = Probes(metrics or Metrics(), LoopClock())
         self._states = CheckStates(data_dir, self.checks, self.clock)
         #: The states from before a restart, until their checks are restored.
         self._stored_states: dict[str, CheckState] = {}
-        #: Whether the catalog may still show a check as healthy that is critical since the start.
+        #: Whether a check lost its state in the restart, so that the catalog may wrongly show it as
+        #: healthy.
         self.has_lost_states = False
         #: Whether `adopt_states` must be called before any check is written to the catalog.
         self.needs_catalog_states = False
@@ -211,7 +215,9 @@ class LocalState:
         return self._topics.waiting((("service", fold(service_id)),))
 
     def waiting_for_any(self) -> AbstractContextManager[Waiter]:
-        """Return a waiter for all changes, and for each pass that was wanted (`fresh_results`)."""
+        """Return a waiter for any change, and for the passing results that
+        `fresh_results` awaits.
+        """
         return self._topics.waiting((_ANY,))
 
     @property
@@ -244,7 +250,7 @@ class LocalState:
             logger.info("files define checks that were registered over HTTP: checks=%s", overridden)
             await self._persistence.save(encode_change({}, dict.fromkeys(overridden)))
         for check_id, state in self._stored_states.items():
-            self._states.note(check_id)  # removes it if the check is gone
+            self._states.note(check_id)  # deletes the stored state if the check is gone
             check = self.checks.get(check_id)
             is_lost = check is None or (check.status == CRITICAL and not check.awaits_state)
             if state.status != CRITICAL and is_lost:
@@ -290,7 +296,7 @@ class LocalState:
             await self._persistence.aclose()
 
     async def hold(self) -> None:
-        """Set `is_held`. On return, the records have every change that will be acknowledged."""
+        """Refuse further registrations and removals, and wait for those in progress."""
         self.is_held.set()
         async with self._changes.lock:
             pass
@@ -418,7 +424,9 @@ class LocalState:
     def _respelled(
         self, services: Iterable[ServiceDefinition], checks: Iterable[CheckDefinition]
     ) -> tuple[list[ServiceDefinition], list[CheckDefinition]]:
-        """Return the definitions with each id spelled as in its record, or as at its first use."""
+        """Return the definitions with each id in the letter case in which it was
+        first registered.
+        """
         first: dict[tuple[Spellings, str], str] = {}
 
         def canonical(ids: Spellings, given: str) -> str:
@@ -436,7 +444,7 @@ class LocalState:
     async def _plugin_runner(
         self, definition: CheckDefinition, authorize: _Authorize = _allow
     ) -> CheckRunner | None:
-        """Await this before a change enters the queue, so that other changes do not wait."""
+        """Let a plugin create a check's runner. This may be slow, so it runs outside the queue."""
         return await plugin_runner(definition, FROM_API, self.config, self._check_types, authorize)
 
     def _prepare(self, definition: CheckDefinition, runner: CheckRunner | None) -> LocalCheck:
@@ -594,7 +602,7 @@ class LocalState:
             self._put_listed_checks(definition.id, listing)
 
     def _put_listed_checks(self, service_id: str, listing: Listing) -> None:
-        """These checks are not stored, because they follow from the listing."""
+        """Add the checks of a service from a service source. They are derived, so not stored."""
         check_id, name = listing_check_id(service_id), f"Status from {listing.source}"
         status = CheckDefinition(id=check_id, name=name, service_id=service_id)
         wanted = {check_id: LocalCheck(status, "source", FROM_PLUGIN)}
@@ -803,7 +811,8 @@ class LocalState:
             if there is not None:
                 self._set_state(check, there.status, there.output)
                 if not check.definition.interval_ns:
-                    self._start_check(check)  # an alias or a TTL reports only changes
+                    # restart it, because alias and TTL checks report only changes
+                    self._start_check(check)
 
     def output_bytes_max(self, definition: CheckDefinition) -> int:
         limit = self.config.check_output_max_size
@@ -848,14 +857,14 @@ class LocalState:
 
 
 def _differences(records: _Records, defined: Mapping[str, object]) -> tuple[list[str], list[str]]:
-    """Return the ids that files define anew or differently, and those that they no longer do."""
+    """Return the ids that are new or changed in the files, and the ids that were removed there."""
     had = {key: record.given for key, record in records.items() if record.source == FROM_FILE}
     new = [key for key, definition in defined.items() if had.get(key) != definition]
     return new, [key for key in had if key not in defined]
 
 
 def _stored_files(records: _Records, ids: Iterable[str]) -> dict[str, None]:
-    """Return which of these records are stored, as files to remove."""
+    """Return the changes that delete the stored copies of these records."""
     return {key: None for key in ids if key in records and records[key].source != FROM_FILE}
 
 
@@ -877,7 +886,7 @@ def _log_maintenance(change: str, service_id: str) -> None:
 
 
 def _capped(output: str, limit: int) -> str:
-    """Return the output, cut at `limit` bytes with a note if it is longer. URLs lose secrets."""
+    """Return the output with secrets in URLs hidden, and cut at `limit` bytes with a note."""
     size = len(output.encode("utf-8", "replace"))
     redacted = redact_urls(output[: limit + _URL_CHARACTERS])  # a URL may span the cut
     if size <= limit:

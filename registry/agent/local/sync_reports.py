@@ -31,16 +31,17 @@ from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.agent")
 
-#: This many refusals in a row are retried quickly: the leader's gossip may only be late.
+#: If the leader does not know this agent, retry quickly this many times: gossip may only be late.
 QUICK_RETRIES = 20
 
-#: After this many, the agent syncs unasked: a leader that does not know it may lack its records.
+#: After this many refused reports the agent runs a full sync, because a leader that does not know
+#: the agent may also lack its records.
 SYNC_AT_REFUSALS = 4
 
-#: If the leader knows no agent, about this many tell it the members after each round of refusals.
+#: If the leader knows no agents, about this many agents send it their member lists in each round.
 INTRODUCERS = 3
 
-#: Each read of the adjustments costs the leader all records of this node.
+#: Pause between reads of drains and weights. For each, the leader reads all records of this node.
 ADJUSTMENTS_PAUSE_S = 1.0
 
 
@@ -107,7 +108,10 @@ class SyncReports:
         return self.local.take_adjustments(found.adjustments)
 
     async def _report(self, synced: Epoch) -> Epoch:
-        """Return the leader's epoch, or `synced` as soon as there is more to report."""
+        """Report the last synced epoch, and wait for the leader's current epoch.
+
+        Returns `synced` early if the blocked records change, so that the caller reports again.
+        """
         self.sync.blocked_changed.clear()
         call = SyncReportCall(
             proof=self.proof,

@@ -37,11 +37,11 @@ class ClientTls(msgspec.Struct, frozen=True):
     ca_path: str = ""
     cert_file: str = ""
     key_file: str = ""
-    is_issued: bool = False  # by `auto_encrypt`, so the file is missing at first
+    is_issued: bool = False  # True with `auto_encrypt`, where the file is missing at first
 
 
 def client_tls(config: AgentConfig) -> ClientTls | None:
-    """Checks use the files of the port between agents, as in Consul."""
+    """Return the TLS files for checks, if enabled. As in Consul, they are the files for RPC."""
     if not config.enable_agent_tls_for_checks:
         return None
     rpc = config.tls.internal_rpc
@@ -59,11 +59,12 @@ class Dialer:
     def __init__(
         self, tls: ClientTls | None = None, networks: AllowedNetworks | None = None
     ) -> None:
-        """With `networks`, a host without an address in them raises `Rejected`."""
+        """If `networks` is given, connecting to a host outside these networks raises `Rejected`."""
         self._tls, self.networks = tls, networks
         self._contexts: dict[tuple[bool, str], ssl.SSLContext] = {}
         self._making = asyncio.Lock()
-        # Not the event loop's `getaddrinfo`: two lookups that hang take all its threads.
+        # Our own threads: with the loop's `getaddrinfo`, two hanging lookups would block all
+        # others.
         self._threads = ThreadPoolExecutor(LOOKUPS_MAX, "lookup")
         self._free_threads = asyncio.Semaphore(LOOKUPS_MAX)
         self._lookups: dict[str, asyncio.Future[list[str]]] = {}
@@ -119,7 +120,7 @@ class Dialer:
             del self._lookups[host]
             self._free_threads.release()
 
-        if host in self._lookups:  # another caller has had its turn first
+        if host in self._lookups:  # another caller has started this lookup while we waited
             self._free_threads.release()
             return
         try:
@@ -142,7 +143,8 @@ class Dialer:
             async with self._making:
                 contexts = self._contexts  # `configure` may replace it during the wait
                 if key not in contexts:
-                    raise_if_out_of_files()  # OpenSSL would silently trust no authority
+                    # Without a free file descriptor, OpenSSL would silently load no authorities.
+                    raise_if_out_of_files()
                     context = await asyncio.to_thread(self._ssl_context, verify)
                     if protocol:
                         context.set_alpn_protocols([protocol])
@@ -153,7 +155,7 @@ class Dialer:
         tls = self._tls or ClientTls()
         if tls.ca_file or tls.ca_path:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # it may be an intermediate
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
             load_authorities(context, tls.ca_file)
             load_authorities(context, tls.ca_path)
         else:
@@ -176,7 +178,8 @@ def _look_up(host: str) -> list[str]:
         found = socket.getaddrinfo(host or None, 0, type=socket.SOCK_STREAM)
     except OSError as error:
         raise_if_exhausted(error)
-        raise_if_out_of_files()  # without a file, the C library reports an unknown name
+        # Without a free file descriptor, the C library wrongly reports an unknown name.
+        raise_if_out_of_files()
         raise
     by_family: dict[int, list[str]] = {}
     for family, *_, address in found:
@@ -236,8 +239,9 @@ def _raise_if_own(error: OSError, address: str) -> None:
     """Raise `Overloaded` if this machine is the reason why a connection has failed."""
     raise_if_exhausted(error)
     if error.errno == errno.EADDRNOTAVAIL:
-        # Either all local ports are taken, or no local address fits, as for `::1` without IPv6.
-        # Only the second also stops a UDP socket, which sends nothing when it connects.
+        # This error means that the local ports have run out, or that no local address fits, as for
+        # `::1` without IPv6. To tell which, connect a UDP socket: it sends nothing, and fails only
+        # in the second case.
         with suppress(OSError), socket.socket(family_of(address), socket.SOCK_DGRAM) as sock:
             sock.connect((address, 9))
             raise Overloaded("no local port is free") from error

@@ -27,9 +27,9 @@ from registry.agent.outbound.overload import raise_if_exhausted
 from registry.redaction import INVALID_URL
 
 REDIRECTS_MAX = 10
-#: The most bytes of a response in a row that are not its body: heads, trailers, chunk extensions.
+#: Limit for consecutive bytes of a response outside its body: headers, trailers, chunk extensions.
 HEAD_BYTES_MAX = 100 * 1024
-#: Reading pauses when so many bytes wait for the task.
+#: The socket is paused when this many received bytes have not been processed.
 UNREAD_BYTES_MAX = 64 * 1024
 #: A compressed body is expanded in pieces of this size, one in each turn of the event loop.
 PIECE_BYTES = 256 * 1024
@@ -96,7 +96,7 @@ class Request:
 
 
 class Response(msgspec.Struct):
-    """What has arrived of the last response. `code` is 0 without a complete head."""
+    """The response, as far as it has arrived. `code` is 0 until the headers are complete."""
 
     body: OutputTail
     code: int = 0
@@ -217,7 +217,7 @@ class _Exchange(asyncio.Protocol):
 
     def __init__(self, request: Request, follow: bool) -> None:
         self.code, self.phrase = 0, b""
-        #: Where a redirect leads that is to be followed. Its body is not read.
+        #: The target of a redirect that we will follow. The redirect's body is not read.
         self.location: bytes | None = None
         self._request, self._follow = request, follow
         self._headers: dict[bytes, bytes] = {}
@@ -228,7 +228,8 @@ class _Exchange(asyncio.Protocol):
         self._error: Exception | None = None
         self._has_news = asyncio.Event()
         self._parser = httptools.HttpResponseParser(self)
-        # These protect connections that are reused. Small health endpoints often break the rules.
+        # Small health endpoints often break HTTP's rules. Lenient parsing is safe here, because the
+        # strict rules protect reused connections, and we reuse none.
         self._parser.set_dangerous_leniencies(
             lenient_version=True,
             lenient_headers=True,
@@ -292,7 +293,9 @@ class _Exchange(asyncio.Protocol):
         self._has_news.set()
 
     def _without_repeated_headers(self, data: bytes) -> bytes:
-        """Collect the first head: httptools rejects a repeated `Content-Length`, unlike Consul."""
+        """Buffer the headers and drop repeats: unlike Consul, httptools rejects a repeated
+        `Content-Length`.
+        """
         if self._head is None:
             return data
         searched = max(0, len(self._head) - 2)
@@ -309,7 +312,7 @@ class _Exchange(asyncio.Protocol):
             self._is_complete = bool(self.code) and not is_framed and error is None
             self._error = error or RequestFailed("EOF")
         self._has_news.set()
-        del self._parser  # it refers to this object, which would leave both to the collector
+        del self._parser  # break the reference cycle between the parser and this object
 
     def on_status(self, phrase: bytes) -> None:
         if not self.code:
@@ -360,7 +363,7 @@ class _Inflater:
         while True:
             if self._stream.eof:
                 if not data or self._window_bits != _GZIP_BITS:
-                    return  # zlib would collect the data after the end
+                    return  # ignore data after the end, which zlib would buffer without limit
                 self._stream = zlib.decompressobj(_GZIP_BITS)
             stream = self._stream
             piece = stream.decompress(data, PIECE_BYTES)

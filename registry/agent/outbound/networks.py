@@ -16,7 +16,7 @@ class AllowedNetworks:
     """A list of networks. Raises `ValueError` if one is invalid.
 
     Loopback and link-local addresses reach the agent's own API and the credentials of its cloud. So
-    only a network of that kind allows them, and `0.0.0.0/0` does not.
+    they must be listed explicitly: `0.0.0.0/0` does not include them.
     """
 
     def __init__(self, cidrs: Iterable[str]) -> None:

@@ -31,7 +31,7 @@ class OutputTail:
 
 
 class SearchedTail(OutputTail):
-    """Also searches the whole output for `wanted`."""
+    """An `OutputTail` that also searches the whole output for `wanted`."""
 
     __slots__ = ("_overlap", "_wanted", "is_found")
 

@@ -21,9 +21,9 @@ from registry.runtime.shares import expire
 
 #: A timeout is counted in this many equal steps.
 STEPS = 20
-#: Short steps follow, in which the event loop reads a response that has already arrived.
+#: Extra short steps at the end of a timeout, to read a response that has already arrived.
 LAST_STEPS, LAST_STEP_S = 5, 0.005
-#: The longest wait in `own_time`.
+#: A probe that waits longer than this for the agent itself (`own_time`) raises `Overloaded`.
 OWN_TIME_S_MAX = 60.0
 
 _EXHAUSTED = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
@@ -34,9 +34,9 @@ _current: ContextVar[TargetTimeout | None] = ContextVar("target_timeout", defaul
 class TargetTimeout:
     """Like `asyncio.timeout`, but the time runs only while the agent could notice a response.
 
-    The timer of each step starts when the previous one has fired. So a stall of the event loop or
-    of the process, however long, uses up one step at most, and a busy loop gets at least one turn
-    for each step. A target that hangs still runs out of steps.
+    The timeout is split into `STEPS` timers, each started when the previous timer fires. So a stall
+    of the event loop or of the process, however long, uses up one step at most, and a busy loop
+    gets at least one turn for each step. A target that hangs still runs out of steps.
 
     Raises `TimeoutError`, or `Overloaded` if a wait in `own_time` does not end.
     """
@@ -44,7 +44,7 @@ class TargetTimeout:
     _timer: ScheduledCall
 
     def __init__(self, seconds: float, clock: Clock) -> None:
-        #: The time that was not counted.
+        #: Seconds that did not count towards the timeout, because the agent caused the delay.
         self.lost_s = 0.0
         self._step_s, self._clock = seconds / STEPS, clock
         self._steps = 0
@@ -67,7 +67,7 @@ class TargetTimeout:
         traceback: TracebackType | None,
     ) -> None:
         self._timer.cancel()
-        del self._timer  # its context refers to this object: a cycle for each probe
+        del self._timer  # break the reference cycle through the timer's context
         _current.reset(self._token)
         self.lost_s += max(0.0, self._clock.monotonic() - self._due)
         try:
@@ -107,7 +107,7 @@ class TargetTimeout:
 
 @contextmanager
 def own_time() -> Iterator[None]:
-    """Stop the running task's `TargetTimeout`, if it has one, while it waits for the agent."""
+    """Pause the task's `TargetTimeout`, if any, for a wait that is the agent's own fault."""
     if (timeout := _current.get()) is None:
         yield
     else:

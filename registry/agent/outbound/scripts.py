@@ -87,14 +87,15 @@ class _Reaper(asyncio.Protocol):
         self._transport.write(reaper.encode("start", number, list(args)))
         run = self._runs[number] = _Run(output)
         try:
-            with own_time():  # scripts start one after the other
+            # waiting for other scripts to start does not count towards the timeout
+            with own_time():
                 await run.started.wait()
             await run.ended.wait()
         finally:
             if not run.ended.is_set() and not self.has_ended:
                 self._transport.write(reaper.encode("kill", number))
                 if not await is_set_within(run.ended, REAP_SECONDS):
-                    self.close()  # the reaper hangs, and its end kills all scripts
+                    self.close()  # the reaper hangs: end it, which kills all its scripts
         if isinstance(run.outcome, Exception):
             raise run.outcome
         return run.outcome

@@ -25,13 +25,13 @@ YOUNG_OBJECTS_MAX = 10_000
 #: this much (about 100 MiB).
 GROWTH_BLOCKS_MIN = 1_000_000
 
-#: It is also due after this time, because a few blocks of garbage may hold large values.
+#: A full collection is also due after this time, because a few blocks may hold large values.
 FULL_INTERVAL_S = 600.0
 
-#: A collection also starts after this number of requests. A blocking one leaves about 40 objects.
+#: Young objects are also collected after this many requests. A blocking request leaves about 40.
 REQUESTS_PER_COLLECTION = 500
 
-#: A start creates fewer objects than this. The limit is for a start that has to wait for long.
+#: The collector's threshold during startup. Only a start that has to wait very long reaches it.
 _START_OBJECTS_MAX = 1_000_000
 
 _NEVER = 2**31 - 1
@@ -60,11 +60,11 @@ class FullCollections:
 
 
 class RequestCollections:
-    """Scans the new objects after some requests, even if those freed as many as they created.
+    """Collects young objects after a fixed number of requests.
 
-    Python counts only the difference. So all cached responses or all watchers could be replaced
-    without a collection, and the next one would scan them at once: 45 ms for a full table of
-    answers.
+    Python triggers a collection by allocations minus deallocations. So all cached responses or
+    watchers could be replaced without a collection, and the next collection would have to scan them
+    at once: 45 ms for a full cache.
     """
 
     def __init__(self) -> None:
@@ -74,7 +74,8 @@ class RequestCollections:
         self._requests += requests
         if self._requests >= REQUESTS_PER_COLLECTION:
             self._requests = 0
-            # This resets Python's count, so Python might never start a full collection that is due.
+            # Our collections reset Python's counter, so we must also run a full collection when it
+            # is due.
             is_full_due = gc.get_threshold()[_OLDEST_GENERATION] == 0
             gc.collect(_OLDEST_GENERATION if is_full_due else _OLDEST_GENERATION - 1)
 
@@ -85,6 +86,6 @@ def pause_collector() -> None:
 
 
 def start_collector() -> None:
-    """Apply the settings above. Call this once, when the modules of the agent are loaded."""
+    """Switch to the settings for a running agent. Call this once, after the modules are loaded."""
     gc.freeze()
     gc.callbacks.append(FullCollections())

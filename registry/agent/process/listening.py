@@ -1,4 +1,4 @@
-"""Opens the listening sockets of front ends; those of HTTP before the agent loads its server.
+"""Opens the listening sockets of the front ends. The HTTP sockets open early in the start.
 
 Loading modules and opening the store take most of an agent's start. Meanwhile the kernel accepts
 connections on the open sockets and queues them. So during a restart, clients wait for a moment

@@ -19,7 +19,7 @@ from pathlib import Path
 #: Pause after a rotation has failed. The file grows meanwhile.
 ROTATE_AGAIN_S = 60.0
 
-#: The time of a line: at its start, or in a field of JSON.
+#: Matches the timestamp of a log line, in text or JSON format.
 _TIME = re.compile(
     rb'(?:^ *|"(?:@timestamp|created_at)": ?")(\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-][\d:]+))'
 )
@@ -55,7 +55,7 @@ class LogFile:
         self._rotate_from = 0.0
         self._open()
         if self._is_regular:
-            with suppress(OSError):  # the next rotation reports it
+            with suppress(OSError):  # ignore errors here: the next rotation reports them
                 self._prune()
 
     def _open(self) -> None:
@@ -74,7 +74,7 @@ class LogFile:
         self._file = file
         self._started_at, self._is_torn = time.time(), False
         if self._is_regular:
-            with suppress(OSError):  # we may have the permission to write only
+            with suppress(OSError):  # the file may be writable but not readable
                 self._read_old_lines()
 
     def _read_old_lines(self) -> None:
@@ -149,7 +149,7 @@ class LogFile:
         return self._size()
 
     def _archive(self) -> None:
-        # If the clock went back, the new archive must still be the last one.
+        # Number the new archive after all others, even if the clock went back.
         number = max([time.time_ns(), *(each + 1 for each in self._archives())])
         self.path.rename(self._archive_path(number))
 
@@ -163,7 +163,7 @@ class LogFile:
         return self.path.with_name(f"{self.path.stem}-{number}{self.path.suffix}")
 
     def _archives(self) -> list[int]:
-        """The numbers of our archives. `NAME-2.EXT` or `NAME-20260102.EXT` belong to others."""
+        """Return the timestamps in our archives' names, ignoring files like `NAME-20260102.EXT`."""
         pattern = re.escape(self.path.stem) + r"-([1-9]\d{17,})" + re.escape(self.path.suffix)
         found = (re.fullmatch(pattern, name) for name in os.listdir(self.path.parent))
         return [int(each[1]) for each in found if each]

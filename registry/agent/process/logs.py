@@ -57,7 +57,7 @@ SYSLOG = "/dev/log"
 #: counted.
 TAP_LINES_MAX = 512
 
-#: A caller chooses parts of a message, so this pattern must not backtrack.
+#: Matches `key=value`. Clients control parts of a message, so the pattern must not backtrack.
 _PAIR = re.compile(r'(?<![^:\s])([\w.-]++)=("(?:[^"\\]|\\.)*+"|\[[^\[\]]*+\]|[^\s"]*+)(?:\s++|\Z)')
 
 
@@ -89,7 +89,7 @@ class TextFormatter(logging.Formatter):
 
 
 def _traceback(formatter: logging.Formatter, record: logging.LogRecord) -> str:
-    """Return the record's traceback. The text of an error may repeat a request."""
+    """Return the record's traceback, redacted and shortened because it may quote a request."""
     assert record.exc_info, "the caller has checked it"
     lines = redact_urls(formatter.formatException(record.exc_info)).split("\n")
     return shortened("\n".join(map(printable, lines)), MESSAGE)
@@ -151,7 +151,7 @@ class OutputHandler(logging.StreamHandler[TextIO]):
 
 
 class RotatingFile(logging.Handler):
-    """Writes to a `LogFile`. Reports a failure once; the file later says how much is lost."""
+    """Logs to a `LogFile`. After a write failure, it notes in the file how much was lost."""
 
     def __init__(self, path: Path, *, max_bytes: int, max_age_s: float, max_files: int) -> None:
         self._file = LogFile(path, max_bytes, max_age_s, max_files, self._warn)
@@ -250,7 +250,7 @@ class LiveLog(logging.Handler):
             self._lines.popleft()
             self.dropped += 1
         self._lines.append(self.format(_bare(record) if self.hides_arguments else record))
-        with contextlib.suppress(RuntimeError):  # the loop is closed, so the view is, too
+        with contextlib.suppress(RuntimeError):  # the event loop is closed, so no reader is left
             self._loop.call_soon_threadsafe(self._arrived.set)
 
     async def lines(self) -> AsyncIterator[str]:

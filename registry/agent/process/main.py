@@ -74,7 +74,7 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
 
 async def _serve(node: AgentNode, watchdog: ShutdownWatchdog, signals: EarlySignals) -> None:
     handle_signals(_signals(node, watchdog, asyncio.get_running_loop()), signals.pending)
-    # This runs at the first pause of `node.run`, which has then loaded the role and the features.
+    # This runs when `node.run` first waits, which is after it has imported the role and features.
     asyncio.get_running_loop().call_soon(start_collector)
     async with task_group() as group:
         announcing = group.create_task(_announce(node))
@@ -115,7 +115,8 @@ def _signals(
         signal.SIGTERM: lambda: end("terminated", leave=config.leave_on_terminate),
         signal.SIGHUP: lambda: loop.call_soon_threadsafe(node.reload_wanted.set),
         signal.SIGUSR1: lambda: loop.call_soon_threadsafe(node.dump_metrics, sys.stderr),
-        # Not a first signal for `end`: Kubernetes sends SIGTERM after the hook that sends this one.
+        # SIGUSR2 bypasses `end`, which exits at once on a second signal: Kubernetes sends SIGTERM
+        # right after the hook that sends SIGUSR2.
         signal.SIGUSR2: lambda: begin(node.stop_for_restart, STOPPING_S),
     }
 

@@ -17,7 +17,7 @@ import socket
 import threading
 from collections.abc import Callable, Mapping, Sequence
 
-#: SIGUSR2 also announces a restart.
+#: The signals that stop the agent. SIGUSR2 also announces a restart.
 STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGUSR2)
 HANDLED = (*STOPPING, signal.SIGHUP, signal.SIGUSR1)
 
@@ -28,7 +28,8 @@ class EarlySignals:
     def __init__(self) -> None:
         #: The signals that the agent must still handle, each once.
         self.pending: list[int] = []
-        #: Set this before the agent opens something that it should close.
+        #: If True, a stop signal is queued instead of exiting at once. Set it before opening the
+        #: store.
         self.defers_stop = False
 
     def _receive(self, number: int, frame: object) -> None:
@@ -52,7 +53,9 @@ class EarlySignals:
 
 
 def ignore_reloads() -> None:
-    """Keep SIGHUP from replacing the exit status: the interpreter drops handlers as it ends."""
+    """Ignore signals such as SIGHUP, which would kill the process once Python drops
+    its handlers.
+    """
     for number in HANDLED:
         if number not in STOPPING:
             signal.signal(number, signal.SIG_IGN)

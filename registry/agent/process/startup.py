@@ -88,7 +88,8 @@ def start_errors(loaded: LoadedConfig, plugins: Plugins) -> ErrorCollector:
             errors.add(ConfigError(str(missing), field="log_engine"))
     if refusal := consul_import(plugins).directory_error(loaded.config):
         errors.add(refusal)
-        return errors  # checks in files may belong to the services in that directory
+        # Skip the definitions: their checks may refer to services in the unusable directory.
+        return errors
     for error in _definition_errors(loaded, plugins):
         errors.add(error)
     return errors

@@ -23,7 +23,7 @@ logger = logging.getLogger("registry.agent")
 #: Messages that wait while systemd does not read. The oldest are dropped.
 UNSENT_MAX = 16
 
-#: One more than systemd recommends, so that a slow moment does not end the agent.
+#: systemd recommends 2. With 3, one late ping does not get the agent killed.
 PINGS_PER_TIMEOUT = 3
 
 

@@ -42,8 +42,8 @@ STOPPING_S, LEAVING_S = 20.0, 90.0
 #: Limit for writing the last log line, because the log may be on the disk that hangs.
 _LAST_LOG_S = 0.5
 
-#: The watchdog in C fires this much later than the thread. It is needed because a thread that holds
-#: the interpreter's lock can keep `leave` from running.
+#: The fallback timer of `faulthandler` fires this much later than our thread. It needs no
+#: interpreter lock, so it works even if a hanging thread holds that lock.
 _WITHOUT_INTERPRETER_S = 1.0
 
 

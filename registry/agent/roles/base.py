@@ -25,7 +25,7 @@ logger = logging.getLogger("registry.agent")
 class AgentRole:
     """The part of an agent that depends on whether it is a server or a client.
 
-    A role overrides the methods of the steps in which it has something to do.
+    Most methods do nothing by default. Each role overrides the steps that it needs.
     """
 
     backend: Backend
@@ -33,7 +33,7 @@ class AgentRole:
     datacenters: Datacenters
     security: RpcSecurity
     pools: Pools
-    #: The highest index that this agent has seen in a cluster that blank servers have replaced.
+    #: If the servers were replaced by new ones without data: the highest index seen before that.
     former_index = 0
     #: Only a server has these: the rules for its cached responses, and the token of its plugins.
     cache_validator: CacheValidator | None = None
@@ -80,14 +80,16 @@ class AgentRole:
         """
 
     async def remember_servers(self, grace_s: float) -> None:
-        """Let a start within this time find the servers without gossip."""
+        """Store the servers' addresses, so that a restart within `grace_s` need not wait for
+        gossip.
+        """
 
     async def take_over_log(self, force: bool) -> None:
         """See `RaftDriver.take_over`."""
         raise Rejected("a client agent has no log; send this request to the server itself")
 
     def own_log_status(self) -> LogStatus | None:
-        """None on a client agent."""
+        """Return the status of this server's log, or None on a client agent."""
         return None
 
     async def finish_leave(self) -> None:

@@ -35,7 +35,8 @@ from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.agent")
 
-#: For this time after its servers were replaced, an agent tells the new ones so.
+#: For this long after its servers were replaced, an agent names its former cluster to the new
+#: servers.
 MOVED_S = 60.0
 
 
@@ -102,14 +103,20 @@ class ClientRole(AgentRole):
         self._update()
 
     async def remember_servers(self, grace_s: float) -> None:
-        """The addresses expire with the grace. Later the node may be gone, and an agent outside
-        the pool would register services that nothing removes when it dies."""
+        """Store the servers' addresses for a restart within `grace_s`.
+
+        They must expire. Later the node may be gone from gossip, and if it then registered
+        services, nothing would remove them when it dies.
+        """
         if self.backend.is_connected():
             servers = list(self.backend.servers.servers)
             await self._last_servers.write((time.time() + grace_s, servers))
 
     def _check_server(self, address: str) -> None:
-        """A server has refused this agent. Gossip alone may need minutes to notice the change."""
+        """Contact a server in gossip now, because it has refused our RPC connection.
+
+        Gossip alone may need minutes to notice that the server has changed.
+        """
         for member in self.pools.members():
             if (server := server_of(member)) and server.rpc_address == address:
                 self.pools.lan.reconnect(member)

@@ -75,8 +75,8 @@ logger = logging.getLogger("registry.agent")
 #: Time limit for transferring leadership before a leader leaves.
 HAND_OVER_S = 5.0
 
-#: The same for a leader that only stops. A transfer takes a few round trips. If all servers stop at
-#: once, none can take over, and this must not delay each of them.
+#: The limit if the leader stops without leaving. It is short because if all servers stop at once,
+#: none can take over. A transfer needs only a few round trips.
 STOP_HAND_OVER_S = 1.0
 
 
@@ -113,7 +113,8 @@ class ServerRole(AgentRole):
         self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
         try:
             engines = _LogEngines(plugins, config.first_engine)
-            # A server that has to look into its log engines first founds later, in `Bootstrap`.
+            # With log engines, a cluster may already exist in one of them. `Bootstrap` checks that
+            # first, and founds the cluster later.
             founds_now = config.dev_mode or (config.bootstrap and not engines.others())
             machine, is_recovered = _open_state(config, node_id, data_dir, store, founds_now)
             self.pools = _server_pools(config, node_id, data_dir, metrics)
@@ -335,9 +336,12 @@ def _open_state(
 
 
 def _keep_consul_out(data_dir: Path) -> None:
-    """After a rollback of the image, Consul would lead with an empty state."""
+    """Make Consul fail to start in this directory.
+
+    Otherwise, after a rollback to Consul's image, it would start a cluster with an empty state.
+    """
     if not (has_consul_log(data_dir) or awaits_consul(data_dir)):
-        with suppress(OSError):  # we may only own our subdirectory
+        with suppress(OSError):  # we may have no write access outside our subdirectory
             for each in (data_dir / "raft", data_dir / BARRIER):
                 make_private_directory(each)
 

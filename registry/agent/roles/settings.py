@@ -124,7 +124,8 @@ def raft_settings(config: AgentConfig) -> RaftSettings:
     entry_bytes = config.limits.value_room.entry_bytes
     return RaftSettings(
         entry_bytes_max=entry_bytes,
-        # `CallBudget` lets two of the largest commands work at once. Small ones must still fit.
+        # Room for two of the largest commands, which `CallBudget` admits at once, plus small
+        # commands.
         proposal_bytes_max=max(settings.proposal_bytes_max, 3 * entry_bytes),
         election_timeout_ms=(
             DEV_ELECTION_TIMEOUT_MS if config.dev_mode else settings.election_timeout_ms

@@ -14,7 +14,7 @@ from registry.values.findings import LOG_ENGINE, SERVERS, Finding
 
 
 async def read_findings(agent: AgentFacade) -> list[Finding]:
-    """Return those that the facade's token may see. Raises `TokenNotFound`, `NoPath`."""
+    """Return the findings that the facade's token may see. Raises `TokenNotFound`, `NoPath`."""
     permissions = NO_PERMISSIONS
     if agent.is_home:
         with suppress(Unavailable):
@@ -24,7 +24,8 @@ async def read_findings(agent: AgentFacade) -> list[Finding]:
     except (NoPath, PermissionDenied):
         raise
     except RegistryError as error:
-        # An expired certificate may be the cause, and gossip needs none.
+        # An expired certificate may be why no server answers. Gossip still works then, and has the
+        # expiry dates.
         expiries = Findings(expiry_findings(agent.membership.members(), time.time()))
         unknown = Finding(
             check=SERVERS,
@@ -34,7 +35,8 @@ async def read_findings(agent: AgentFacade) -> list[Finding]:
         )
         found = [*expiries.visible_to(permissions), unknown]
     if agent.is_home and agent.tokens.is_recovery(agent.token):
-        found = await log_engine(agent) + found  # a server without its log knows no other token
+        # A server that cannot reach its log engine can verify only the recovery token.
+        found = await log_engine(agent) + found
     return found
 
 

@@ -21,12 +21,12 @@ from registry.values.findings import LOG_ENGINE, RESTART, TLS, Finding
 
 DISK_VARIABLE, DISK_PERCENT_MAX = "REGISTRY_DISK_WARNING_PERCENT", 90
 
-#: The time limit for another datacenter, which is within that of the check.
+#: Time limit for reaching another datacenter. It is shorter than the limit of the whole check.
 DATACENTER_S = 1.5
 
 
 def core_checks(server: Server) -> list[SelfCheck]:
-    """Each `run` receives the `AgentFacade`."""
+    """Return the core's self-checks. Each `run` function receives the `AgentFacade`."""
     return [
         SelfCheck(name="agents", run=partial(agents, server), where="leader"),
         SelfCheck(name="datacenters", run=partial(datacenters, server)),
@@ -72,7 +72,8 @@ async def disk(agent: AgentFacade) -> list[Finding]:
     if not limit.isdecimal():
         raise Rejected(f"{DISK_VARIABLE} must be a whole number")
     usage = await asyncio.to_thread(shutil.disk_usage, agent.config.data_dir)
-    percent = 100 * usage.used // (usage.used + usage.free or 1)  # without the reserve of root
+    # like `df`: without the blocks reserved for root
+    percent = 100 * usage.used // (usage.used + usage.free or 1)
     finding = Finding(
         severity="warning",
         text=f"The disk of {agent.node_name} is {percent}% full, with {usage.free >> 20} MiB free.",
@@ -94,7 +95,7 @@ async def frozen(server: Server, agent: AgentFacade) -> list[Finding]:
 
 
 async def several_keys(server: Server, agent: AgentFacade) -> list[Finding]:
-    """An interrupted rotation leaves the old key valid, but a second key may also be intended."""
+    """Report several keys in use, which may be intended or left by an interrupted rotation."""
     security = server.network.rpc.security
     tls = security.rules.dialling
     counts = {
@@ -118,7 +119,7 @@ async def restart(agent: AgentFacade) -> list[Finding]:
     try:
         await asyncio.to_thread(agent.validate_files)
     except ConfigError as error:
-        # Only the places, because a reason may quote a secret.
+        # Name only fields and files, because an error's text may quote a secret.
         places = dict.fromkeys(
             " in ".join(filter(None, (each.field, each.file))) or "its files"
             for each in error.errors
@@ -134,7 +135,7 @@ async def restart(agent: AgentFacade) -> list[Finding]:
 
 
 async def agents(server: Server, agent: AgentFacade) -> list[Finding]:
-    """The running agents that cannot serve: they say so themselves, or cannot reach the leader."""
+    """Report running agents that refuse requests or cannot reach the leader."""
     refusing = [
         Finding(
             severity="warning",

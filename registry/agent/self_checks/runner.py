@@ -33,13 +33,13 @@ logger = logging.getLogger("registry.agent")
 
 T = TypeVar("T")
 
-#: Time limits of one check, and of the question to a server that runs all of its checks.
+#: Time limits for one check, and for another server to answer with all of its findings.
 CHECK_S, ANSWER_S = 2.0, 3.0
 
-#: Gauges, and callers that are no operators, get findings up to this age.
+#: Findings are cached this long for gauges and for callers without operator rights.
 KEPT_S = 5.0
 
-#: The findings of one check in an answer, and the characters of a text.
+#: Most findings that one check may report, and most characters in each text.
 LISTED_MAX, TEXT_MAX = 100, 1000
 
 _NO_LEADER = Finding(
@@ -51,7 +51,7 @@ _NO_LEADER = Finding(
 
 
 class SelfChecks:
-    """However many callers ask, a server has one run and one collection in progress."""
+    """Runs the self-checks of a server. Concurrent callers share one run."""
 
     def __init__(self, server: Server, agent: Callable[[], AgentFacade]) -> None:
         self._server, self._agent = server, agent
@@ -71,7 +71,7 @@ class SelfChecks:
 
     async def set_gauges(self) -> None:
         found = (await self.of_all(AllFindingsCall())).found
-        counts = Counter({(SERVERS, "unknown"): 0})  # a healthy cluster has the gauge too
+        counts = Counter({(SERVERS, "unknown"): 0})  # so that the gauge exists without findings
         counts.update((each.check, each.severity) for each in found if each.severity != "note")
         metrics = self._agent().metrics
         metrics.drop_gauge("findings")
@@ -81,7 +81,9 @@ class SelfChecks:
     async def _ask_all(
         self, call: Call[T], here: Callable[[Any], Awaitable[T]]
     ) -> list[tuple[str, T | RegistryError]]:
-        """Return the name of each server with its answer, also of this one while it joins."""
+        """Ask all servers, including this one even before it has joined. Return names
+        and answers.
+        """
         driver, names = self._server.driver, self._server.members.server_names()
         ids = sorted({driver.server_id, *(each.id for each in driver.configuration.servers)})
         answers = await self._server.peers.ask_each(

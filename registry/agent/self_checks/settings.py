@@ -1,4 +1,4 @@
-"""The settings, keys and plugins on which all servers must agree: each may lead."""
+"""Compares settings, keys and plugins between servers. Any may lead, so all must agree."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from registry.values.findings import Finding
 from registry.values.kv_versions import KvVersions
 from registry.values.quote import quote
 
-#: Findings show the values of these, so none may be secret.
+#: Settings whose values appear in findings. Never add a secret here.
 _SHOWN = (
     "acl.enabled",
     "acl.mode",
@@ -88,7 +88,7 @@ def _digest(items: Iterable[bytes]) -> str:
 
 
 def differences(by_server: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
-    """A server counts only for the settings that it reports: versions know different ones."""
+    """Report settings that differ. A setting that a server's version lacks is no difference."""
     servers: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
     for server, settings in sorted(by_server.items()):
         for name, value in settings.items():

@@ -1,7 +1,8 @@
-"""Whether other servers would accept a server's certificate. Open connections hide a bad one.
+"""Checks whether other servers would accept this server's certificate.
 
-The server makes a handshake with itself, in memory. The check `settings` shows that the others have
-the same authorities and rules.
+A bad certificate goes unnoticed while the old connections stay open. So the server makes a TLS
+handshake with itself, in memory. That is enough because the check `settings` verifies that all
+servers have the same authorities and rules.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ async def rejected_certificate(server: Server, agent: AgentFacade) -> list[Findi
     if error := await asyncio.to_thread(_handshake_error, rules):
         text = f"New connections with {name} fail: {error}."
         return [Finding(severity="critical", text=text, remedy=_REMEDY)]
-    with suppress(ConfigError):  # the check `restart` reports it
+    with suppress(ConfigError):  # the self-check `restart` reports invalid files
         if error := await asyncio.to_thread(lambda: _handshake_error(security_rules(agent.config))):
             text = f"Connections with {name} will fail after a reload or restart: {error}."
             return [Finding(severity="warning", text=text, remedy=_REMEDY)]

@@ -1,7 +1,7 @@
-"""Whether the tokens of all agents exist, and those for DNS may read something.
+"""Checks that the tokens of all agents exist, and that their DNS tokens may read something.
 
-Each agent names them in the report that it sends to the leader anyway. The leader looks them up
-when it is asked. So a fleet makes no further calls, and a restore or a repair shows at once.
+Agents name their tokens in their regular sync reports, so the check needs no calls to them. The
+leader looks the tokens up when the check runs, so a restore or a repair shows at once.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from registry.values.findings import Finding
 #: Tokens that are looked up in one iteration of the event loop.
 BATCH = 200
 
-#: The tokens for which another datacenter asks the primary one.
+#: Most tokens that a secondary datacenter looks up in the primary datacenter.
 ASKED_MAX = 32
 
 _EFFECTS = {
@@ -39,7 +39,7 @@ _TOO_MANY = Finding(
 class TokenCheck:
     def __init__(self, server: Server) -> None:
         self._server = server
-        #: The tokens without an end that the state had at `_version`.
+        #: Tokens that existed at `_version` of the state and never expire.
         self._lasting: set[str] = set()
         self._version = (0, 0)
 
@@ -107,7 +107,7 @@ class TokenCheck:
                 permissions = authorizer.resolved(secret, ignores_token=True).permissions
             if any(map(permissions.hides_all, ("service", "node"))):
                 found.add(secret)
-            await asyncio.sleep(0)  # it may have compiled rules
+            await asyncio.sleep(0)  # yield, because compiling a token's rules is slow
         return found
 
     async def _grants_in_primary(self, secrets: Collection[str]) -> dict[str, Grant]:

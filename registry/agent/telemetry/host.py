@@ -59,7 +59,7 @@ class HostMeter:
         spent = {
             state: max(0.0, seconds - self._cpu_s.get(state, 0.0))
             for state, seconds in now.items()
-            if not state.startswith("guest")  # `user` and `nice` include these
+            if not state.startswith("guest")  # guest time is already part of `user` and `nice`
         }
         if not (total := sum(spent.values())):
             return {}

@@ -30,7 +30,7 @@ INTERVALS_KEPT = 6
 #: Number of recent values per series that quantiles are computed from.
 RECENT_VALUES = 128
 
-#: Further series are dropped. An agent has a few hundred, but other agents choose some labels.
+#: Most series that are kept. An agent needs a few hundred, but some labels come from the network.
 SERIES_MAX = 8192
 
 #: Returns whether a reader must not see the gauge with these labels.
@@ -111,7 +111,7 @@ class Meter:
         self, metrics: Metrics, series: Series, table: Callable[[Interval], _Table]
     ) -> None:
         self._metrics, self.names, self._table = metrics, [series], table
-        self._start_s = math.inf  # of the interval that `_aggregate` belongs to
+        self._start_s = math.inf  # start of the interval that `_aggregate` belongs to
         self._aggregate = Aggregate()
 
     def add(self, value: float) -> None:
@@ -146,7 +146,7 @@ class Metrics:
         self._next_s = 0.0
         #: Called before metrics are read, to set gauges that are only computed then.
         self.collectors: list[Callable[[Metrics], None]] = [_runtime_gauges]
-        #: The same for gauges that need a thread or another server. See `refresh`.
+        #: Collectors of gauges that need a thread or another server. See `refresh`.
         self.slow_collectors: list[SlowCollector] = []
         self._gauges: dict[Series, float] = {}
         self._counted: _Table = {}
@@ -174,7 +174,7 @@ class Metrics:
         self._verdicts: dict[Series, bool] = {}
 
     def keeps(self, series: Series) -> bool:
-        """Return whether a series is kept. The longest matching filter wins, then the `-`.
+        """Return whether the filters keep a series. The longest match wins, and `-` wins a tie.
 
         A filter may name a gauge with or without the host.
         """
@@ -234,7 +234,9 @@ class Metrics:
             self._gauges[series] = value
 
     def drop_gauge(self, name: str) -> None:
-        """End all series of a gauge whose labels come and go. They free their places."""
+        """Remove all series of a gauge, so that outdated labels do not count
+        towards `SERIES_MAX`.
+        """
         name = self._prefix + name
         self._gauges = {it: value for it, value in self._gauges.items() if it[0] != name}
         self._verdicts = {it: keeps for it, keeps in self._verdicts.items() if it[0] != name}

@@ -26,7 +26,7 @@ def render(metrics: Metrics, hides: Hides | None = None) -> str:
     Quantiles cover only the last 10 to 20 seconds; a summary without values in them shows NaN.
     """
     gauges, counters, samples = metrics.cumulative(hides)
-    # Alerts use the names without the host. Consul has them too, but never updates them.
+    # Export each gauge both with and without the host name, because alerts use the plain name.
     gauges |= {(metrics.with_host(name), labels): value for (name, labels), value in gauges.items()}
     lines: list[str] = []
     for name, rows in _by_name(gauges):

@@ -15,7 +15,7 @@ from registry.runtime.tasks import task_group
 
 
 async def report(config: AgentConfig, metrics: Metrics) -> None:
-    """Run until cancelled."""
+    """Run the slow collectors and push metrics to the configured sinks, until cancelled."""
     async with task_group() as group:
         for collector in metrics.slow_collectors:
             group.create_task(collector.run())
@@ -27,7 +27,7 @@ async def report(config: AgentConfig, metrics: Metrics) -> None:
 def add_collectors(config: AgentConfig, pools: Pools, metrics: Metrics) -> None:
     """Add the gauges that every agent has. Call this before `report`."""
     metrics.collectors += [partial(_measure_pool, pool) for pool in (pools.lan, pools.wan) if pool]
-    # A full disk stops a server, so an alert for it must not depend on a setting.
+    # Servers always measure their disk, whatever the setting, because a full disk stops them.
     if config.telemetry.enable_host_metrics or (config.server and config.data_dir):
         _collect_host_metrics(config, metrics)
 

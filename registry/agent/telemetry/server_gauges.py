@@ -29,7 +29,7 @@ from registry.values.members import MemberStatus
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.server import Server
 
-#: The services with series of their own: those with the smallest healthy share.
+#: Most services with their own series. The least healthy services are chosen.
 SERVICES_MAX = 500
 
 _INSTANCES = "catalog.instances"
@@ -46,7 +46,7 @@ MeasureState = Callable[[Reader], Iterable[StateGauge]]
 
 
 class ServerGauges:
-    """Adds its collectors to the metrics."""
+    """Registers the collectors of a server's gauges with `Metrics`."""
 
     def __init__(self, server: Server, metrics: Metrics, measures: Sequence[MeasureState]) -> None:
         self._server, self._metrics = server, metrics
@@ -55,7 +55,8 @@ class ServerGauges:
         #: The last answer of a leader to this follower, with the id of that leader.
         self._reported: tuple[str, ClusterHealth] | None = None
         self._counted_index = -1
-        #: The gauges of the instances, with the indexes of the last restore and of the catalog.
+        #: Cached instance gauges, with the restore index and catalog index at which they were
+        #: computed.
         self._of_catalog: tuple[tuple[int, int], list[StateGauge]] = (-1, -1), []
         metrics.collectors += [self._set_consensus, self._set_health, self._set_members]
         metrics.collectors.append(self._set_comparison)
@@ -72,7 +73,7 @@ class ServerGauges:
         server.subscriptions.set_gauges(metrics)
         metrics.gauge("session_ttl.active", len(server.sessions.timers) if driver.is_leader else 0)
         log = log_status(driver)
-        # Also after the return to Raft, because a gauge keeps its last value.
+        # Also after migrating back to Raft: otherwise the gauge would stay at 1.
         if log.is_on_engine or driver.configuration.segment.number:
             metrics.gauge("log_engine.in_use", float(log.is_on_engine))
             metrics.gauge("log_engine.available", float(log.available))

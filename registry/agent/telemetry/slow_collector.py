@@ -15,7 +15,7 @@ PAUSE_FACTOR = 10
 
 
 class SlowCollector:
-    """Calls `measure`, which sets gauges, for the callers of `refresh`. `run` must be running."""
+    """Runs `measure`, which sets gauges, when `refresh` asks for it. Needs `run` in a task."""
 
     def __init__(self, measure: Callable[[], Awaitable[None]]) -> None:
         self._measure = measure

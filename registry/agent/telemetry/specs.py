@@ -1,4 +1,4 @@
-"""The metrics of the core, by the agents that have them.
+"""Describes the core's metrics, grouped by the kind of agent that has them.
 
 The agent declares its series from these tables, and the manual's reference shows them. A feature
 describes its own in `METRICS` of its module `metrics`. A test compares both with a running cluster.
@@ -49,7 +49,7 @@ PROCESS = (
     gauge("runtime.total_gc_pause_ns", "ns", "Their total time."),
 )
 
-#: Only Prometheus gets these, and without the prefix.
+#: The standard process metrics. They go only to Prometheus, and have no prefix.
 STANDARD = (
     counter("process_cpu_seconds_total", "s", "CPU time."),
     gauge("process_open_fds", "files", "Open files and sockets."),

@@ -53,11 +53,12 @@ class StatsdSink(msgspec.Struct):
                     connection = await self._connect()
                 with connection:
                     await self._send_to(connection)
-            except (OSError, UnicodeError) as error:  # the latter: not a possible host name
+            except (OSError, UnicodeError) as error:  # UnicodeError: invalid host name
                 if log_limiter.admits():
                     text = "cannot send metrics, will try again: %s=%s error=%s"
                     logger.warning(text, self.key, self.address, str(error) or "timed out")
-                # A lookup that has timed out still holds one of the resolver's few threads.
+                # Pause longer after a timeout: the name lookup may still hold one of the few
+                # resolver threads.
                 await asyncio.sleep(RESOLVE_S / 2 if isinstance(error, TimeoutError) else FLUSH_S)
 
     async def _connect(self) -> socket.socket:

@@ -1,4 +1,7 @@
-"""Views: the results of queries that an agent keeps current, so that it can answer by itself.
+"""Views: query results that an agent keeps current, so that it can answer without a server.
+
+Asking a server for each DNS question would overload the servers, and fail in an outage. So an agent
+reads a query once for each token, and from then on receives only the changes.
 
     view = views.find(query, token) or await views.open(query, token)
     view.result, view.use(view.result, demand)

@@ -24,11 +24,11 @@ logger = logging.getLogger("registry.agent")
 #: A view that is not used for this long is dropped.
 IDLE_S: Final = 3600.0
 
-#: A result that could not be cached is not examined again for this long.
+#: After a result was too large to cache, its query is read without a view for this long.
 REFUSED_S: Final = 60.0
 _REFUSED_BYTES_MAX: Final = 1 << 20
 
-#: Any client can send any text as a token. With access control, a longer one is never valid.
+#: Longer tokens get no view. They are never valid, and would only waste memory.
 _TOKEN_LENGTH_MAX: Final = 1024
 
 #: While this many callers wait for a first read, `has_room` is false.
@@ -36,13 +36,14 @@ _OPENING_MAX: Final = 64
 
 
 class CachedView(View):
-    """A view that is in the table, or was."""
+    """A view that was put into the `ViewTable`. It may have been evicted since."""
 
     def __init__(self, views: Views, query: Query, key: ViewKey, result: ReadResult) -> None:
         super().__init__(views, query, key[1], result)
         self.key = key
         self.is_dropped = False
-        #: A future for each caller of `changed`. Their view is not idle.
+        #: One future for each waiting caller of `changed`. A view with waiters does not count as
+        #: idle.
         self.waiters: dict[asyncio.Future[None], None] = {}
 
 
@@ -60,7 +61,7 @@ class ViewCache(Views, Generic[V]):
         self._recorder = recorder
         self._loads = SingleFlight()
         self._log_limiter = LogLimiter(lines_max=8, period_s=600)
-        #: The time until which each key is not cached.
+        #: Keys whose result could not be cached, each with the time of the next attempt.
         self._refused = BoundedDict[ViewKey, float](_REFUSED_BYTES_MAX)
 
     def covers(self, query: Query) -> bool:

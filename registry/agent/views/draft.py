@@ -13,16 +13,16 @@ from registry.state.base import Query
 
 
 class Draft:
-    """A result that is on its way. Rows that have not changed stay the same objects."""
+    """The next result of a view while it is being received. Unchanged rows are reused."""
 
     def __init__(self, kind: type[Query], value: Any) -> None:
-        """`value` is that of the view. It is not changed."""
+        """`value` is the view's current value, which the draft never modifies."""
         self._kind = kind
         self._rows: list[Any] = list(rows_of(value))
         self._next_rows: list[Any] = []
 
     def add(self, piece: Piece) -> None:
-        """Raises `RemoteProtocolError` for a row that is not one of this query."""
+        """Apply a piece of an update. Raises `RemoteProtocolError` if a row cannot be decoded."""
         decode = row_decoder(self._kind)
         try:
             for edit in piece.edits:

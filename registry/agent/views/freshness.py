@@ -13,7 +13,7 @@ import msgspec
 
 from registry.state.base import ReadOptions
 
-#: The modes of the reads that a result of each mode may answer.
+#: For each consistency mode of a result, the modes of the reads that it may answer.
 _MODES_MET: Final = {
     "stale": ("stale",),
     "default": ("stale", "default"),
@@ -35,7 +35,7 @@ class Demand(msgspec.Struct, frozen=True, gc=False):
 
 
 ANY_AGE: Final = Demand()
-#: Only a result that a server with a leader keeps current.
+#: The demand that accepts only results without an age, so none in an outage.
 CURRENT: Final = Demand(age_s_max=0)
 
 

@@ -2,7 +2,7 @@
 
 A write marks views as outdated by their topics, before any client can learn of it. The next `open`
 reads the query again. So a view is never behind the state, and one that is not used costs nothing.
-While the catalog is cold after a restore, views keep their last result.
+While agents are still filling the catalog again after a restore, views keep their last result.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class LocalView(CachedView):
         self.topics: tuple[Topic, ...] = ()
         #: The permissions with which `result` was read; None if it is outdated.
         self.permissions: object | None = None
-        #: The same, also once it is outdated.
+        #: Like `permissions`, but not cleared when the view becomes outdated.
         self.read_with: object | None = None
         self.outdated_at_s = time.monotonic()
 
@@ -70,7 +70,8 @@ class LocalView(CachedView):
     async def changed(self, min_index: int) -> None:
         latest = await self._views.read(self.query, self.token, min_index)
         if latest.index < min_index:
-            self.index_resets += 1  # the caller's index is of a lost state, so its wait ends
+            # End the wait: the caller's index comes from a state that no longer exists.
+            self.index_resets += 1
         if latest.index > self.result.index:
             self.outdate()  # an index can rise without a write to the view's topics
         newer = await self._views.open(self.query, self.token)
@@ -79,7 +80,7 @@ class LocalView(CachedView):
 
 
 class LocalViews(ViewCache[LocalView]):
-    """Implements `Views` on a server. `backend` is the one of its front ends."""
+    """Implements `Views` on a server. It reads through the same backend as the front ends."""
 
     def __init__(
         self,
@@ -101,7 +102,7 @@ class LocalViews(ViewCache[LocalView]):
             await self._restart_age.load()
 
     def restart_age_s(self) -> float | None:
-        """The age of the state, if it may answer although no leader was heard since the start."""
+        """Return the state's age if it may answer before a leader is heard (see `restart_age`)."""
         return None if self._restart_age is None else self._restart_age.age_s()
 
     def stored_grant(self, token: str) -> tuple[Grant, float] | None:
@@ -128,11 +129,13 @@ class LocalViews(ViewCache[LocalView]):
         return replace(result, last_contact_ms=int(age_s * 1000))
 
     def note_own_change(self, service: str) -> None:
-        if not self.server.reads.may_answer(ReadOptions()):  # the leader has the change already
+        # not needed on the leader, which has the change
+        if not self.server.reads.may_answer(ReadOptions()):
             super().note_own_change(service)
 
     async def _load_once(self, query: Query, key: ViewKey) -> View:
-        # A read that has begun may lack a write that the caller knows of.
+        # Wait for the next read instead of joining a running one, which may miss the caller's own
+        # write.
         return await self._loads.queued(key, partial(self._load, query, key))
 
     async def _load(self, query: Query, key: ViewKey) -> View:
@@ -159,7 +162,8 @@ class LocalViews(ViewCache[LocalView]):
         self._by_topic.remove(view, view.topics)
         self._by_topic.add(view, topics)
         view.result, view.topics = result, topics
-        # The leader answers if this server's state is too old or lacks the token.
+        # Treat the view as outdated if a write came meanwhile, or if the leader has answered
+        # because this server's state is too old or lacks the token.
         is_current = result.mode == "stale" and not writes.event.is_set()
         is_current &= query.further_topics(result.value) == further
         view.read_with = permissions
@@ -171,12 +175,14 @@ class LocalViews(ViewCache[LocalView]):
         return view
 
     def _is_held(self, view: LocalView, permissions: object | None) -> bool:
-        """Whether a read would wait for a cold catalog, and the token may see the last result."""
+        """Whether to keep serving the last result while agents refill the catalog after
+        a restore.
+        """
         reads, before = self.server.reads, view.read_with
         if not (reads.may_lack_records(view.query) and reads.may_answer(_STALE)):
             return False
         if reads.restored_at_s is None:
-            return False  # after any other loss, the view was read from the incomplete catalog
+            return False  # not a restore, so the view itself was read from the incomplete catalog
         if view.is_overtaken or view.outdated_at_s + AGE_S_MIN < reads.restored_at_s:
             return False  # it had already missed a change
         if isinstance(permissions, ResolvedToken) and isinstance(before, ResolvedToken):

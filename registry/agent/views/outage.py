@@ -1,8 +1,8 @@
 """What the views of a client agent do while the servers are away (DESIGN.md, "In an outage").
 
 A view keeps its last result. A file has those results for the next run: if no server answers the
-first read, the view begins with its stored result. It is followed like any view, so the first
-server that returns replaces that result.
+first read, the view begins with its stored result. The agent subscribes to it like to any view, so
+the first server that returns replaces that result.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ from registry.state.acl.grants import PROOFS_MAX, Grant
 from registry.state.base import Query
 from registry.values.recorder import Recorder
 
-#: How long a first read waits for a connection, and as long again if there is one.
+#: How long a first read waits for a connection, and then for the answer, before it uses the file.
 READ_WAIT_S = 1.0
-#: The first of these waits, once a read has waited in vain.
+#: The shorter wait for a connection, after an earlier read has timed out.
 _OUTAGE_WAIT_S: Final = 0.01
 
 
 class OutageViews(RemoteViews):
-    """Use: `await start(...)`, then `await run()` in a task, and `await stop()` at the end."""
+    """`RemoteViews` that survive a restart. Call `start`, then `run` in a task, and last `stop`."""
 
     _local: LocalState
     _resolver: TokenResolver | None
@@ -60,19 +60,20 @@ class OutageViews(RemoteViews):
         super().__init__(backend, config.performance.view_cache_mb << 20, recorder, config.acl)
         self._config, self.cluster_id = config, cluster_id
         self._file = ViewFile(data_dir) if data_dir and self._is_enabled else None
-        #: What the last run has stored, until views have taken it or its token has changed.
+        #: Results from the agent's last run. Each is dropped when a view takes it or its token
+        #: changes.
         self._stored, self._stored_cluster = StoredViews(), cluster_id()
         self._followed_cluster = cluster_id()
         self._tokens_in_file: set[bytes] = set()
         self._saver = Saver(self._save)
         self._has_waited_in_vain = self._had_adjustments = False
-        self._has_had_leader = False  # since the last failure of a subscription
+        self._has_had_leader = False  # whether a leader was seen since the subscription last failed
         self._became_live = asyncio.Event()
         self._revalidation = Revalidation(backend, self._held_grants, self._drop_grants)
         self.token_changes.subscribe(self._forget_stored)
 
     async def start(self, local: LocalState, resolver: TokenResolver | None) -> None:
-        """Read the file. The arguments need these views, so the constructor cannot take them."""
+        """Read the file. `local` and `resolver` are passed here because they are built later."""
         self._local, self._resolver = local, resolver
         if resolver is not None:
             resolver.grant_changes.subscribe(self._grant_changed)
@@ -114,7 +115,8 @@ class OutageViews(RemoteViews):
         for number in dict.fromkeys(each.view for each in answer.updates):
             view = self._by_number.get(number)
             if view and self._resolver and self._resolver.grant_of(view.token) is None:
-                self._resolver.prefetch(view.token)  # a stored view needs it (`_replace_stored`)
+                # a view is kept in the file only with its token's grant (`_replace_stored`)
+                self._resolver.prefetch(view.token)
 
     def _note_failure(self, server: str, error: Exception) -> None:
         super()._note_failure(server, error)
@@ -165,7 +167,8 @@ class OutageViews(RemoteViews):
         self._terms.setdefault(key[1], known.terms)
         age_s = max(AGE_S_MIN, time.monotonic() - known.current_at_s)
         result = replace(known.result, last_contact_ms=math.ceil(age_s * 1000))
-        version = Version(b"", result.index, result.filtered, known.size)  # no server has it
+        # The empty digest matches no result at a server, so the first update is complete.
+        version = Version(b"", result.index, result.filtered, known.size)
         return self._add(known.query, key, result, version, known.terms, known.position)
 
     def _stored_result(self, key: ViewKey) -> Known | None:
@@ -193,7 +196,7 @@ class OutageViews(RemoteViews):
 
     def age_in_outage_s(self, token: str) -> float | None:
         age_s = super().age_in_outage_s(token)
-        # Until a view has begun, an outage is only likely.
+        # With a stored grant and no live server, assume an outage even before the token has a view.
         return 0.0 if age_s is None and not self._is_live and self.stored_grant(token) else age_s
 
     def _owner(self) -> str:
@@ -215,7 +218,8 @@ class OutageViews(RemoteViews):
     def _forget_digest(self, digest: bytes) -> None:
         self._stored.views.pop(digest, None)
         self._stored.grants.pop(digest, None)
-        if digest in self._tokens_in_file:  # any client can send unknown tokens
+        # Check first, so that clients cannot cause file writes by sending unknown tokens.
+        if digest in self._tokens_in_file:
             self._saver.request(URGENT)
 
     def _grant_changed(self, token: str) -> None:
@@ -245,7 +249,8 @@ class OutageViews(RemoteViews):
     async def _replace_stored(self) -> None:
         """Once a server is back, open the stored views whose token is known.
 
-        The others stay only with a grant: without one, nothing reports that their token is gone.
+        Other stored views are kept only if their token's grant is stored too. Without the grant,
+        the agent would never learn that the token was revoked.
         """
         while self._stored.views or self._stored.grants:
             await self._became_live.wait()
@@ -266,7 +271,7 @@ class OutageViews(RemoteViews):
                 await self.open(known.query, token)
         except (NoLeader, CatalogCold):
             raise
-        except RegistryError:  # for example a rate limit, which is better spent on requests
+        except RegistryError:  # such as a rate limit: leave the capacity to real requests
             self._forget_stored(token)
 
     async def _save(self) -> int:

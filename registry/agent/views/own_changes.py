@@ -21,12 +21,12 @@ from registry.state.catalog.queries import ServiceNodes
 from registry.values.catalog import fold
 from registry.values.publisher import Publisher
 
-#: Followers and views have a change after this time, also on a busy machine.
+#: The time that a change needs at most to reach followers and views, also on a busy machine.
 SPREAD_S = 2.0
 #: If the leader takes longer, the read is answered as if there had been no change.
 LEADER_WAIT_S = 1.0
 
-#: In place of a name: the change may concern any service.
+#: Used as the service name of a change that may affect any service.
 ANY_SERVICE: Final = ""
 
 
@@ -57,7 +57,8 @@ class OwnChanges:
         match query:
             case ServiceHealth(connect=False) | ServiceNodes(connect=False) | ServiceChecks():
                 return self._last_change_of(query.name)
-            case AllHealth() if query.names:  # the whole catalog would cost the leader too much
+            # only with names: the whole catalog is too costly for the leader
+            case AllHealth() if query.names:
                 return self._last_change_of(*query.names)
             case DiscoveryQuery() if self.recent:
                 return self._last_at_s
@@ -81,7 +82,9 @@ class OwnChanges:
     async def ask_leader(
         self, backend: Backend, query: Query, options: ReadOptions
     ) -> ReadResult | None:
-        """The leader's answer to a stale read. If there is none, later reads do not wait for it."""
+        """Send a stale read to the leader. If that fails, later reads stop trying the
+        leader first.
+        """
         try:
             async with asyncio.timeout(LEADER_WAIT_S):
                 result = await backend.read(query, replace(options, mode="default"))

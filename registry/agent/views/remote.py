@@ -46,11 +46,12 @@ from registry.values.recorder import Recorder
 
 logger = logging.getLogger("registry.agent.client")
 
-#: The pause before the next server is tried. Its randomness spreads the agents of a failed one.
+#: Pause before the next server is tried. It is random, so that agents do not all move at once.
 BACKOFF: Final = Backoff(0.25, 2.0)
 
-#: An agent that was taken for dead keeps its views for this time. When a partition heals, the other
-#: agents behind it need as long to reconnect, and until then their instances are critical.
+#: After the leader has marked this agent as failed, the agent ignores updates for this time. When a
+#: partition heals, the other cut-off agents need as long to reconnect, and until then the catalog
+#: shows their instances as critical.
 RECOVERY_S = 5.0
 
 #: How long the first view of a token waits to learn when the token expires.
@@ -59,11 +60,11 @@ _TERMS_MAX: Final = 4096
 
 
 class _TakenForDead(Exception):
-    """The leader has failed this agent's node since the last update."""
+    """The leader has marked this agent's node as failed since the last update."""
 
 
 def _wake(waiters: deque[asyncio.Future[None]]) -> None:
-    """Wake a few in each iteration of the event loop, because each then sends a response."""
+    """Wake the waiters in batches, because sending all responses at once would stall the loop."""
     for _ in range(min(len(waiters), WOKEN_AT_ONCE)):
         if not (waiter := waiters.popleft()).done():
             waiter.set_result(None)
@@ -85,11 +86,13 @@ class RemoteView(CachedView):
         terms: TokenTerms | None,
         position: int,
     ) -> None:
-        """Without `terms`, the view is not served until a server has confirmed it."""
+        """`terms` describe the token. If None, the view is served only after a server
+        confirms it.
+        """
         super().__init__(views, query, key, result)
         self.number, self.digest, self.terms = number, version.digest, terms
         self.position, self.size = position, version.size
-        #: Whether the present subscription has made it current.
+        #: Whether the current subscription has brought this view up to date.
         self.is_confirmed = False
         #: The id of the cluster from which `received` came; "" if unknown.
         self.cluster = views.cluster_id()
@@ -118,10 +121,10 @@ class RemoteView(CachedView):
         result, was_current = self.result, not self.age_s
         while self.result is result and result.index <= min_index and not self.is_dropped:
             if result.index < min_index and not (was_current or self.age_s):
-                return  # an outage no longer explains why it is behind the caller
+                return  # the outage is over and the view is still behind: let the caller decide
             left_s = self._left_s()
             if was_current and (not self.is_confirmed or self._views.silence_s()):
-                left_s = min(left_s, AGE_S_MIN)  # unless a server takes over, it has an age then
+                left_s = min(left_s, AGE_S_MIN)  # wake up when the view starts to have an age
             if not await self.wait_for_update(None if left_s == math.inf else left_s):
                 return
 
@@ -143,7 +146,10 @@ class RemoteView(CachedView):
 
     @property
     def is_of_former_cluster(self) -> bool:
-        """Such a view stays while the new servers do not know its token."""
+        """Whether the servers were replaced since this result was read.
+
+        The view is kept as long as the new servers do not know its token.
+        """
         return self.cluster not in ("", self._views.cluster_id())
 
     def as_follow(self) -> Follow:
@@ -213,7 +219,7 @@ class RemoteViews(ViewCache[RemoteView]):
     # Opening and dropping
 
     async def _load_once(self, query: Query, key: ViewKey) -> View:
-        # A read that began before a change of permissions is not shared after it.
+        # The position is part of the key, so that no caller joins a read with outdated permissions.
         return await self._loads.join((key, self.position), partial(self._load, query, key))
 
     async def read(self, query: Query, token: str, min_index: int = 0) -> ReadResult:
@@ -240,14 +246,14 @@ class RemoteViews(ViewCache[RemoteView]):
         token, began_at = key[1], self.position
         result = await self.read(query, token)
         position = await self._position_of(result, token)
-        # A view that is cached, but may not be served now, can be newer than this result.
+        # Never replace an existing view: even if it may not be served now, it can be newer.
         version = None if self.table.get(key) else await self._version_of(key, result)
         is_known = self._subscription is None or self._subscription.can_follow(query)
         if version is None or self.table.get(key) or not is_known:
             return View(self, query, token, result)
         terms = self._terms.get(token, None if token else TokenTerms())
         if self.position != began_at:
-            terms = None  # the result may be from before that change of permissions
+            terms = None  # permissions changed during the read, so a server must confirm the result
         view = self._add(query, key, result, version, terms, position)
         if terms is None and not view.is_dropped:
             await view.wait_for_update(TERMS_WAIT_S)
@@ -301,7 +307,7 @@ class RemoteViews(ViewCache[RemoteView]):
                 retries += 1
 
     async def _subscribe(self, server: str) -> None:
-        """Follow all views at one server. Returns if nothing needs it, or another is in use."""
+        """Keep all views current through one server, until none is needed or the server changes."""
         subscription = Subscription(await self._servers.connect(server), self._random)
         for view in [each for each in self.table if not subscription.can_follow(each.query)]:
             self.table.drop(view.key)  # the next read gets `ServerTooOld`
@@ -316,7 +322,8 @@ class RemoteViews(ViewCache[RemoteView]):
         def take(answer: Updates) -> bool:
             before, self._own_health = self._own_health, answer.own_health
             if answer.own_health.has_failed_since(before):
-                self._own_health = OwnHealth()  # so the next subscription is accepted
+                # reset, or the next subscription would be rejected too
+                self._own_health = OwnHealth()
                 raise _TakenForDead
             self._take(answer)
             if self._servers.servers.current != server:
@@ -341,7 +348,8 @@ class RemoteViews(ViewCache[RemoteView]):
 
     def _note_failure(self, server: str, error: Exception) -> None:
         logger.debug("subscription ended: server=%s error=%s", server, error)
-        if not isinstance(error, NotFound):  # then the server has dropped it, and takes a new one
+        # `NotFound` only means that the server has dropped the subscription. It accepts a new one.
+        if not isinstance(error, NotFound):
             self._servers.server_failed(server)
 
     def _take(self, answer: Updates) -> None:
@@ -378,7 +386,7 @@ class RemoteViews(ViewCache[RemoteView]):
             self._suspend_outdated(changed)
 
     def _suspend_outdated(self, changed: dict[str, TokenTerms]) -> None:
-        """Stop serving views with other terms. The server may fail before it has updated them."""
+        """Stop serving the views of changed tokens until the server has sent their new results."""
         for view in self.table:
             if view.token in changed and view.terms != changed[view.token]:
                 view.terms = None
@@ -396,7 +404,10 @@ class RemoteViews(ViewCache[RemoteView]):
 
 
 def _ages_s_max(acl: Acl) -> tuple[float, float]:
-    """Only the down policy "deny" forgets permissions. "allow" shows no more than was known."""
+    """Return how long views are served in an outage, for tokens without and with roles.
+
+    Only the down policy "deny" sets a limit.
+    """
     if not acl.enabled or acl.down_policy != "deny":
         return math.inf, math.inf
     ttl_ns = min(acl.token_ttl_ns, acl.policy_ttl_ns)

@@ -22,21 +22,24 @@ V = TypeVar("V")
 
 
 class Source(Protocol):
-    """The result that a rendering was made from. It is asked at each use, so it must be cheap."""
+    """Tells whether a rendering's result is still valid. It is asked at each use, so keep
+    it cheap.
+    """
 
     def use(self) -> bool:
-        """Whether that result may answer now. If so, this counts as a read."""
+        """Whether the result may still answer a read. If so, the call counts as a use."""
         ...
 
 
 class FromView:
-    """The `Source` that is the present result of a view, for reads with this demand."""
+    """A `Source` that is valid while a view has the same result and meets `demand`."""
 
     __slots__ = ("_demand", "_result", "_shown_s", "_view", "last_contact_ms", "token")
 
     def __init__(self, view: View, demand: Demand, shown_s: int | None = None) -> None:
-        """If the rendering shows an age, `shown_s`, it is only valid while that is true."""
-        # Weak, because the memory of a dropped view or a replaced result counts against no limit.
+        """`shown_s` is the age that the rendering displays, if any. Another age invalidates it."""
+        # Weak references, so that a rendering does not keep an evicted view or an old result in
+        # memory.
         self._view, self._result = ref(view), ref(view.result)
         self._demand, self._shown_s, self.token = demand, shown_s, view.token
         #: The age of the result at the last use.
@@ -56,23 +59,24 @@ class FromView:
 
 class Entry(msgspec.Struct, Generic[K, V], eq=False, gc=False):
     key: K
-    topics: tuple[Topic, ...]  # a change of one of these drops the entry
+    topics: tuple[Topic, ...]  # a write to any of these topics drops the entry
     value: V | None = None  # None until it is rendered
-    source: Source | None = None  # None if the key names the content of the result
+    source: Source | None = None  # None: always valid, because the key is a digest of the result
     size_bytes: int = 0
 
 
 class Renderings(Generic[K, V]):
-    """Holds about `bytes_max` at most, and drops the least recently used rendering first.
+    """An LRU cache of renderings, of about `bytes_max` in total.
 
-    One that takes more than `share_max` of that is not kept.
+    A rendering that would take more than the fraction `share_max` of the cache is not kept.
     """
 
     def __init__(self, bytes_max: int, share_max: float = 0.25) -> None:
         self.bytes_max, self._entry_bytes_max = bytes_max, bytes_max * share_max
         self.size_bytes = self.hits = 0
         self.by_key: OrderedDict[K, Entry[K, V]] = OrderedDict()
-        #: For the topics of a server's own state. The owner of the store connects it.
+        #: Finds the entries that a write invalidates. On a server, the owner subscribes it to the
+        #: state.
         self.by_topic = TopicIndex[Entry[K, V]](self.drop, self.clear)
         self._making = SingleFlight()
 
@@ -91,7 +95,7 @@ class Renderings(Generic[K, V]):
         self.complete(self.add(key), value, source, size_bytes)
 
     async def find_or_make(self, key: K, make: Callable[[], Awaitable[tuple[V, int | None]]]) -> V:
-        """Return the rendering of a key that names the content of its result, as a digest does.
+        """Return the cached rendering, or make it. `key` must identify the content, like a digest.
 
         Concurrent callers share one call of `make`. It returns the rendering with its size in
         bytes, or with None if it must not be kept.

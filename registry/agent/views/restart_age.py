@@ -3,9 +3,9 @@
 Consensus does not know that age, and so refuses stale reads. The views use the time of the last
 applied command instead, which is in the log.
 
-A power failure can undo the last applied commands: only the log is synced. If one of them revoked
-a token, the state must not answer. The log does not tell which of its later entries were applied,
-so all of them are tried.
+A power failure can undo the last applied commands: only the log is synced. If one of them revoked a
+token, the state must not answer. The log does not tell which of its later entries were applied, so
+each of them is examined for a change of permissions.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from registry.state.acl.grants import PERMISSIONS_TOPIC
 from registry.state.machine import COMMAND, StateMachine, decode_command
 from registry.state.topics import ALL
 
-#: The entries without a command, such as those of elections, that are skipped to find one.
+#: How many log entries to search backwards for a command. Election entries, for example, have none.
 _LOOK_BACK: Final = 1024
 
 #: A server that has more unapplied data in its log is too far behind to answer.
@@ -38,7 +38,7 @@ class RestartAge:
         self._at_s: float | None = None
 
     def age_s(self) -> float | None:
-        """None if consensus decides: a leader was heard, or the state must not answer."""
+        """Return the state's age, or None if a leader was heard or the state must not answer."""
         if self._at_s is None:
             return None
         if self._consensus.is_refusing or self._consensus.last_contact_ms() < NEVER_MS:
@@ -52,7 +52,7 @@ class RestartAge:
             if -CLOCK_STEP_S <= age_s <= AGE_S_MAX and not await self._may_lack_revocation():
                 self._at_s = time.monotonic() - age_s
         except (CannotApply, Corrupt):
-            pass  # consensus reports such an entry when it needs it
+            pass  # an unreadable entry: Raft reports it when it needs the entry
 
     def _last_command_ms(self) -> int:
         """The leader's time in the last applied command, or 0 if the log no longer has it."""

@@ -19,10 +19,10 @@ class Pace(NamedTuple):
     bytes_per_s: int
 
 
-#: A token has changed, or an outage has begun.
+#: The pace of writing after a token has changed or an outage has begun.
 URGENT: Final = Pace(0.1, 1 << 20)
 CHANGED: Final = Pace(1.0, 32 << 10)
-#: Only the ages have changed.
+#: The pace of writing if only the ages of the views have changed.
 CONFIRMED: Final = Pace(60.0, 4 << 10)
 
 #: Time limit of the last write. A disk that hangs must not delay the stop.
@@ -31,7 +31,7 @@ _STOP_WAIT_S: Final = 2.0
 
 class Saver:
     def __init__(self, write: Callable[[], Awaitable[int]]) -> None:
-        """`write` returns the number of bytes."""
+        """`write` saves the views, and returns the number of bytes written."""
         self._write = write
         self._written_at_s, self._size = -math.inf, 0
         self._pace: Pace | None = None

@@ -44,14 +44,14 @@ _FORMAT: Final = b"views 1\n"
 
 
 class Known(NamedTuple):
-    """A result that no server keeps current. A view can begin with it."""
+    """A stored query result, from which a view can start during an outage."""
 
     query: Query
     result: ReadResult
     terms: TokenTerms
     position: int
     current_at_s: float  # on the monotonic clock
-    size: int  # of the encoded rows, in bytes
+    size: int  # bytes of the encoded rows
     used_at_s: float = -math.inf  # on the monotonic clock; the file does not have it
 
 
@@ -61,11 +61,12 @@ class StoredViews(msgspec.Struct):
     position: int = 0
     #: By token, and then by encoded query.
     views: dict[bytes, dict[bytes, Known]] = {}
-    #: Each with the time at which it was current.
+    #: The permissions of each token, with the time at which they were last confirmed.
     grants: dict[bytes, tuple[Grant, float]] = {}
-    #: Of the agent's own services, so that `/v1/agent/health/service` still reports a drain.
+    #: Drains and weights of the agent's services, so that `/v1/agent/health/service` still reports
+    #: them.
     adjustments: dict[str, Adjustment] = {}
-    #: The DNS and default tokens. They decide what is written, and are not stored.
+    #: The DNS and default tokens, whose views get room in the file first. The list is not stored.
     reserved: list[bytes] = []
 
 
@@ -96,7 +97,9 @@ class _File(msgspec.Struct):
 
 
 class ViewFile:
-    """Its methods block. `owner` names the cluster and the settings for which the views hold."""
+    """Reads and writes the file, blocking. It is valid for one `owner`: a cluster and
+    its settings.
+    """
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / FILE_NAME
@@ -122,7 +125,7 @@ class ViewFile:
                 logger.warning("cannot store views: file=%s error=%s", self._path, error)
             self._has_failed = True
             with suppress(OSError):
-                self._path.unlink()  # it may have the views of a revoked token
+                self._path.unlink()  # the old file may have the views of a revoked token
         else:
             self._has_failed = False
         return len(content)
@@ -138,7 +141,7 @@ def _encode(stored: StoredViews, owner: str, throttle: Throttle) -> bytes:
 
 
 def _by_priority(stored: StoredViews) -> Iterator[tuple[bytes, Known]]:
-    """The rule of `ViewTable`: the reserve, then the most recently used. Empty results are last."""
+    """Order views for the file: reserved first, then by most recent use, and empty results last."""
     views = [(token, it) for token, of_token in stored.views.items() for it in of_token.values()]
     ranked, reserve = [], BYTES_MAX // 2
     for token, known in sorted(views, key=lambda each: -each[1].used_at_s):
@@ -192,7 +195,8 @@ def _decode(content: bytes, owner: str, throttle: Throttle) -> StoredViews:
     for raw in throttle.through(file.views, items_per_look=1):
         view = msgpack.decode(raw, type=_View)
         if view.age_s + passed_s <= AGE_S_MAX:
-            with suppress(RegistryError, msgspec.MsgspecError):  # a query of another version
+            # skip a query that this version cannot decode
+            with suppress(RegistryError, msgspec.MsgspecError):
                 known = _known(view, written_at_s, throttle)
                 stored.views.setdefault(view.token, {})[view.query] = known
     return stored

@@ -1,4 +1,4 @@
-"""One subscription on one connection: it sends what to follow, and receives the updates."""
+"""A client agent's subscription: tells a server which views it has, and receives their updates."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from registry.server.views.messages import FOLLOWS_MAX, HEARTBEAT_S, Follow, Fol
 from registry.state.base import Query
 from registry.values.levels import need_of
 
-#: A server that has no leader, or is behind, is left after a random time in this range. Most
+#: The agent leaves a server that is behind or has no leader after a random time in this range. Most
 #: elections are over by then, and not all agents move at once.
 PATIENCE_S = (4.0, 8.0)
 
@@ -30,12 +30,12 @@ CALL_LIMIT_S: Final = 2 * HEARTBEAT_S
 
 #: The longest pause after a rate limit or an overload has refused a call.
 _REFUSED_PAUSE_S: Final = 2.0
-#: A call is full when its queries and tokens have this size.
+#: One subscribe call carries about this many bytes of queries and tokens.
 _CALL_BYTES: Final = 64 << 10
 
 
 class Subscription:
-    """It ends with its first error. The next one starts again from the views' digests."""
+    """One subscription on one connection. Any error ends it, and the caller starts a new one."""
 
     def __init__(self, connection: Connection, rng: random.Random) -> None:
         self._connection, self._random = connection, rng
@@ -45,7 +45,9 @@ class Subscription:
         self._has_changes = asyncio.Event()
 
     def can_follow(self, query: Query) -> bool:
-        """Whether the server has the level of the query. An older one would drop its new fields."""
+        """Whether the server is new enough for the query. An older server would ignore
+        new fields.
+        """
         return need_of(query).level <= self._connection.peer.feature_level
 
     def follow(self, view: Follow) -> None:
@@ -62,7 +64,7 @@ class Subscription:
         return self._now_s() - self._connection.heard_at
 
     def silence_s(self) -> float:
-        """Like `unheard_s`, but 0 while that is normal."""
+        """Like `unheard_s`, but 0 up to `SILENT_S`, because a quiet connection is normal."""
         unheard_s = self.unheard_s()
         return unheard_s if unheard_s > SILENT_S else 0.0
 
@@ -114,7 +116,7 @@ class Subscription:
             await self._pause()
 
     async def _call(self, method: str, body: bytes) -> bytes:
-        """Repeat what an overloaded server refuses: a new subscription would cost it more."""
+        """Call the server, and retry if it is overloaded: a new subscription would cost it more."""
         async with asyncio.timeout(CALL_LIMIT_S):
             while True:
                 with suppress(WaitedTooLong):

@@ -24,7 +24,7 @@ ViewKey = tuple[bytes, str]
 _OBJECT_FACTOR: Final = 6
 #: The memory of a view without rows.
 _VIEW_BYTES: Final = 2048
-#: Empty results share one part in this many of the memory.
+#: Empty results may use 1 / `_EMPTY_SHARE` of the memory.
 _EMPTY_SHARE: Final = 8
 
 
@@ -111,9 +111,10 @@ class ViewTable(Generic[V]):
         is_reserved: bool,
         is_empty: bool = False,
     ) -> None:
-        """Add a view, or note the new encoded size of one. That may drop any view, also this one.
+        """Add a view, or update its size. This may evict any view, including this one.
 
-        A change is no use: otherwise a busy service would never leave.
+        An update does not count as a use. Otherwise the unread view of a service that changes often
+        would never be evicted.
         """
         segment = self._empty if is_empty else self._filled
         cost = max(self._cost_min, _VIEW_BYTES + _OBJECT_FACTOR * (size + sum(map(len, key))))

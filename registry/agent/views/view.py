@@ -21,12 +21,13 @@ from registry.values.publisher import Publisher
 #: The longest wait of one blocking read.
 WAIT_MS: Final = 300_000
 
-#: An age below this counts as 0. A change of servers takes less, and so does a leader's heartbeat.
+#: An age below this counts as 0, so that a change of servers or the gap between two heartbeats does
+#: not look like an outage.
 AGE_S_MIN: Final = 1.0
 
 
 class _Comparison(NamedTuple):
-    """A view's result was compared with that of the leader, after a change at this agent."""
+    """The outcome of comparing a view with the leader's result, after a change at this agent."""
 
     began_s: float
     view_index: int
@@ -38,10 +39,10 @@ class View:
 
     `result` equals a stale read with that token. It is replaced and never changed, so its identity
     is its version, and callers must not change it either. Its `known_leader` and `last_contact_ms`
-    are those of the moment when it was read; `age_s` tells the present.
+    date from the read; use `age_s` for the current age.
     """
 
-    #: Rises when a server finds that a waiting caller has the index of a lost state.
+    #: Incremented to end the waits of callers whose index comes from a state that no longer exists.
     index_resets = 0
     #: Equal for views with equal results, whatever their tokens are. Empty if it is unknown.
     digest = b""
@@ -54,12 +55,12 @@ class View:
 
     @property
     def age_s(self) -> float:
-        """0 while a server that has a leader keeps the view current, else the time since then."""
+        """Seconds since a server with a leader last kept the view current, or 0 while one does."""
         age_s = self._unconfirmed_s()
         return age_s if age_s >= AGE_S_MIN else 0.0
 
     def _unconfirmed_s(self) -> float:
-        """The time since `result` was last known to be that of the leader."""
+        """Seconds since `result` was last known to equal the leader's result."""
         return time.monotonic() - self._current_at_s
 
     def result_now(self, mode: str) -> ReadResult:
@@ -80,7 +81,7 @@ class View:
 
     @property
     def is_overtaken(self) -> bool:
-        """Whether callers have seen newer rows, so that `result` is not their last answer."""
+        """Whether the leader has given this agent's clients a newer result than the view has."""
         return self._comparison.view_index == self.result.index and not self._comparison.is_equal
 
     def may_lack_own_change(self) -> bool:
@@ -91,10 +92,11 @@ class View:
         changed_at_s, last = own.changed_at_s(self.query), self._comparison
         if not changed_at_s:
             return False
-        # An update after the comparison may bring a state that a later change has already undone.
+        # A comparison holds only for the index that was compared. A later update may bring an
+        # intermediate state that lacks our change.
         if last.view_index == self.result.index and last.is_equal and last.began_s >= changed_at_s:
             return False
-        return self.is_overtaken or not self.age_s  # in an outage, the last answer stays
+        return self.is_overtaken or not self.age_s  # in an outage, keep answering from the view
 
     async def with_own_changes(self) -> View:
         """Return this view if the leader has the same rows or is away, else the leader's result."""
@@ -125,16 +127,19 @@ class Views:
     """The views of one agent. Tokens must be "" while access control is off."""
 
     def __init__(self, backend: Backend, calls: SingleFlight | None = None) -> None:
-        """Each request to another datacenter has new `Views`, so these get the agent's `calls`."""
+        """Pass the agent's `calls` to the short-lived `Views` of a request to
+        another datacenter.
+        """
         self.backend = backend
         #: The index of the last change of permissions that this agent has seen. No view is read
         #: from an older state.
         self.position = 0
-        #: Each token that a server has reported as deleted or changed.
+        #: Publishes a token when a server reports that it was deleted or changed.
         self.token_changes = Publisher[str]()
         #: The calls to a server that equal reads share (`registry.agent.reading`).
         self.calls = calls or SingleFlight()
-        #: When a read began that a view had to answer for the leader, until the leader answers one.
+        #: Start time of the last read that the leader did not answer. Reset when the leader
+        #: answers.
         self.unanswered_at_s = -math.inf
         self.own_changes = OwnChanges()
 
@@ -151,7 +156,7 @@ class Views:
         return False
 
     def has_room(self) -> bool:
-        """Whether a caller that can do without a view should open one."""
+        """Whether there is room for an optional view, such as one for a blocking read."""
         return False
 
     def age_in_outage_s(self, token: str) -> float | None:

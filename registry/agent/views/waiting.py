@@ -19,7 +19,7 @@ from registry.agent.views.view import View, Views
 from registry.state.base import LAG_S, Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
 
-#: The pause after a view has woken a read without an answer for it.
+#: Pause after a wake-up that brought no newer result, to avoid a busy loop.
 _ROUND_PAUSE_S: Final = 0.02
 
 
@@ -36,8 +36,8 @@ async def wait_while_current(
     views, token = agent.views, agent.token
     wait = _Wait(options)
     if (view := views.find(query, token)) is None:
-        # Watchers can wait at a server. They must not displace the views that an outage needs, nor
-        # those of each other.
+        # Open a view only if there is room. A watcher can wait at a server instead, and must not
+        # evict views that are needed in an outage.
         if not (views.has_room() and views.is_cacheable(query, token)):
             return options
         view = await views.open(query, token)
@@ -45,7 +45,7 @@ async def wait_while_current(
         if view.result.index < options.min_index:
             break
         if view.result.index > options.min_index or wait.is_over:
-            # Only a server can keep a limit of age exactly.
+            # Only a server can enforce `max_stale` exactly.
             if options.max_stale_ms is None and view.meets(Demand.of(options)):
                 return view
             break
@@ -56,7 +56,7 @@ async def wait_while_current(
 async def wait_at_any_age(views: Views, view: View, options: ReadOptions) -> View | ReadOptions:
     """Wait like a cached read: the view also answers in an outage, within `max_stale_ms`."""
     wait = _Wait(options)
-    first_index = view.result.index  # a lower one is that of another state
+    first_index = view.result.index  # if the index falls below this, the state was replaced
     while first_index <= view.result.index <= options.min_index and not wait.is_over:
         is_behind = view.result.index < options.min_index and not view.age_s
         if not view.use(view.result) or (is_behind and wait.waited_s() >= LAG_S):
@@ -71,14 +71,17 @@ async def wait_at_any_age(views: Views, view: View, options: ReadOptions) -> Vie
 
 
 def _may_wait(query: Query, options: ReadOptions) -> bool:
-    """A default read is repeated at the leader, so a view only pays if many clients share it."""
+    """Whether a blocking read should wait on a view instead of at a server.
+
+    A default read must ask the leader afterwards anyway, so it gains only if many share the view.
+    """
     if options.mode == "default":
         return query.kept is not None and query.kept.has_many_watchers
     return options.mode == "stale"
 
 
 def _is_lock(result: ReadResult) -> bool:
-    """Servers count the reads that wait for a lock."""
+    """Whether the result is a held lock. Its readers wait at a server, which counts them."""
     return isinstance(result.value, KvEntry) and bool(result.value.session)
 
 
@@ -93,7 +96,7 @@ class _Wait:
         self.is_over = not (options.min_index and options.wait_ms)
 
     async def for_change(self, view: View) -> None:
-        """Return with an index above that of the read, or after a pause. So no loop spins."""
+        """Wait for a change of the view. If it wakes us without a newer index, pause briefly."""
         with suppress(TimeoutError):
             async with asyncio.timeout_at(self._deadline_s) as limit:
                 await view.changed(self._options.min_index)

@@ -17,7 +17,7 @@ from registry.runtime.tasks import wait_despite_cancellation
 
 logger = logging.getLogger("registry.agent")
 
-#: Twice the number of Lamport times for which gossip stores events.
+#: Most ids to remember: twice the length of gossip's event buffer.
 IDS_MAX = 1024
 
 

@@ -53,7 +53,7 @@ class HttpHandler:
 
     def __init__(self, definition: WatchDefinition) -> None:
         self._definition = definition
-        self.dialer = Dialer()  # an agent replaces it with its shared one
+        self.dialer = Dialer()  # inside an agent, replaced by the agent's shared dialer
 
     async def __call__(self, index: int, data: bytes) -> None:
         path, timeout_ns = redact_url(self._definition.http_path), self._definition.http_timeout_ns

@@ -76,7 +76,7 @@ class Watches:
         self._start(watches)
 
     def _old_events(self) -> list[str]:
-        """Return the ids that a new watch skips: all but those that still wait for a handler."""
+        """Return the ids of the events that a new watch skips: handled, or watched by no watch."""
         definitions = (watch.definition for watch in self._watches.values())
         names = {each.name for each in definitions if each.type == "event"}
         listed = self._facade.events.list() if self._has_begun and "" not in names else ()
@@ -122,7 +122,7 @@ class Watches:
         kind, local, failures, logged = watch.definition.type, self._facade.local, 0, ""
         while True:
             try:
-                if watch.definition.filter:  # an invalid one raises at once, without a read
+                if watch.definition.filter:  # report an invalid filter now, before the first read
                     await self._render(watch.definition, [])
                 async for index, value in results(watch.definition, self._facade):
                     if kind == "event":

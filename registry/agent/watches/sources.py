@@ -71,9 +71,9 @@ async def _blocking_reads(facade: AgentFacade, watch: WatchDefinition) -> Result
         if isinstance(query, KvGet):  # an entry does not contain its key
             value = [] if value is None else [(query.key, value)]
         yield result.index, value
-        # A lower index means that the state was restored from a backup: start again from 0.
+        # A lower index means that the state was replaced: start again from 0.
         index = result.index if result.index >= index else 0
-        await asyncio.sleep(0)  # a read may return without any wait
+        await asyncio.sleep(0)  # yield to other tasks, in case the read did not
 
 
 async def _events(facade: AgentFacade, name: str) -> Results:
