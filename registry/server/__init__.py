@@ -1,12 +1,12 @@
-"""A server: applies a replicated log (`consensus`), and does the leader's work while it leads.
+"""A server: holds a copy of the cluster's state, and answers reads and writes of it.
 
-`Server` is the backend that the agent facade calls when this process is a server. It turns typed
-commands into proposals and typed queries into reads with the requested consistency. If another
-server leads, it forwards both to that server (`routing`, over `peers.forwarding`).
+All servers apply the same replicated log (`consensus`), so their states stay equal. One server is
+the leader. It turns commands into log entries (`writing`), and answers the reads that must be
+current (`reading`). The other servers forward such requests to it (`routing`).
 
-While this server leads, one task group runs the leader's work (`leader`): the set of servers
-follows the gossip members (`cluster`), sessions expire (`expiry`), and old tombstones are deleted.
+The leader also runs background tasks (`leader`): it adds and removes servers (`cluster`), ends
+expired sessions (`expiry`), and deletes old tombstones.
 
-Requests of other agents arrive at `endpoint`. Start at `build`, which makes all parts and connects
-them; `host` says what a server needs of its agent.
+The server's own agent calls `Server`, and other agents reach it through `endpoint`. Start at
+`build`, which creates and connects all parts. `host` says what a server needs from its agent.
 """

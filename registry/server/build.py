@@ -364,7 +364,7 @@ class _Core:
             self.host.gossip.announce_leader()
 
     def refusal_changed(self, refusal: str) -> None:
-        """Make held requests, blocking reads and caches ask again whether this server answers."""
+        """Wake waiting requests and drop caches, because this server starts or stops refusing."""
         self.forwarding.leader_changed()
         self.machine.topics.publish(frozenset({ALL, LEADERSHIP}))
 
@@ -429,7 +429,7 @@ class _Access(msgspec.Struct, frozen=True, kw_only=True):
     #: Decides whether the client may write.
     first_step: WriteStep
     local_reads: LocalReads
-    #: Makes the check of calls, once their table is complete.
+    #: Creates the authorizer of calls. It is a factory because the table of calls is built later.
     local_calls: Callable[[CallHandlers, ReadRouter], LocalCalls]
     secondary: SecondaryAcl | None
     tasks: Sequence[Task]

@@ -110,7 +110,8 @@ class ChangeFeed:
                 journal.set_cursor(sink.name, cursor)  # durable with the next sync of the store
                 saved = cursor
             elif cursor != saved and (at_once or now - saved_at >= SAVE_INTERVAL_S):
-                # A leader that cannot propose is losing leadership. The next one delivers again.
+                # A failure means that leadership is ending. The next leader delivers these changes
+                # again.
                 with suppress(RegistryError):
                     await self._propose(AdvanceSink(name=sink.name, cursor=cursor))
                     saved, saved_at = cursor, now

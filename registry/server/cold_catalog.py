@@ -1,11 +1,12 @@
 """Whether reads of this server's catalog must wait, and how the servers notice a loss of data.
 
-The state says whether the catalog is cold (`registry.state.data_loss`). But the state is late in
-three cases: this server has started blank, it was recovered by `peers.json`, or an agent of a
-former cluster has called it. The server then asks the leader, which records a loss if there was
-one. The catalog counts as cold here until this server has applied the index in the answer.
+After a loss of data the catalog is *cold*: incomplete until the agents have registered again. The
+state records this (`registry.state.data_loss`), but may not know it yet if this server has started
+blank, was recovered by `peers.json`, or was called by an agent of a former cluster. The server then
+asks the leader, which records the loss if there was one. Until this server has applied the leader's
+answer, it treats the catalog as cold.
 
-A server that starts with its data asks nothing, and waits for nobody.
+A server that starts with its data neither asks nor waits.
 """
 
 from __future__ import annotations
@@ -30,17 +31,17 @@ from registry.state.data_loss import MarkCold, last_loss
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 
-#: Any caller can name a former cluster. So that counts only for this time after a blank start or
-#: a restore.
+#: A caller's claim to come from a former cluster cannot be verified. So it is believed only for
+#: this long after a blank start or a restore.
 REBUILD_S = 600.0
 
-#: A follower looks again after this time whether it has the leader's entries: not all have a topic.
+#: How often a follower polls for the leader's index. Not every log entry would wake it.
 _BEHIND_S = 0.05
 
 
 @dataclass(eq=False)
 class ColdCatalog:
-    """`run` must be running."""
+    """Knows whether this server must treat the catalog as incomplete. Needs `run` in a task."""
 
     machine: StateMachine
     consensus: ClusterConsensus
@@ -48,7 +49,7 @@ class ColdCatalog:
     propose: WriteCommand
     #: Whether `peers.json` was applied at this start. False once a leader has been asked.
     is_recovered: bool
-    #: The start of a `-dev` server is no loss.
+    #: A `-dev` server always starts empty, which does not count as a loss of data.
     is_dev: bool = False
 
     def __post_init__(self) -> None:
@@ -61,7 +62,7 @@ class ColdCatalog:
         if is_blank or self.is_recovered:
             self._must_ask.set()
         self.is_cold = self._loss.is_cold or self._must_ask.is_set()
-        #: The monotonic time of the restore that has made it cold; None for other causes.
+        #: The monotonic time of the restore that made the catalog cold; None for other causes.
         self.restored_at_s: float | None = None
         #: Not set while this server knows of a former cluster, and the leader may not.
         self._has_told_leader = asyncio.Event()
@@ -82,7 +83,9 @@ class ColdCatalog:
         self.is_cold = self._loss.is_cold or self._must_ask.is_set()
 
     def may_follow_loss(self) -> bool:
-        """Whether a loss or this server's start is recent. A start may be from an older disk."""
+        """Whether indexes may have gone back recently: by a loss of data, or a start from an old
+        disk.
+        """
         return time.monotonic() < self._lost_indexes_end_s
 
     def agent_called(self, hello: Hello) -> None:
@@ -99,7 +102,9 @@ class ColdCatalog:
         return cluster not in ("", cluster_identity(self.machine.reader).id)
 
     async def before_forwarding(self) -> None:
-        """A read must not reach the leader before the news of a rebuild."""
+        """Hold a read until the leader knows of a rebuild, or it would answer from an empty
+        catalog.
+        """
         if self._has_told_leader.is_set():
             return
         if not await is_set_within(self._has_told_leader, self.forwarding.hold_timeout_s):
@@ -116,7 +121,8 @@ class ColdCatalog:
             while self.machine.applied_index < index:
                 with self.machine.topics.waiting((ALL,)) as replaced:
                     await is_set_within(replaced.event, _BEHIND_S)
-            if self._former_cluster == call.former_cluster:  # else an agent has called meanwhile
+            # If an agent has named another cluster meanwhile, the loop asks again.
+            if self._former_cluster == call.former_cluster:
                 self._former_cluster, self.is_recovered = "", False
                 self._must_ask.clear()
                 self._has_told_leader.set()

@@ -21,9 +21,10 @@ from registry.values.publisher import Publisher
 class Consensus(Protocol):
     """Orders writes and admits reads. On a follower, proposals and barriers raise `NotLeader`."""
 
-    #: Each change of role or leader, before any waiting request learns of it.
+    #: Publishes each change of role or leader, before any waiting request learns of it.
     role_changes: Publisher[RoleChange]
-    #: Set while a leader may take the silence of an agent or a session for its failure.
+    #: Set while this leader is known to be reachable, so that it may fail silent agents and
+    #: sessions.
     may_judge: Event
     #: Returns the name of the server with an id, for logs and errors; the id if it is unknown.
     name_of: Callable[[str], str]

@@ -29,11 +29,11 @@ def diagnose(cause: Exception, reader: Reader) -> Exception:
         return cause
     end_s = time.monotonic() + SEARCH_S
     try:
-        last_indexes(reader), restore_progress(reader)  # `RowReader` skips what is not restored
+        last_indexes(reader), restore_progress(reader)  # decode the rows that `RowReader` skips
         for _ in RowReader(SCHEMA.modules).validate_rows(reader.scan(STATE, STATE_STOP)):
             if time.monotonic() > end_s:
                 return DamagedStore("probably a row of the state", f"too many to check; {cause}")
-    except BadRow as row:  # its key may be a secret
+    except BadRow as row:  # name only the table, because the row's key may be a secret
         return DamagedStore(f'a row of the table "{row.table}"', str(cause))
     except msgspec.DecodeError as error:
         return DamagedStore("a row about restores", str(error))

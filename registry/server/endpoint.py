@@ -138,7 +138,7 @@ class ServerCalls:
 
     async def _open_envelope(self, caller: Caller, body: bytes) -> bytes:
         sent = decode(body, TokenEnvelope)
-        # A relay in an envelope could pass from datacenter to datacenter without end.
+        # Refuse nested relays, which could pass from datacenter to datacenter without end.
         if sent.method not in self._handlers or sent.method == RelayCall.method:
             raise self._rpc.unknown_method(sent.method)
         self._rpc.validate_method(caller, sent.method)
@@ -162,7 +162,8 @@ class ServerCalls:
         try:
             command = decode_command(call.command)
         except Corrupt as error:
-            # These bytes come from the caller, not from our log, so this server need not stop.
+            # `Corrupt` would stop the server, but these bytes come from the caller, not from our
+            # log.
             raise RemoteProtocolError(str(error)) from error
         self._admit(command, "")
         carry_out = self._writes.here.write if call.hop else self._writes.write

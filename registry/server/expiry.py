@@ -1,7 +1,7 @@
 """Session expiry: the leader keeps the timers, and ends sessions through the log (R-38).
 
 A session is destroyed by a command if it was not renewed for twice its TTL. A renewal only moves a
-deadline in the leader's memory. Three rules keep the session alive for a TTL after that:
+deadline in the leader's memory. That is safe because of three conditions:
 
 * The leader has its lease, so no successor has started its own timers yet.
 * A new leader gives each session a whole TTL, because it knows nothing of earlier renewals.
@@ -51,8 +51,8 @@ logger = logging.getLogger("registry.server.expiry")
 #: is slow, and the API promises at most twice the TTL.
 GRACE_FACTOR = 2.0
 
-#: What a new leader adds to each TTL: the longest lease. If a log engine has ended the lease of the
-#: old leader too early, that one may still acknowledge renewals.
+#: Time that a new leader adds to each TTL. On a log engine, the old leader may still acknowledge
+#: renewals until its lease ends, which takes at most this long.
 HANDOVER_SECONDS = 2.0
 
 #: How many heap entries are looked at in one iteration of the event loop: about a millisecond.
@@ -76,7 +76,7 @@ class SessionTimers:
     destroy: Callable[[str], Awaitable[object]]
     clock: Callable[[], float]
     count_locks: Callable[[str], int]
-    #: Returns once renewals can reach this server, so that their absence means something.
+    #: Waits until clients can reach this server. Before that, a missing renewal proves nothing.
     until_reachable: Callable[[], Awaitable[object]]
 
     def __post_init__(self) -> None:
@@ -107,7 +107,8 @@ class SessionTimers:
             heapq.heappush(self._heap, (deadline, session_id))
             self._changed.set()
         elif deadline > self._deadlines[session_id]:
-            self._deadlines[session_id] = deadline  # its heap entry moves when it comes up
+            # the heap entry is corrected when it reaches the top
+            self._deadlines[session_id] = deadline
 
     def forget(self, session_id: str) -> None:
         """Stop the timer of an ended session. Its heap entry is skipped when it comes up."""
@@ -184,7 +185,9 @@ class SessionExpiry:
         proposer.subscribe((SessionCreate, SessionRenew, SessionDestroy), self.observe)
 
     async def renew(self, write: Write, proceed: Proceed) -> Any:
-        """The step that renews a session in memory, if that is safe, with its proposal's result."""
+        """The write step for renewals: renew in memory if that is safe, otherwise through
+        the log.
+        """
         command = write.command
         assert isinstance(command, SessionRenew)
         began_s = time.perf_counter()
@@ -215,8 +218,8 @@ class SessionExpiry:
     def observe(self, command: Command, applied: asyncio.Future[Any]) -> None:
         """Update the timers once a command is applied, even if its caller is cancelled."""
         if isinstance(command, SessionRenew) and self._consensus.is_leader:
-            # No expiry may follow this renewal into the log. The state would refuse it by their
-            # timestamps, but not if the wall clock has jumped between the two.
+            # Restart the timer now, so that no expiry is proposed after this renewal. The state
+            # would refuse such an expiry by its timestamp, but not if the wall clock has jumped.
             self._restart_timer(find_session(self._machine.reader, command.id))
         elif isinstance(command, SessionDestroy) and command.reason == "ttl":
             self._expiring.add(command.id)

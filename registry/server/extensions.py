@@ -25,7 +25,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
 
 
 class ServerParts(msgspec.Struct, frozen=True, kw_only=True):
-    """The parts of a server that does not run yet. Only `authorize` checks a token."""
+    """What a feature receives of a server, before it runs. Only `authorize` checks a token."""
 
     settings: ServerSettings
     state: ReplicatedState
@@ -35,7 +35,8 @@ class ServerParts(msgspec.Struct, frozen=True, kw_only=True):
     recorder: Recorder
     #: Returns what plugins contribute now. A reload may change it.
     plugins: Callable[[], ServerPlugins]
-    #: The step that has admitted each write. Run it again after a long wait: a token may end.
+    #: The step that checks a write's token. Run it again after a long wait, in case of a
+    #: revocation.
     authorize: WriteStep
     #: None unless this server records the use of permissions.
     observer: PermissionsObserver | None
@@ -48,11 +49,12 @@ class ServerParts(msgspec.Struct, frozen=True, kw_only=True):
 class ServerExtension(msgspec.Struct, frozen=True, kw_only=True):
     """What one feature adds to one server."""
 
-    #: A handler runs after the caller's token was checked.
+    #: Handlers of the feature's RPC calls. They run after the caller's token was checked.
     calls: CallHandlers = msgspec.field(default_factory=dict)
-    #: Steps that judge the writes of clients, after the token and the validators have passed them.
+    #: Write steps that may refuse a client's write. They run after the token check and the
+    #: validators.
     guards: Sequence[WriteStep] = ()
-    #: Steps that complete a command which all guards have passed.
+    #: Write steps that fill in a command after all guards have accepted it.
     preparations: Sequence[WriteStep] = ()
     leader_tasks: Sequence[Task] = ()
 

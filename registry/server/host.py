@@ -55,7 +55,8 @@ class ServerPlugins(msgspec.Struct, frozen=True, kw_only=True):
     login_types: Sequence[LoginType] = ()
     leader_tasks: Sequence[LeaderTask] = ()
     judges: Sequence[RolloutJudge] = ()
-    #: By the first byte. Each returns the protocol for a new connection.
+    #: Protocols that plugins serve on the server port: a factory for each first byte of a
+    #: connection.
     protocols: Mapping[int, Callable[[], ForeignProtocol]] = msgspec.field(default_factory=dict)
 
 
@@ -76,7 +77,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     on_configuration: Callable[[Configuration], None]
     #: Called with the cause when consensus or the store has failed: the process must end.
     on_failure: Callable[[Exception], None]
-    #: Not set while the catalog has states of this node's checks from before a reboot.
+    #: Set once the catalog no longer has this node's check states from before a reboot.
     has_own_checks: asyncio.Event
     #: Returns the current token for replication from the primary datacenter.
     replication_token: Callable[[], str]
@@ -99,7 +100,10 @@ class ReplicatedState(msgspec.Struct, frozen=True):
 
 
 async def try_write(proposal: Awaitable[object], logger: logging.Logger, action: str) -> bool:
-    """Whether a leader task's command was applied. Raises only the errors that end the task."""
+    """Await a leader task's proposal, and return whether it was applied.
+
+    Raises `NotLeader` and `StorageError`, which must end the task. Other errors are logged.
+    """
     try:
         return not isinstance(await proposal, Refused)
     except (NotLeader, StorageError):

@@ -1,7 +1,9 @@
-"""The leader's work: starts after a barrier, and ends before the loss of leadership is reported
-(R-68).
+"""Runs the background tasks that only the leader may run (R-68).
 
-All its effects are Raft proposals, so those of a deposed leader fail and do no harm. The work is
+They start once the new leader has applied all earlier entries (a barrier), and end before the loss
+of leadership is reported.
+
+The tasks act only through Raft proposals, which fail harmlessly on a deposed leader. The work is
 one task group that is cancelled as a whole when leadership ends.
 """
 
@@ -64,11 +66,11 @@ class LeaderTasks:
         first: Task,
         tasks: Sequence[Task],
     ) -> None:
-        """`on_start` is called before the barrier, and at a thaw. `first` ends before `tasks`."""
+        """When leadership begins or a freeze ends, `on_start` runs, then `first`, then `tasks`."""
         self._consensus, self._machine, self._recorder = consensus, machine, recorder
         self._on_start, self._first, self._tasks = on_start, first, tasks
         self._leading = asyncio.Event()
-        self._ended = asyncio.Event()  # set when this leadership ends; each has its own
+        self._ended = asyncio.Event()  # set when leadership ends; replaced for each new term
 
     def role_changed(self, change: RoleChange) -> None:
         """Start or end the leader's work. Called before anything else learns of the role change."""
@@ -153,7 +155,9 @@ class Housekeeping:
         self._machine, self._propose, self._own_level = machine, propose, own_level
 
     async def begin(self) -> None:
-        """To be run first: without an identity, the pool may have members of other clusters."""
+        """Give the cluster its id. This runs first, because the id keeps other clusters' agents
+        out.
+        """
         if not cluster_identity(self._machine.reader).id:
             await self._propose(CreateIdentity())
         await self._raise_level()
@@ -185,5 +189,6 @@ class Housekeeping:
             # After a failed reap, wait: it would fail again at once.
             if is_due and not isinstance(await self._propose(KvReap()), Refused):
                 continue
-            with self._machine.topics.waiting((ALL,)) as restored:  # a backup may be of a low level
+            # Wake at a restore too, because it may lower the state's feature level.
+            with self._machine.topics.waiting((ALL,)) as restored:
                 await is_set_within(restored.event, REAP_INTERVAL_SECONDS)

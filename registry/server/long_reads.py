@@ -85,7 +85,7 @@ class FirstSlice:
             self._look_s = now_s + left_s
 
 
-#: The reader of either attempt of a read. Work on many rows must go `through` it.
+#: The reader on the event loop or in the background. Loops over many rows must use its `through`.
 LongReader = FirstSlice | ThrottledReader
 
 

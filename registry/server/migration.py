@@ -1,8 +1,8 @@
 """Moves a running cluster to another log engine, or back to Raft.
 
-The leader checks the servers, creates the new log, lets each server read it, and appends the seal.
-A refusal before the seal changes nothing in the cluster. `registry/raft/external_log/DESIGN.md`
-explains the seal.
+The leader checks the servers, creates the new log, lets each server read it, and appends the
+*seal*, the entry that ends the old log. A refusal before the seal changes nothing in the cluster.
+`registry/raft/external_log/DESIGN.md` explains the seal.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from registry.server.peers.peers import Peers
 
 logger = logging.getLogger("registry.server")
 
-#: A server applies this many entries in a fraction of a second, so it reaches the seal in time.
+#: How far a server may lag at the start of a migration. It catches up in a fraction of a second.
 TRAILING_ENTRIES_MAX = 2000
 
 #: How long a server waits for a leader in the new segment.
@@ -38,7 +38,7 @@ MOVE_LIMIT_S = 5.0
 #: How long the report waits for the first snapshot in the engine.
 SNAPSHOT_LIMIT_S = 15.0
 
-#: Longer than a call to an engine, so that the other server can report its own reason.
+#: Time limit for another server's answer. It exceeds that of an engine call, so we learn its error.
 _ANSWER_LIMIT_S = 8.0
 
 
@@ -54,7 +54,7 @@ class Migrations:
     ) -> None:
         self._driver, self._members, self._peers = consensus, members, peers
         self._next_leader_change = next_leader_change
-        self._target = ""  # of the migration that this server leads now
+        self._target = ""  # the target engine, while this server leads a migration
         self._seal: Seal | None = None
 
     async def answer(self, call: MigrateCall | SealCall | MovedCall) -> MigrationReport | None:
@@ -69,7 +69,9 @@ class Migrations:
     # -- the leader --------------------------------------------------------------------------
 
     async def _migrate(self, to: str) -> MigrationReport:
-        """Raises `ChangePending` for obstacles that may pass: `Forwarding` then tries again."""
+        """Run a migration. Temporary obstacles raise `ChangePending`, which
+        `Forwarding` retries.
+        """
         await self._driver.read_barrier(consistent=True)
         if self._target:
             kind = ChangePending if to == self._target else Rejected
@@ -142,7 +144,7 @@ class Migrations:
     # -- each server -------------------------------------------------------------------------
 
     async def _validate_seal(self, call: SealCall) -> None:
-        """The call has no token, so the leader must confirm the seal, whose log has a random name.
+        """Accept a seal only if the leader confirms it, because the call carries no token.
 
         Otherwise any caller could make this server connect to an engine, and read the error.
         """

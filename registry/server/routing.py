@@ -80,7 +80,9 @@ class WriteRouter(msgspec.Struct, frozen=True):
         return self.forwarding.to_leader(CommandCall(command=command), answer, token=token)
 
     async def _hold_while_frozen(self, before: Freeze) -> None:
-        """A client doubles its wait after each error, so early errors would prolong its pause."""
+        """Hold a write until the freeze ends. Failing early would make clients back off
+        for longer.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(self.forwarding.hold_timeout_s):
                 # A follower may not have applied the freeze yet.

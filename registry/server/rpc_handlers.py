@@ -108,7 +108,7 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
             except ChangeRejected:
                 if driver.configuration.index == index:
                     raise
-                # Another change came in between, which does not forbid this one.
+                # Another change of the configuration came first, so try again.
             else:
                 if call.comes_back:
                     self.request_pass()
@@ -183,7 +183,7 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DatacenterHandlers(msgspec.Struct, frozen=True):
-    """The calls that reach beyond the servers of this datacenter: to others, or to all agents."""
+    """The calls that go to other datacenters or to all agents."""
 
     datacenters: DatacenterClients
     gossip: Gossip
@@ -197,7 +197,7 @@ class DatacenterHandlers(msgspec.Struct, frozen=True):
         }
 
     async def relay(self, call: RelayCall) -> bytes:
-        # The other side sees this server's certificate, so only calls that check a token may pass.
+        # Never relay Raft calls: the other side trusts them because of this server's certificate.
         if call.relayed.startswith("raft"):
             raise PermissionDenied
         return await self.datacenters.relay(call)

@@ -41,7 +41,7 @@ from registry.values.members import Member
 
 @dataclass(eq=False, kw_only=True)
 class Server:
-    """Implements `registry.agent.protocols.Backend`.
+    """One server, as the `registry.agent.protocols.Backend` of its agent.
 
     `registry.server.build` makes and connects the parts. None of them knows this class.
     """
@@ -72,13 +72,13 @@ class Server:
     key_trials: KeyTrials
     #: Counts a request from outside, with its consistency mode. Raises `RateLimited`.
     admit: Callable[[object, str], None]
-    #: Makes the server use these contributions from now on.
+    #: Replaces the plugins' contributions, after a reload.
     use_plugins: Callable[[ServerPlugins], None]
-    #: All that runs as long as the server does.
+    #: The tasks that run as long as the server does.
     tasks: Sequence[Callable[[], Coroutine[Any, Any, object]]]
 
     def __post_init__(self) -> None:
-        # The routers' own methods, so that a request passes no code of this class.
+        # Bind the routers' methods directly, which saves a call in each request.
         self.write = self.write_router.write
         self.read = self.read_router.read
         self.ask = self.call_router.ask

@@ -27,7 +27,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     acl: AclSettings | None = None
     #: Where snapshots for peers are written; None: they stay in memory.
     snapshot_directory: Path | None = None
-    #: As configured; our files may be in a folder of it. None if the server stores nothing.
+    #: The configured `data_dir`, or None if nothing is stored. Our files may be in a subdirectory.
     data_dir: Path | None = None
     #: These two decide whether the server starts in quarantine; see `registry.raft.shell.startup`.
     reuses_id: bool = False
@@ -38,7 +38,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     hold_timeout_s: float = 7.0
     #: Used until an operator sets other values for the whole cluster.
     autopilot: AutopilotSettings = DEFAULT_SETTINGS
-    #: Written into the log while this server leads.
+    #: How old versions of keys are kept. The leader writes its setting into the log.
     kv_versions: KvVersions = msgspec.field(default_factory=KvVersions)
     #: How many servers create a new cluster together; 0: wait until a cluster adds this server.
     bootstrap_expect: int = 0

@@ -4,7 +4,8 @@ Each command, query and call declares the permissions that it needs
 (`registry.state.acl.declarations`). The token travels with each request (`bound`), and the server
 that answers checks it. Start at `authorizer`.
 
-It finds the grants of a token in its own state (`stored_grants`), or in the primary datacenter
-(`secondary`). Replication is a part of enforcement: without it, a token or a rule that was revoked
-in the primary would stay valid in the other datacenters.
+A *grant* is a token's rules, ready to compile. A server finds it in its own state
+(`stored_grants`), or in the primary datacenter (`secondary`). Replication is a part of enforcement:
+without it, a token or a rule that was revoked in the primary would stay valid in the other
+datacenters.
 """

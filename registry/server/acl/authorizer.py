@@ -34,22 +34,21 @@ TOKENS_MAX: Final = 8192
 
 @dataclass(slots=True)
 class ResolvedToken:
-    """The permissions of one token. The authorizer returns the same object while the grant is the
-    same."""
+    """The compiled permissions of one token. The object is reused until the grant changes."""
 
     permissions: Permissions
     grant: Grant | None = None
-    ends_s: float = 0.0  # since 1970; 0 = never
-    origin: WriteOrigin | None = None  # for writes that have none
-    version: int = -1  # of the authorizer, when it last read the grant
+    ends_s: float = 0.0  # expiry in seconds since 1970; 0 = never
+    origin: WriteOrigin | None = None  # the author to record for writes that name none
+    version: int = -1  # the authorizer's version when it last read the grant
 
     def left_s(self) -> float:
         return self.ends_s - time.time() if self.ends_s else math.inf
 
     def fingerprint(self) -> str:
-        """Hexadecimal digits that change with the permissions, and are the same on all servers.
+        """Return a short hash of the permissions, which is the same on all servers.
 
-        The accessor does not count: blank servers create a configured token with a new one.
+        It leaves out the accessor, because rebuilt servers give a configured token a new accessor.
         """
         grant = self.grant and msgspec.structs.replace(self.grant, accessor="")
         return f"{zlib.crc32(msgspec.msgpack.encode(grant)):08x}"
@@ -70,7 +69,7 @@ class GrantSource(Protocol):
     def find(self, token: str) -> Grant | None: ...
 
     async def prepare(self, token: str, is_open: bool) -> bool:
-        """Return whether the grant may have changed without a change of the state.
+        """Do any waiting that `find` needs. Returns whether a cached grant must be read again.
 
         `is_open` means that the request needs no valid token.
         """
@@ -111,8 +110,8 @@ class Authorizer:
 
     def resolved(self, token: str, ignores_token: bool = False) -> ResolvedToken:
         """The current permissions of a token. Raises `TokenNotFound`, unless `ignores_token`."""
-        # First, because a secondary datacenter gives unknown tokens the permissions of its down
-        # policy.
+        # Check for a server's token first. A secondary datacenter would treat it as unknown, and
+        # apply the down policy.
         if is_server_token(token) and self.server_tokens.is_valid(token):
             return _SERVER
         known = self._known.get(token)
@@ -129,11 +128,11 @@ class Authorizer:
         return self._grants.needs_preparation or is_server_token(token)
 
     async def prepare(self, token: str, ignores_token: bool) -> None:
-        """To be awaited before `resolved`, with the same arguments."""
+        """Fetch what `resolved` needs for this token. Await it first, with the same arguments."""
         if is_server_token(token):
             await self.server_tokens.confirm(token)
             if self.server_tokens.is_valid(token):
-                return  # it must not be sent to the primary datacenter
+                return  # a server's token must never be sent to the primary datacenter
         grants = self._grants
         may_differ = grants.needs_preparation and await grants.prepare(token, ignores_token)
         if may_differ and (known := self._known.get(token)):
@@ -163,11 +162,15 @@ class Authorizer:
         )
 
     def for_agent(self, grant: Grant | None) -> Grant | None:
-        """The answer to `ResolveToken`: an agent must not allow more than its servers."""
+        """Add this server's default policy to a grant, so that an agent cannot allow more
+        than it.
+        """
         return grant and replace(grant, denies_by_default=self._default_policy != "allow")
 
     def admit(self, query: Query, token: str) -> ResolvedToken:
-        """The permissions with which a query runs. Raises `PermissionDenied`."""
+        """Authorize a query, and return the permissions to run it with.
+        Raises `PermissionDenied`.
+        """
         token = query.captured_token(self._reader) or token
         resolved = self.resolved(token, query.ignores_token)
         query.authorize(resolved.permissions, self._reader)

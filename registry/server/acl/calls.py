@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class CheckedCalls(msgspec.Struct, frozen=True, kw_only=True):
-    """Implements `registry.server.routing.LocalCalls`."""
+    """The `registry.server.routing.LocalCalls` that checks the token of each call."""
 
     consensus: Consensus
     state: ReplicatedState
@@ -41,7 +41,8 @@ class CheckedCalls(msgspec.Struct, frozen=True, kw_only=True):
         except (NoLeader, NotLeader):
             if not isinstance(call, FactsCall) or self.consensus.leader_id:
                 raise
-            # The leader was lost meanwhile, and an operator needs these facts to learn why.
+            # The leader is gone. Check again locally, because an operator needs this call to learn
+            # why.
             permissions = await self._current_permissions(call, token)
         if not (
             isinstance(call, RemoveCall) and not token and await self.is_leaving(call.server_id)
@@ -52,7 +53,8 @@ class CheckedCalls(msgspec.Struct, frozen=True, kw_only=True):
     async def _current_permissions(self, call: Call[Any], token: str) -> Permissions:
         """The permissions as the leader knows them: a follower may have missed a revocation.
 
-        Only open calls use this server's own state instead: they must work without a leader.
+        Only calls that need no token use this server's own state instead: they must work without a
+        leader.
         """
         consensus, authorizer = self.consensus, self.authorizer
         if token or self.is_secondary:

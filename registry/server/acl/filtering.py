@@ -1,7 +1,7 @@
-"""Decides whether an answer says that access control has filtered it.
+"""Decides whether a response tells the client that access control has removed rows.
 
-It does if rows were removed. But that must not let a caller guess hidden names letter by letter.
-So a query that selects by something hidden counts as filtered whether or not anything matches.
+If it told so only when a hidden row matched, a client could guess hidden names letter by letter. So
+a query that selects by something hidden always counts as filtered.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from registry.state.base import Query
 def filtered(
     query: Query, permissions: FilteringPermissions, token: str, *, is_empty: bool
 ) -> Filtered:
-    """`permissions` are those with which the query has run."""
+    """Return whether the answer counts as filtered. The query has run with `permissions`."""
     if is_anonymous(token):
         return Filtered.MAYBE if query.may_hide(permissions) else Filtered.NO
     is_filtered = (

@@ -20,7 +20,7 @@ class AclModeCheck:
         self._node, self._reader = node, reader
         #: The names of the servers with access control.
         self.enforcing: set[str] = set()
-        self._open_ids: dict[str, str] = {}  # of the others, by name
+        self._open_ids: dict[str, str] = {}  # name -> id of the servers without access control
 
     def member_changed(self, member: Member) -> None:
         self.enforcing.discard(member.name)
@@ -34,7 +34,10 @@ class AclModeCheck:
             self.enforcing.add(member.name)
 
     def allow_stale_reads(self) -> bool:
-        """Whether a follower may answer itself. Raft may reach it before gossip does."""
+        """Whether this follower may answer without checking tokens.
+
+        If the state has tokens, it waits for gossip to show that no other server checks them.
+        """
         return (bool(self._open_ids) and not self.enforcing) or not acl_index(self._reader)
 
     def denial(self) -> PermissionDenied | None:

@@ -19,15 +19,17 @@ from registry.values.quote import quote
 
 logger = logging.getLogger("registry.agent.acl")
 
-#: Within one period, each denial is logged once, and at most this many. All are counted.
+#: In each period, a denial is logged only once, and at most `LINES_MAX` are. The metric counts all.
 LINES_MAX, PERIOD_S = 100, 60.0
 
 METRIC: Final = "acl.would_deny"
 
 
 class PermissionsObserver:
-    """The record of one authorizer. Call `watched` on the event loop; its permissions work in
-    each thread."""
+    """Records which permissions the tokens use.
+
+    Call `watched` on the event loop. The permissions that it returns work in any thread.
+    """
 
     def __init__(self, *, observes: bool, count: Callable[..., None]) -> None:
         """`count` is `Metrics.count`."""

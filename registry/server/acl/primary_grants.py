@@ -53,7 +53,7 @@ class PrimaryGrants:
         self._settings, self._reader, self._ask, self._now_s = settings, machine.reader, ask, now_s
         #: Secret -> the primary's answer, and the time until which it is fresh.
         self._cache = BoundedDict[str, tuple[Grant, float]](CACHED_MAX)
-        #: Secrets that the state has. This saves two reads in each request.
+        #: Token secrets known to be in the local state. This saves two reads in each request.
         self._stored: set[str] = set()
         self._asked: dict[str, asyncio.Future[RegistryError | None]] = {}
         self._to_ask: asyncio.Queue[str] = asyncio.Queue(ASKED_MAX)
@@ -70,7 +70,8 @@ class PrimaryGrants:
         """Whether this server's state decides about the token."""
         if secret not in self._stored:
             token = token_with_secret(self._reader, secret or ANONYMOUS_SECRET)
-            # Without replication, a global token is left from earlier and may be revoked by now.
+            # With replication off, a stored global token is a leftover, and may have been revoked
+            # since.
             if token is None or not (token.local or self._settings.replicates_tokens):
                 return False
             if len(self._stored) < CACHED_MAX:
@@ -148,6 +149,7 @@ class PrimaryGrants:
         if PERMISSIONS_TOPIC in topics or ALL in topics:
             self._stored.clear()
             if self._settings.replicates_tokens:
-                # A cached response would bring a replicated token back after its deletion.
+                # Drop cached answers for tokens that are now replicated. They would outlive the
+                # token's deletion.
                 for secret in list(filter(self.is_stored, self._cache)):
                     del self._cache[secret]

@@ -22,7 +22,8 @@ from registry.storage.store import Reader
 
 logger = logging.getLogger("registry.server.acl")
 
-#: A file in the data directory of the leader, with the identity of a new primary.
+#: To accept a rebuilt primary, an operator writes its identity to this file in the leader's data
+#: directory.
 ACCEPT_FILE: Final = "acl-accept-primary"
 
 ReadQuery = Callable[[Query, ReadOptions], Awaitable[ReadResult]]
@@ -46,7 +47,7 @@ class PrimaryIdentity:
         return cluster_identity(self._reader).primary_origin
 
     async def validate(self) -> None:
-        """Raise `PrimaryChanged` unless the primary has the recorded identity, or none is."""
+        """Raise `PrimaryChanged` if the primary's identity differs from the recorded identity."""
         if self._trusted:
             self._compare((await self._read_primary(GetOrigin(), ReadOptions())).value)
 

@@ -50,7 +50,7 @@ PAUSE_S_MIN: Final = 0.1
 PAUSE_S_MAX: Final = 10.0
 AFTER_FAILURE: Final = Backoff(0.2, PAUSE_S_MAX)
 
-#: Records in one command. If they are too large for one, each gets its own.
+#: Records per command, by kind. If a batch is too large, each record gets its own command.
 _BATCH_SIZES: Final[dict[ReplicaKind, int]] = {"policy": 4, "role": 32, "token": 64}
 
 
@@ -82,7 +82,9 @@ class AclReplication:
         self.status = replace(self.status, running=True)
         while True:
             try:
-                if not index:  # first, because a blank primary refuses the replication token
+                # Check the identity first: a rebuilt primary would only report an unknown
+                # replication token.
+                if not index:
                     await self._identity.establish()
                 options = ReadOptions(min_index=index, wait_ms=WAIT_MS if index else 0)
                 there = await self._read_primary(self._versions, options)

@@ -25,7 +25,8 @@ from registry.state.machine import StateMachine
 
 #: The shortest time between two checks of a waiting read's token in the primary.
 _RECHECK_S_MIN: Final = 1.0
-#: Open calls to the primary. This ends the circle between two that name each other as the primary.
+#: Most calls to the primary in flight. It stops a loop if two datacenters each take the other for
+#: the primary.
 _RELAYED_MAX: Final = 1024
 
 
@@ -48,7 +49,8 @@ class SecondaryAcl:
         self.recheck_s = max(settings.ttl_s, _RECHECK_S_MIN)
         self.primary = RemoteBackend(settings.primary, self._relay)
         self._relayed = 0
-        # Lookups and replication limit themselves. Requests of clients must not displace them.
+        # Token lookups and replication bypass `_RELAYED_MAX`, so that clients cannot crowd them
+        # out.
         self._reserved = RemoteBackend(settings.primary, relay)
         self._identity = PrimaryIdentity(
             settings.primary,
@@ -79,7 +81,9 @@ class SecondaryAcl:
         return await self.primary.write(command, token)
 
     def validate_local_tokens(self) -> None:
-        """Without replication, the primary lists the tokens, so local ones would be invisible."""
+        """Reject local tokens without replication: token lists would then come from the primary,
+        and never show them.
+        """
         if not self._settings.replicates_tokens:
             raise Rejected("Local tokens are disabled: set acl.enable_token_replication")
 
@@ -89,7 +93,8 @@ class SecondaryAcl:
     async def prepare(self, token: str, is_open: bool) -> bool:
         if self.grants.is_stored(token):
             return False
-        # Open calls form the cluster. They must not wait for another datacenter.
+        # Calls that need no token are used to form the cluster, so they must not wait for the
+        # primary.
         await self.grants.refresh(token, waits=bool(token) or not is_open)
         return True
 
@@ -107,7 +112,7 @@ class SecondaryAcl:
 
     async def _ask_primary(self, secret: str) -> Grant | None:
         answer = await self._reserved.read(ResolveToken(secret=secret), ReadOptions())
-        await self._identity.validate()  # another primary counts as one that is down
+        await self._identity.validate()  # a rebuilt primary is treated like an unreachable primary
         grant: Grant | None = answer.value
         return grant
 

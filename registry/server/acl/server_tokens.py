@@ -25,7 +25,7 @@ from registry.server.peers.peers import Peers
 
 _PREFIX: Final = "server:"
 
-#: Longer tokens are not worth a question.
+#: A longer token cannot be a server's, and is rejected without asking that server.
 _LENGTH_MAX: Final = 256
 
 

@@ -50,10 +50,11 @@ class StoredGrants:
             self.needs_preparation = True
 
     async def prepare(self, token: str, is_open: bool) -> bool:
-        """The first request can overtake the leader's tasks. It must find the master token."""
+        """Create the built-in tokens now if a request arrives before the leader's task has."""
         if not self._setup.is_needed(self._machine.reader):
             self.needs_preparation = False
-        elif self._consensus.is_leader and not self._machine.freeze.is_on:  # or nobody could thaw
+        # Not while writes are frozen: the proposal would fail, and with it the request to unfreeze.
+        elif self._consensus.is_leader and not self._machine.freeze.is_on:
             await self._propose(self._setup)
         return False
 

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class UncheckedCalls(msgspec.Struct, frozen=True):
-    """Implements `registry.server.routing.LocalCalls`."""
+    """The `registry.server.routing.LocalCalls` of a server without access control."""
 
     others: AclModeCheck
     handlers: CallHandlers

@@ -15,8 +15,8 @@ from registry.server.consensus import ClusterConsensus
 from registry.server.peers.peers import Peers
 from registry.values.members import Member
 
-#: How long a server waits for its agents, and the leader for a server. A frozen node may have to
-#: wait for the end of another node's ping, and still fails within 2 s.
+#: How long a server waits for its agents to answer, and the leader for that server's report. Two
+#: pings in a row fit into 2 s, so a frozen node fails by then even if its ping had to queue.
 PING_TIMEOUT_S, SERVER_TIMEOUT_S = 0.75, 2.0
 
 #: This many names fit into one call.
@@ -30,7 +30,7 @@ class AgentPings(msgspec.Struct, frozen=True):
     token: str
 
     async def ping(self, members: Sequence[Member]) -> set[str]:
-        """Return the names of the members that answer. A lost server adds none."""
+        """Return the names of the members that answer the ping of any reachable server."""
         agents = [(member.name, member.address) for member in members]
         followers = self.consensus.followers().items()
         others = [peer for peer, view in followers if view.silence_ms < SERVER_TIMEOUT_S * 1000]

@@ -1,7 +1,9 @@
 """The leader's side of anti-entropy: tells agents when to sync, and hears what they cannot sync.
 
-Each agent has one `SyncReportCall` open, which ends when the epoch of its node changes. So an agent
-that was cut off misses nothing. Reports are only in memory: a new leader has a new epoch.
+Each node has an *epoch*, a value that changes whenever the catalog may have lost the node's
+records. Its agent keeps a `SyncReportCall` open, which returns when the epoch differs from the last
+synced epoch. So an agent that was cut off misses nothing. Reports are kept only in memory, and a
+new leader starts a new epoch.
 
 These calls need no token, because they must work when the tokens are gone. They change no record.
 The caller proves that it is the node's member of the gossip pool. A name and an address would prove
@@ -64,16 +66,17 @@ from registry.values.steering import is_drain
 #: How long a report waits until the leader has registered a missing node.
 NODE_WAIT_S = 1.0
 
-#: The blocked records in one answer.
+#: Most blocked records that one answer lists.
 LISTED_MAX = 2000
 
-#: A live agent is listed after this time without a report; sooner if it gossips of bad news.
+#: A live agent counts as silent after this time without a report. The shorter time applies if its
+#: gossip tag says that the catalog has outdated checks.
 SILENT_S, OUTDATED_SILENT_S = 1.5 * REPORT_WAIT_S, 10.0
 
-#: The same after its start, a lost connection or an election. It retries at least this often.
+#: The time allowed for the first report after an agent's start, a lost connection or an election.
 UNCONNECTED_S = 15.0
 
-#: An agent writes a check with one of these types and no definition. Others' types come from one.
+#: A catalog check with one of these types and no definition was written by the node's agent.
 _AGENT_CHECK_TYPES = frozenset(
     ("alias", "docker", "grpc", "h2ping", "http", "maintenance", "script", "tcp", "ttl", "udp")
 )
@@ -87,16 +90,20 @@ class AgentSyncs:
     reconcile: Callable[[Member], None]
 
     def __post_init__(self) -> None:
-        #: The name of each agent that sends a report.
+        #: Publishes the name of each agent that sends a report.
         self.reported = Publisher[str]()
-        self._run_id = uuid.uuid4().hex  # an old copy of the disk repeats terms
+        # Makes epochs unique. The term is not enough, because a start from an old disk repeats
+        # terms.
+        self._run_id = uuid.uuid4().hex
         self._former_indexes = FormerIndexes(self.state)
         self._members: dict[str, Member] = {}
-        #: By node, with the time of the report.
+        #: By node: the time of its report, and the records that it could not sync.
         self._blocked: dict[str, tuple[float, tuple[BlockedRecord, ...]]] = {}
         #: By node, the time of its last report, or of the event after which one is due.
         self._heard_at_s: dict[str, float] = {}
-        #: By node, a mark of the last report of its process in this term, unless it was cut off.
+        #: The nodes whose agents have reported in this term and are still connected. The value
+        #: identifies the latest call, so that the cancellation of an older call does not remove the
+        #: node.
         self._connected: dict[str, object] = {}
         self._tokens: dict[str, dict[TokenKind, str]] = {}
         self._refusals: dict[str, str] = {}
@@ -227,7 +234,9 @@ class AgentSyncs:
         return silent_s > UNCONNECTED_S + spread_s(len(self._members))
 
     def _note_term(self) -> None:
-        """Silence counts only within this term: earlier reports went to another leader."""
+        """Restart the silence timers in a new term, because earlier reports went to
+        another leader.
+        """
         if self._term != self.consensus.term:
             self._term, self._term_began_s = self.consensus.term, time.monotonic()
             self._connected.clear()

@@ -136,7 +136,7 @@ def expected_servers(configuration: Configuration, members: Iterable[ServerMembe
 
 
 def min_quorum(chosen: int, configuration: Configuration, members: Iterable[ServerMember]) -> int:
-    """The fewest voters that the removal of a dead one may leave (R-63)."""
+    """Return how many voters must remain after a dead voter is removed (R-63)."""
     if chosen:
         return max(0, chosen)
     voters, expected = len(voter_ids(configuration)), expected_servers(configuration, members)
@@ -144,14 +144,14 @@ def min_quorum(chosen: int, configuration: Configuration, members: Iterable[Serv
         # An operator has shrunk the cluster. An even number of voters survives no more failures
         # than one voter less, so a dead server may still go when its replacement votes.
         return min(expected, max(3, voters - 1 + voters % 2))
-    # Also if the cluster has grown from one server: two voters survive no failure.
+    # Keep three voters even if `bootstrap_expect` is 1, because two voters survive no failure.
     return max(expected, 3) if voters >= 3 else expected
 
 
 def lacks_voter(inputs: AutopilotInput) -> bool:
-    """Return whether a server has left, and the cluster survives one failure less until it is back.
+    """Whether a voter is missing: their number is even, and lower than expected.
 
-    If a second one leaves, or `min_quorum` is lowered, the cluster counts as shrunk on purpose.
+    With an odd number, or a lowered `min_quorum`, the cluster counts as shrunk on purpose.
     """
     voters = len(voter_ids(inputs.configuration))
     expected = expected_servers(inputs.configuration, inputs.members)
@@ -179,7 +179,7 @@ def promotions(inputs: AutopilotInput, since: Mapping[str, HealthChange]) -> dic
             continue
         follower = inputs.followers.get(server.id)
         if follower is None or follower.match < inputs.configuration.index:
-            continue  # the follower does not have the entry yet that added it
+            continue  # the learner has not yet received the log entry that added it
         if known is not None and known.healthy:
             due[server.id] = known.at_s + wait_s
     return due
@@ -257,7 +257,7 @@ def _dead(inputs: AutopilotInput, server: Peer) -> Removal | None:
 
 @dataclass(eq=False)
 class Autopilot:
-    """Runs while this server leads. Each leadership starts with an empty health history."""
+    """Applies the rules above while this server leads. A new leader has no health history."""
 
     datacenter: str
     consensus: ClusterConsensus
@@ -416,7 +416,8 @@ class Autopilot:
                 logger.info(
                     "promoted a server to voter: server=%s", self.consensus.name_of(ready[0])
                 )
-            # After its promotion, a replacement looks like a voter that has moved.
+            # Use the inputs from before the promotion: afterwards a replacement server would look
+            # like a voter that has only changed its address.
             late = (s.id for s in before.configuration.servers if _may_come_back(before, s))
             removal = next_removal(msgspec.structs.replace(self.inputs(), recent=frozenset(late)))
             if removal is not None and self.consensus.may_judge.is_set():

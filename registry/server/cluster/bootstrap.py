@@ -53,13 +53,13 @@ PAUSES_S = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0)
 #: How long a server may take to answer.
 ANSWER_TIMEOUT_S = 2.0
 
-#: The servers of a new cluster campaign one after the other, with this pause between two servers.
+#: Delay between the first election attempts of a new cluster's servers, to avoid split votes.
 STAGGER_S = 0.3
 
 #: How many times a server of a new cluster campaigns before its election timeout is over.
 CAMPAIGNS = 4
 
-#: The same for the founder of a seeded cluster, whose other servers start after it.
+#: `CAMPAIGNS` for the founder of a seeded cluster (`seeding`), whose other servers start later.
 SEEDED_CAMPAIGNS = 30
 
 
@@ -105,7 +105,7 @@ def candidates(servers: Sequence[ServerMember]) -> tuple[Peer, ...]:
 def peers_answer(
     consensus: ClusterConsensus, servers: Sequence[ServerMember], **more: Any
 ) -> PeersAnswer:
-    """The answer of this server. `servers` are those of its pool, `more` are further fields."""
+    """Return this server's answer to `raft.peers`. `more` are further fields of the answer."""
     return PeersAnswer(
         server_id=consensus.server_id,
         cluster_id=consensus.cluster_id,
@@ -195,11 +195,10 @@ def _decide_alone(
 
 
 def is_former(own_id: str, run_id: str, answers: Collection[PeersAnswer]) -> bool:
-    """Return whether a cluster lists an earlier server with this id, not this run of the process.
+    """Return whether the cluster lists this id for an earlier server, whose disk was lost.
 
-    While a cluster is being created, its servers can find themselves listed before they have
-    started. They are not former servers: the server that lists them asked them in this run whether
-    they are blank.
+    A blank server can also be listed because the others have just founded the cluster with it.
+    Their `founders` then contain its `run_id`.
     """
     is_listed = any(own_id in {server.id for server in answer.peers} for answer in answers)
     return is_listed and not any(run_id in answer.founders for answer in answers)
@@ -301,8 +300,8 @@ class Bootstrap(Inquiry):
     async def round(self) -> bool:
         others = self._live_others()
         if self.engine and self.consensus.cluster_id:
-            # A server of the cluster that it has found runs on for seconds after its leave. Servers
-            # that create a cluster beside it would become strangers, and not take over.
+            # Also ask servers that have left, because they keep running for some seconds. A cluster
+            # created meanwhile would be a second cluster, and would not take over their log.
             others += [s for s in self.servers() if s.status is not MemberStatus.ALIVE]
         found = zip(others, await self._ask_each(s.rpc_address for s in others), strict=True)
         answers = {s.id: answer for s, answer in found if answer and answer.server_id == s.id}
@@ -334,7 +333,9 @@ class Bootstrap(Inquiry):
         return True
 
     async def _is_forgotten(self, answers: Mapping[str, PeersAnswer]) -> bool:
-        """Return whether the cluster treats this server as new. If not, make it do so."""
+        """Return whether the cluster treats this server as new. If not, have the old
+        entry removed.
+        """
         if not is_former(self.consensus.server_id, self.run_id, answers.values()):
             return True
         try:

@@ -1,4 +1,4 @@
-"""A server has its own id removed from the Raft configuration."""
+"""Lets a server ask for its own removal from the Raft configuration."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ REMOVAL_LIMIT_S = 5.0
 
 
 class Departure:
-    """The removal needs no token if the server confirms that it has asked for it."""
+    """Requests and confirms a server's own removal. With that confirmation it needs no token."""
 
     def __init__(self, consensus: ClusterConsensus, peers: Peers, hold_timeout_s: float) -> None:
         self._consensus, self._peers, self._hold_timeout_s = consensus, peers, hold_timeout_s

@@ -1,7 +1,9 @@
-"""Lets a cluster continue above the indexes that its agents have seen in a former cluster.
+"""Keeps indexes rising for clients after all servers were replaced and lost their data.
 
-Each agent reports its highest such index. Any member of the gossip pool could lie, and a rise wakes
-every watch. So the leader limits both the index and the number of rises.
+A blocking read with an index of the old cluster would miss changes until the new cluster reaches
+that index. So each agent reports the highest index that it has seen, and the leader jumps above it.
+Any gossip member could lie, and a jump wakes every watch, so the leader limits both the index and
+the number of jumps.
 """
 
 from __future__ import annotations
@@ -13,19 +15,19 @@ from typing import Final
 from registry.server.host import ReplicatedState
 from registry.state.cluster import FORMER_INDEX_MAX, PassFormerIndex
 
-#: Reports in random order cause about ln(n) rises for n agents, which is 9 for 5,000.
+#: Most index jumps. n agents that report in random order cause about ln(n), which is 9 for 5,000.
 RISES_MAX: Final = 32
 
 
 @dataclass(eq=False)
 class FormerIndexes:
     state: ReplicatedState
-    #: Since the start of this server.
+    #: The number of index jumps since this server started.
     _rises: int = 0
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def note(self, index: int) -> None:
-        """Return once each answer has a higher index, unless the report is beyond the limits."""
+        """Raise the cluster's index above `index`, unless that would exceed the limits."""
         if not self._needs_rise(index):
             return
         async with self._lock:  # one rise usually covers most of the reports that wait here

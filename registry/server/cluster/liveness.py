@@ -1,4 +1,6 @@
-"""Decides when the leader takes a node for gone. Until then the catalog stays as it is.
+"""Decides when the leader declares a node failed or gone.
+
+Until then the node is *spared*: its entry in the catalog stays as it is.
 
 A node is gone when it says so, or when gossip has lost it and the servers cannot reach it either.
 So before the leader fails a node, all servers ping its agent over their RPC connections. A node
@@ -39,10 +41,10 @@ logger = logging.getLogger("registry.server.reconcile")
 #: need 3 s if the server's address has dropped packets, and not refused them, until just now.
 RECONNECT_S = 1.5
 
-#: An agent whose server falls silent notices that, and changes to another, within this time.
+#: How long an answered ping keeps a node alive: enough for its agent to change to another server.
 ANSWER_LASTS_S = 10.0
 
-#: The longest and the shortest pause between reviews. The failures of a rack share their reviews.
+#: Longest and shortest pause between reviews of absent nodes. Nodes that fail together share one.
 REVIEW_S, REST_S = 1.0, 0.1
 
 _RUNNING = (MemberStatus.ALIVE, MemberStatus.LEAVING)
@@ -52,7 +54,7 @@ _LOST = (MemberStatus.FAILED, MemberStatus.REAPED)
 @dataclass(slots=True)
 class _Absence:
     member: Member
-    #: The node is spared until this monotonic time, for this reason.
+    #: The node is not declared failed before this monotonic time. `reason` says why.
     until_s: float = -math.inf
     reason: AbsenceReason = "unknown"
     #: ALIVE while the agent answers, the member's status once it is gone, otherwise None.
@@ -65,7 +67,7 @@ class _Absence:
         return self.verdict in (None, MemberStatus.ALIVE) and self.member.status not in _RUNNING
 
     def needs_ping(self, now: float) -> bool:
-        """An agent that has announced a restart may answer only because it is still stopping."""
+        """Whether to ping the node. Not during a restart, when the old process may still answer."""
         is_restarting = self.reason == "restarting" and now < self.until_s
         return self.member.status in _LOST and not is_restarting
 
@@ -77,13 +79,13 @@ class _Absence:
     def answered(self, now: float) -> None:
         if self.reason != "no-gossip" and self.member.status is MemberStatus.FAILED:
             logger.warning("member answers, but not over gossip: member=%s", self.member.name)
-        # An orphan may answer while it stops for a restart, so an answer shortens no grace.
+        # Never shorten a restart's grace: the answer may come from a process that is just stopping.
         self.until_s, self.reason = max(self.until_s, now + ANSWER_LASTS_S), "no-gossip"
 
 
 @dataclass(eq=False)
 class Liveness:
-    """The absent nodes. `run` judges them while this server leads."""
+    """Tracks the nodes that gossip has lost. While this server leads, `run` decides on them."""
 
     consensus: ClusterConsensus
     pool: MemberPool
@@ -92,7 +94,7 @@ class Liveness:
     monotonic: Callable[[], float] = time.monotonic
 
     def __post_init__(self) -> None:
-        #: Each member whose verdict has changed.
+        #: Publishes a member when its verdict changes.
         self.verdicts = Publisher[Member]()
         self._absent: dict[str, _Absence] = {}
         self._own_restart_ends_s = -math.inf
@@ -109,7 +111,8 @@ class Liveness:
         if member.status is MemberStatus.ALIVE:
             known = None
         grace_s = restart_grace_s(member.tags)
-        if member.status is MemberStatus.REAPED:  # it becomes an orphan only if it answers
+        # Gossip has forgotten the member. Keep tracking it only if its agent answers pings.
+        if member.status is MemberStatus.REAPED:
             needs_verdict = known is not None and known.verdict is MemberStatus.ALIVE
         else:
             needs_verdict = member.status is MemberStatus.FAILED or grace_s > 0
@@ -139,20 +142,20 @@ class Liveness:
             self._review_again(known)
 
     def returned_from_restart(self, grace_left_s: float) -> None:
-        """This server has announced its own restart, and has forgotten who else did.
+        """Give orphans the rest of this server's own restart grace.
 
-        So the orphans share the rest of its grace.
+        They may be restarting too, but this server has lost their announcements in its restart.
         """
         self._own_restart_ends_s = self.monotonic() + grace_left_s
 
     def end_grace(self, name: str) -> None:
-        """An operator has said that an agent does not return from its restart."""
+        """End an agent's restart grace, because an operator has forced it to leave."""
         if (known := self._absent.get(name)) and known.reason == "restarting":
             known.until_s, known.reason, known.verdict = -math.inf, "unknown", MemberStatus.LEFT
             self.verdicts.publish(known.member)
 
     def agent_connected(self, agent: tuple[str, str]) -> None:
-        """Help gossip to find a failed member that has called, given by its name and address."""
+        """Make gossip retry a failed member that has just connected. `agent` is (name, address)."""
         (name, address), now = agent, self.monotonic()
         known = self._absent.get(name)
         if known is None or now < known.next_search_s:
@@ -185,7 +188,7 @@ class Liveness:
         return None if is_outdated else member.status
 
     def spared(self) -> list[AbsentNode]:
-        """The nodes that gossip misses, and that the leader does not take for gone."""
+        """Return the nodes that gossip has lost, but that are not yet declared failed."""
         now = self.monotonic()
         return [
             AbsentNode(name, each.reason, math.ceil(max(0, each.until_s - now)))
@@ -209,14 +212,16 @@ class Liveness:
         finally:
             self.set_orphans(())
             for each in self._absent.values():
-                if each.member.status is MemberStatus.FAILED:  # the next leader may learn more
+                # Forget the verdict: it may be outdated when this server leads again.
+                if each.member.status is MemberStatus.FAILED:
                     each.verdict = None
 
     async def review(self) -> None:
         """Ping the spared nodes that gossip has lost, and publish the verdicts that change."""
         spared, began_s = self._spared(), self.monotonic()
         answering = await self.ping([each.member for each in spared if each.needs_ping(began_s)])
-        # A leader on a log engine may be cut off, and a single server leads before it gossips.
+        # Judge no node while the fault may be ours: a leader on a log engine may be cut off, and a
+        # single server leads before its gossip has started.
         if not (self.consensus.may_judge.is_set() and self.pool.has_started()):
             self._allow_reconnects()
         for each in spared:
@@ -239,5 +244,5 @@ class Liveness:
         return [each for each in self._absent.values() if each.is_spared]
 
     def _allow_reconnects(self) -> None:
-        """This server could not have heard the agents until now."""
+        """Postpone all verdicts, because agents may not have been able to reach this server."""
         self._judges_from_s = self.monotonic() + RECONNECT_S

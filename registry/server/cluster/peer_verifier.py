@@ -76,7 +76,7 @@ class PeerVerifier:
         self._waiting = BoundedDict[tuple[str, str], None](ENTRIES_MAX)
         self._arrived = asyncio.Event()
         self._log_limiter = LogLimiter(ASKED_MAX)
-        #: The id of each server that has answered for the first time.
+        #: Publishes a server's id when it answers for the first time.
         self.confirmed = Publisher[str]()
 
     def change_error(self, change: ConfigChange) -> str | None:
@@ -128,14 +128,16 @@ class PeerVerifier:
             logger.warning("a server is kept out, because %s: address=%s", reason, address)
 
     async def _may_join(self, address: str) -> bool:
-        """A server of another cluster would be listed as a follower, but ignore this leader."""
+        """Whether the server is free to join. A member of another cluster would ignore
+        this leader.
+        """
         if not self.consensus.configuration.segment.name:
             return True
         try:
             async with asyncio.timeout(ANSWER_S):
                 answer = await self.ask(address)
         except (RegistryError, TimeoutError):
-            return True  # it has just answered, and a new server must not wait for the next pass
+            return True  # its identity was just verified, so do not delay its join
         is_foreign = bool(answer.peers) and answer.cluster_id != self.consensus.cluster_id
         if is_foreign:
             logger.warning(

@@ -2,7 +2,7 @@
 
 Autopilot's health may be half a second old, and is only the leader's view. So the leader asks each
 voter now (`ask_voters`), and each voter tries to reach the others (`own_readiness`): after a stop
-of the leader they need each other. `judge` makes the answer from the leader's report.
+of the leader they need each other. `judge` derives the answer from these reports.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from registry.values.findings import SERVERS, Finding
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.peers.peers import Peers
 
-#: Time limits of a voter's question to another one, and of the leader's question that includes it.
+#: Time limits for a voter to reach another voter, and for the voter's whole answer to the leader.
 REACH_S, ANSWER_S = 1.5, 3.0
 
 #: How long a voter may take to store an entry that a majority already has.
@@ -48,7 +48,9 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 class ReadinessProbe(msgspec.Struct, frozen=True):
-    """One server's part, as the leader or as a voter."""
+    """Asks the voters for their readiness (on the leader), and answers that question (on
+    a voter).
+    """
 
     consensus: ClusterConsensus
     peers: Peers
@@ -107,7 +109,7 @@ def judge(
         return Verdict(False, (f"{name} is the only voter, so writes stop until it is back.",))
     ready = [each for each in others if not _problem(report, each)]
     problems = [f"{_name(each)} {_problem(report, each)}." for each in others if each not in ready]
-    left = 0  # the most votes that one of them can get
+    left = 0  # the most votes that any remaining server could get
     for server in ready:
         unreached = report.readiness.get(server.id, Readiness()).unreached
         missed = [each for each in ready if each.id in unreached]
@@ -129,7 +131,7 @@ def judge(
 
 
 def _passed_alone(name: str, others: set[str], findings: Sequence[Finding]) -> Iterator[str]:
-    """Yield a reason for each self-check that this voter passes, and no other is known to."""
+    """Yield a reason not to stop for each self-check that only this voter is known to pass."""
     failed = {it.check: it for it in findings if it.severity == "critical" and it.node in others}
     for check, example in failed.items():
         bad = {

@@ -77,8 +77,8 @@ PASS_INTERVAL_S = 60.0
 #: Pause before a pass is repeated in which something failed.
 RETRY_S = 2.0
 
-#: On a log engine, all servers may have been replaced. Until the first client agent has found the
-#: new ones, but at most for this time, the grace of the clients' nodes does not begin.
+#: On a log engine, all servers may have been replaced at once. The leader then keeps the nodes of
+#: missing client agents until the first client has found it, but at most this long.
 FIRST_CLIENT_WAIT_S = 30 * 60.0
 
 #: An agent finds replaced servers within this time. Until then it cannot renew its sessions.
@@ -137,7 +137,7 @@ def catalog_command(
         return DeregisterMember(node=node.node)
     if member.status is MemberStatus.ALIVE:
         if OUTDATED_TAG in member.tags and node is not None and _failed(node, reader) is None:
-            return None  # it stays failed until its agent has written its checks
+            return None  # the node stays failed until its agent has written its current checks
         was_replaced = node is not None and node.node == member.name and _has_other_id(node, member)
         # A name stays reserved for its node until the node's check is critical, so do that first.
         failed = _failed(node, reader) if was_replaced else None
@@ -152,8 +152,8 @@ def succession_command(
 ) -> Register | None:
     """Free a node's name for the server that has replaced it in a takeover of a log engine.
 
-    It removes the node's id. `catalog_command` would mark the node as failed, which ends its
-    sessions. That remains right for the loss of one server, which is still in the configuration.
+    The command only clears the node's id. `catalog_command` would mark the node as failed, which
+    would end its sessions.
     """
     is_server = server_of(member) is not None and member.status is MemberStatus.ALIVE
     node = get_node(reader, member.name) if is_server and configuration.segment.name else None
@@ -281,14 +281,14 @@ def _joining(
     """
     based_on, address = configuration.index, server.rpc_address
     if any(other.id == server.id and other.status is MemberStatus.ALIVE for other in others):
-        return None  # one of them is a copy of the other; the address book logs it
+        return None  # two live servers have this id; `AddressBook` logs the conflict
     entry = find_server(configuration, server.id)
     if entry is not None:
         if entry.address == address:
             return None
         return ChangeAddress(id=server.id, address=address, based_on=based_on)
     rival = next((other.name for other in others if other.bootstrap), "")
-    if server.bootstrap and rival:  # R-56
+    if server.bootstrap and rival:  # only one server may have `-bootstrap` (R-56)
         logger.error(
             "two servers bootstrap on their own; only one may be started with -bootstrap, so this "
             "one is kept out: server=%s other=%s",
@@ -311,7 +311,7 @@ def _is_orphan(reader: Reader, node: str, known: set[str]) -> bool:
 
 
 def _is_foreign_node(reader: Reader, node: Node, foreign: ForeignServers) -> bool:
-    """Whether a foreign leader has registered the node as a server, so it came in a snapshot."""
+    """Whether the node is a server of another program, which came here in a restored snapshot."""
     service = get_service(reader, node.node, SERVER_SERVICE)
     return service is not None and foreign.has_service(service)
 
@@ -360,7 +360,7 @@ class Reconciler:
     propose: WriteCommand
     consensus: ClusterConsensus
     pool: MemberPool
-    #: Called after each new learner: dead servers may now go (R-63).
+    #: Called after a learner was added, because autopilot may then remove a dead server (R-63).
     on_server_added: Callable[[], None]
     #: Returns why a gossip claim is not accepted; see `registry.server.cluster.peer_verifier`.
     change_error: Callable[[ConfigChange], str | None]
@@ -378,8 +378,8 @@ class Reconciler:
         self._is_running = False
         self._no_client_since: float | None = None  # see `FIRST_CLIENT_WAIT_S`
         self._awaits_switch = False  # see `_reap_orphans`
-        self._has_refusals = False  # since the last pass began
-        self._too_old: set[str] = set()  # the names of the servers that were logged as such
+        self._has_refusals = False  # whether a command was refused since the last pass began
+        self._too_old: set[str] = set()  # names of the servers already logged as too old
         #: The number of events that did not fit into the queue.
         self.dropped = 0
 
@@ -416,7 +416,7 @@ class Reconciler:
             self._is_running = False
 
     async def follow_restores(self) -> None:
-        """Request a pass after each restore of the state and each cold period, until cancelled."""
+        """Request a pass after each restore, and when the agents have refilled the catalog."""
         while True:
             with self.machine.topics.waiting((ALL, WARM_TOPIC)) as restored:
                 await restored.event.wait()
@@ -466,9 +466,11 @@ class Reconciler:
         """Pass the nodes that are not members to `liveness`, and follow its verdicts.
 
         A new leader's pool may not have found the other members yet, and their sessions and locks
-        must survive that. After the restore of a foreign snapshot, the clients are in the foreign
-        pool until this cluster joins it, however long that takes. Any client ends that wait,
-        because the snapshot may be that of another fleet. Then the foreign servers go at once.
+        must survive that.
+
+        After the restore of a foreign (Consul) snapshot, the clients stay in the foreign pool until
+        this cluster joins it, however long that takes. So orphans are kept until the first client
+        appears. The foreign servers' nodes are then removed at once.
         """
         members, foreign = self.pool.members(), self.foreign_servers
 
@@ -482,25 +484,31 @@ class Reconciler:
         old_servers = [node for node in old_servers if not self._is_peer(node.id)]
         has_switched = any(is_client(member.tags) for member in members)
         self._awaits_switch = not has_switched and 0 < len(old_servers) < len(unknown)
-        # While the catalog is cold, running agents may still be on their way to these servers.
+        # After a loss of data, keep all nodes: their agents may not have found these servers yet.
         if self._awaits_switch or last_loss(self.machine.reader).is_cold:
             self.liveness.set_orphans(())
             return True
         now = self.monotonic()
         if self._awaits_first_client(0 if has_switched else len(unknown) - len(servers), now):
             unknown = servers
-        known = {fold(member.name) for member in self.pool.members()}  # some may be new
+        # Read the members again: some may have joined during the background read.
+        known = {fold(member.name) for member in self.pool.members()}
         missing = [orphan_member(n, self.facts) for n in unknown if fold(n.node) not in known]
         at_once = {node.node for node in old_servers if has_switched}
         self.liveness.set_orphans([member for member in missing if member.name not in at_once])
         return await self._handle_all(missing)
 
     def _is_peer(self, node_id: str) -> bool:
-        """A foreign server that has moved in place is one before gossip and catalog show that."""
+        """Whether the id is in the Raft configuration. A server that was converted from Consul is,
+        even while gossip and catalog still show it as foreign.
+        """
         return find_server(self.consensus.configuration, node_id) is not None
 
     def _awaits_first_client(self, missing: int, now: float) -> bool:
-        """`missing` is the number of clients in the catalog if the pool has none, else 0."""
+        """Whether to keep waiting for the first client agent (see `FIRST_CLIENT_WAIT_S`).
+
+        `missing` is the number of clients in the catalog if the pool has none, else 0.
+        """
         if not missing or not self.consensus.configuration.segment.name:
             self._no_client_since = None
             return False
@@ -515,7 +523,9 @@ class Reconciler:
         return now - self._no_client_since < FIRST_CLIENT_WAIT_S
 
     def grace_s(self, nodes: Iterable[str]) -> dict[str, float]:
-        """On a log engine, the time to find this leader, for each node whose agent has not yet."""
+        """On a log engine, return extra session time for nodes that have not yet found
+        this leader.
+        """
         if not self.consensus.configuration.segment.name:
             return {}
         known, reader = {fold(member.name) for member in self.pool.members()}, self.machine.reader
@@ -537,7 +547,8 @@ class Reconciler:
         if self.foreign_servers.has_tags(member.tags) and self._is_peer(member.tags.get("id", "")):
             if member.status is MemberStatus.ALIVE:
                 return True
-            # These tags are outdated, or it was lost in the move. Its node fails like a client's.
+            # A Raft peer that still has Consul's tags, and is not alive. Treat it as a client, so
+            # that its node is marked as failed and not removed as foreign.
             member = replace(member, tags={**member.tags, "role": CLIENT_ROLE})
         try:
             verdict = self.liveness.verdict(member)
@@ -552,7 +563,8 @@ class Reconciler:
             if is_only_pinged:
                 await self._revive(member)
                 return True
-            for _ in range(2):  # the first command may only concern a former node of the same name
+            # Twice, because the first command may only clear away an older node with the same name.
+            for _ in range(2):
                 reader = self.machine.reader
                 command = catalog_command(member, reader, self.facts, self.foreign_servers)
                 if command is not None:
@@ -568,7 +580,9 @@ class Reconciler:
         return True
 
     async def _revive(self, member: Member) -> None:
-        """Change only the check: all that gossip knows of this member may be outdated."""
+        """Mark a node that answers pings as alive. Its gossip data may be outdated, and is not
+        used.
+        """
         reader, check = self.machine.reader, _serf_check(PASSING, ALIVE_OUTPUT)
         if command := _set_check(get_node(reader, member.name), check, reader):
             await self._write(member, command)
@@ -607,7 +621,7 @@ class Reconciler:
         return is_too_old
 
     def _may_concern_raft(self, server: ServerMember) -> bool:
-        """A cheap test before the server is compared with all others, which takes a while.
+        """Rule out a server cheaply, before the slow comparison with all other members.
 
         Gossip may list thousands of forged servers.
         """

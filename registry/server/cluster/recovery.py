@@ -109,7 +109,7 @@ def recover_from_file(directory: Path, store: Store, machine: Machine, server_id
         raw, modified_ns = peers.read_bytes(), peers.stat().st_mtime_ns
     except OSError as error:
         raise StorageError(f"cannot use the directory {directory}: {error}") from error
-    # After a crash, the file may still be there although the recovery is complete.
+    # Identifies this file, so that the recovery is not repeated if a crash prevents its deletion.
     order = f"{modified_ns} {hashlib.sha256(raw).hexdigest()}"
     log = DiskLog(store)
     is_new = log.recovery != order
@@ -196,7 +196,8 @@ def _recover(
     # Apply all entries on disk. Which ones are committed can no longer be found out.
     index = log.last_index()
     if log.configuration.segment.number > log.segment.number:
-        index = log.configuration.index  # only no-ops follow a seal, and their indexes are reused
+        # Stop at the seal of a migration: only no-ops follow it, and their indexes will be reused.
+        index = log.configuration.index
     while (applied := machine.applied_index) < index:
         machine.apply(log.entries(applied + 1, index + 1, _APPLY_BYTES))
     term = log.term(index) or 0

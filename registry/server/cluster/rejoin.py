@@ -35,7 +35,10 @@ logger = logging.getLogger("registry.server.rejoin")
 
 
 class Promised(msgspec.Struct, frozen=True):
-    """Upper bounds of what a server may have promised: see `RaftCore.resume`."""
+    """Upper bounds of the votes and log entries that a server may have acknowledged.
+
+    See `RaftCore.resume`.
+    """
 
     term: int
     position: LogPosition

@@ -66,7 +66,8 @@ def seed_founder(store: Store, server_id: str, servers: tuple[Peer, ...], dump: 
     assert read_all is not None, "no other restore can come in between"
     read_all(Unthrottled())
     apply(SwitchState(digest=digest, highest_index=rows.highest_index))
-    apply(MarkWarm(loss_index=machine.restore_index))  # nothing is lost, so no read has to wait
+    # No data was lost, so reads need not wait for the agents to register again.
+    apply(MarkWarm(loss_index=machine.restore_index))
     index = machine.applied_index
     first = Configuration(tuple(sorted(servers, key=lambda server: server.id)), index)
     identity = ServerIdentity(server_id, _PREFIX + uuid.uuid4().hex[:16])

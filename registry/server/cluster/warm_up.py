@@ -1,7 +1,8 @@
-"""The leader's wait for the agents while the catalog is cold (`registry.state.data_loss`).
+"""After a loss of data, waits until the agents have registered their services again.
 
-It ends when all live agents have reported a sync, also one that the servers have refused, and no
-more arrive, or at the time limit. A new leader begins it again: the reports are only in memory.
+Until then the catalog is *cold* (`registry.state.data_loss`), and reads of it wait, because an
+empty answer would take all instances out of service. The wait ends when every live agent has
+reported a sync, or at a time limit. A new leader starts over, because reports are only in memory.
 """
 
 from __future__ import annotations
@@ -23,14 +24,14 @@ from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.server")
 
-#: The longest wait. The time over which the fleet spreads its syncs is added.
+#: Longest wait for the agents, plus the time over which a large fleet spreads its syncs.
 WAIT_S = 15.0
 
 #: The shortest wait if the leader cannot know when all have synced: gossip may not have found the
 #: agents since the servers' start, and agents of Consul report nothing.
 ARRIVAL_S = 4.0
 
-#: Reports gather for this time, because each look at them walks all members.
+#: Pause between checks of the reports, because each check walks through all members.
 _GATHER_S = 0.05
 
 
@@ -55,7 +56,8 @@ async def _wait_for_agents(
     if loss.cause != "restore" or any(map(_is_agent_of_consul, gossip.members())):
         gossip.announce_leader()  # agents of Consul sync at this event
         await asyncio.sleep(ARRIVAL_S)
-        # A server that enters the cluster late sends its agents over, and gossip has yet to tell.
+        # Also wait a moment after the last report: more agents may come that gossip does not list
+        # yet.
         lull_s = RECONNECT_S
     ends_s = began_s + WAIT_S + spread_s(len(gossip.members()))
     while last_loss(state.machine.reader) == loss:

@@ -1,4 +1,6 @@
-"""Servers compare digests of their state, on request and in the background.
+"""Detects a server whose state differs from the others, for example by a bug or a bad disk.
+
+The servers compare digests of their state, on request and in the background:
 
 1. The leader appends a *mark* to the log: a barrier whose data is a random id. It is no command, so
    it needs no feature level, and it passes through Raft and log engines like any entry.

@@ -28,11 +28,11 @@ class ComparisonReport(msgspec.Struct, frozen=True):
 
 
 class ReportCall(Call[ComparisonReport], frozen=True, array_like=True):
-    """Asks any server what the servers that it reaches know of comparisons. It starts none."""
+    """Asks a server for the results of past comparisons. It does not start a comparison."""
 
     method = "comparison"
     authorize = needs("operator", "read")
-    ignores_token = True  # so the token is checked also while there is no leader
+    ignores_token = True  # check the token locally, so that the call works without a leader
     takes_s = WAIT_S
 
 
@@ -50,7 +50,7 @@ class CompareCall(LeaderCall[ComparisonReport], frozen=True, array_like=True):
 
 
 class DigestAnswer(msgspec.Struct, frozen=True):
-    """`rows` is None until the server has applied the mark, and `tables` until it has read all."""
+    """A server's digests. `rows` is None before it reaches the mark, `tables` before it is done."""
 
     rows: int | None = None
     tables: dict[str, bytes] | None = None
@@ -60,7 +60,8 @@ class DigestCall(Call[DigestAnswer], frozen=True, array_like=True):
     """Asks a server for its digests at the mark with this id. Waits for them for `WAIT_S`."""
 
     method = "raft.digest"
-    authorize = needs("acl", "write")  # as for a dump: a digest confirms a guessed secret
+    # The same right as for a snapshot, because a digest could confirm a guessed secret.
+    authorize = needs("acl", "write")
 
     id: str
 

@@ -47,10 +47,9 @@ from registry.storage.store import Batch, Store
 
 logger = logging.getLogger("registry.server.digests")
 
-#: The time between comparisons in the background: after one that found all servers equal, and after
-#: any other.
+#: Time until the next automatic comparison: `INTERVAL_S` if all servers were equal, else `RETRY_S`.
 INTERVAL_S, RETRY_S = 3600.0, 600.0
-#: The shortest such time, also from the start of a leadership: a new leader has more urgent work.
+#: Shortest time before an automatic comparison. A new leader has more urgent work.
 PAUSE_MIN_S = 60.0
 
 #: A server is left out if it does not reach the mark, or reads no further row, within these times.
@@ -71,13 +70,13 @@ class _Run:
     #: The rows that each unfinished server has read.
     rows: dict[str, int] = field(default_factory=dict)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
-    #: Why it could not start.
+    #: Why the comparison could not start.
     error: Unavailable | None = None
 
 
 @dataclass(eq=False, kw_only=True)
 class Comparer:
-    """One server's part in comparisons."""
+    """Runs comparisons while this server leads, and answers the other servers' calls."""
 
     consensus: ClusterConsensus
     peers: Peers
@@ -141,7 +140,7 @@ class Comparer:
         if not self.consensus.is_leader:
             raise NotLeader(self.consensus.leader_id)
         if freeze_of(self.store).is_on:
-            raise NoLeader(FROZEN.reason)  # `lead` is paused
+            raise NoLeader(FROZEN.reason)  # no comparison runs while the state is frozen
 
     # The leader's task
 
@@ -153,7 +152,7 @@ class Comparer:
             try:
                 if len(self._server_ids()) > 1:
                     await self._compare(run)
-            except Unavailable as error:  # it must not restart the other tasks of the leader
+            except Unavailable as error:  # an uncaught error would restart all tasks of the leader
                 logger.info("could not start to compare the servers' states: error=%s", error)
                 run.error = error
             finally:

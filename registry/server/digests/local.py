@@ -17,8 +17,8 @@ from registry.state.machine import StateMachine
 from registry.storage.store import Snapshot
 from registry.storage.throttled import ThrottledReader
 
-#: A step is followed by a pause of this many times its length, so a large state takes a fifth of a
-#: core. The limit is for a step that has waited for a thread.
+#: After each step of hashing, pause this many times as long, to leave the CPU to requests. The
+#: pause has an upper limit, because a step may only have waited for a thread.
 _PAUSE_FACTOR: Final = 2
 _PAUSE_MAX_S: Final = 1.0
 
@@ -36,18 +36,18 @@ class _Job:
 
 
 class LocalDigests:
-    """Works on one mark at a time: a new one ends the work on the one before."""
+    """Computes this server's digests. A new mark cancels the work for the previous mark."""
 
     def __init__(self, machine: StateMachine, on_failure: Callable[[Exception], None]) -> None:
         self._machine, self._on_failure = machine, on_failure
         self._job: _Job | None = None
         self._has_new_job = asyncio.Event()
-        self._finished = asyncio.Event()  # each job that ends sets it, and makes a new one
+        self._finished = asyncio.Event()  # set and replaced whenever a job ends
         machine.marks.subscribe(self._begin)
 
     def _begin(self, mark_id: str) -> None:
         if self._job is not None and self._has_new_job.is_set():
-            self._job.snapshot.close()  # `run` has not taken it
+            self._job.snapshot.close()  # `run` never started this job, so close it here
         self._job = _Job(mark_id, self._machine.applied_index, self._machine.snapshot())
         self._has_new_job.set()
 

@@ -1,7 +1,8 @@
 """What digests prove about each server, and how servers merge what they know. Pure functions.
 
-Only evidence replaces a finding. A server is *equal* if each of its tables is that of a majority of
-all servers, those that gave no digest included: a minority may share the same fault.
+A server is *equal* if each of its tables matches a majority of all servers. A majority of the
+answering servers is not enough, because a minority may share the same fault. A server that could
+not be compared keeps its earlier finding.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ NOT_YET: Final = "has not taken part in a comparison yet"
 
 
 class Comparison(msgspec.Struct, frozen=True, order=True):
-    """One comparison. A later one is greater."""
+    """Identifies one comparison. Instances sort in the order in which they ran."""
 
-    #: Its index, or more if a recovery has cut the log behind an earlier comparison.
+    #: The sort key: `index`, or higher if a recovery has made the log's indexes go back.
     number: int = 0
     id: str = ""
     #: The log index of its mark; 0 if there was no comparison.
@@ -36,12 +37,12 @@ class Comparison(msgspec.Struct, frozen=True, order=True):
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """The last evidence about one server. Without `tables` it was equal."""
+    """The result of a server's last comparison. If `tables` is empty, the server was equal."""
 
     comparison: Comparison
     #: The tables in which it differed.
     tables: tuple[str, ...] = ()
-    #: False if it only differed from other servers, so that it may be the one that is right.
+    #: False if no majority agreed against this server, so that its state may be the correct one.
     has_majority: bool = True
 
 
@@ -60,7 +61,7 @@ class ServerVerdict(msgspec.Struct, frozen=True):
     id: str
     name: str
     status: Literal["equal", "different", "not-compared"]
-    #: Why the last comparison has no evidence about it, or "".
+    #: Why the server was left out of the last comparison, or "".
     reason: str
     finding: Finding
 
@@ -90,7 +91,7 @@ def judge(
             found[server] = Finding(comparison, tuple(sorted(tables + disputed)))
         elif disputed:
             was_outvoted = before is not None and bool(before.tables) and before.has_majority
-            if not was_outvoted:  # that is the better evidence
+            if not was_outvoted:  # keep an earlier finding that a majority supported
                 found[server] = Finding(comparison, tuple(disputed), has_majority=False)
         elif len(digests) >= needed:
             found[server] = Finding(comparison)

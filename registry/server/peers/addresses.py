@@ -27,14 +27,15 @@ class AddressBook:
     def __init__(self, datacenter: str, stored_name: Callable[[str], str] = str) -> None:
         """`stored_name` is the fallback of `name_of` for a server that gossip has not listed."""
         self._datacenter, self._stored_name = datacenter, stored_name
-        self._names: dict[str, str] = {}  # by server id; also of configured servers that have left
+        # by id; kept after a leave while Raft still lists the server
+        self._names: dict[str, str] = {}
         self._members: dict[str, ServerMember] = {}  # by name; without members that have left
-        self._holders: dict[str, ServerMember] = {}  # by server id
+        self._holders: dict[str, ServerMember] = {}  # server id -> the member that owns the id
         self._configured: dict[str, str] = {}
         # By server id, one address per open connection: a new one may open before the old one ends.
         self._connected: dict[str, list[str]] = {}
         self._reported: dict[str, list[str]] = {}  # by server id: names in the last logged conflict
-        #: The id of each server whose address may have changed.
+        #: Publishes the id of a server whose address may have changed.
         self.changes = Publisher[str]()
 
     def name_of(self, server_id: str) -> str:

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-#: The time from the first call without a timer until all get theirs. No limit can be shorter.
+#: Calls that still wait after this time get their timers. So no time limit can be shorter.
 _TIMERS_AFTER_S = 0.1
 
 
@@ -22,7 +22,7 @@ class CallTimeouts:
     def __init__(self) -> None:
         #: The time limit of each call, with its server.
         self._waiting: dict[asyncio.Timeout, str] = {}
-        #: Those that have no timer yet, with their deadline.
+        #: The calls that have no timer yet, with their deadlines.
         self._untimed: dict[asyncio.Timeout, float] = {}
         self._are_timers_due = False
 

@@ -1,4 +1,4 @@
-"""What the connection of a call must have proved, whatever the token of the call allows."""
+"""Checks that a call arrives over a trusted connection, for calls where a token is not enough."""
 
 from __future__ import annotations
 

@@ -22,7 +22,8 @@ from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.shares import VITAL_BYTES_MAX, CallBudget, Urgency, current_caller
 from registry.state.base import Command, Query
 
-#: Methods of calls, and tags of commands and queries. A renewal may need the lookup of its token.
+#: The calls, commands and queries that get priority under load. Token lookups are among them,
+#: because a renewal may need one.
 VITAL: Final = frozenset(
     (
         "facts",
@@ -45,7 +46,7 @@ class _Tagged(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class FairTarget:
-    """A `CallTarget` whose calls count in a budget. They raise `Overloaded` beyond it."""
+    """A `CallTarget` whose calls are limited by a budget. Excess calls raise `Overloaded`."""
 
     target: CallTarget
     budget: CallBudget
@@ -86,5 +87,5 @@ def classify(method: str, body: bytes) -> tuple[Urgency, str]:
         elif method == WRITE and is_small:
             method = decode(decode(body, WriteCall).command, _Tagged).type
     except (RemoteProtocolError, RecursionError):
-        return Urgency.USUAL, ""  # its handler reports the error
+        return Urgency.USUAL, ""  # malformed: the handler will report it
     return Urgency.VITAL if is_small and method in VITAL else Urgency.USUAL, method

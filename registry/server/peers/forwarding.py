@@ -53,12 +53,12 @@ RETRY_S = 0.05
 _JITTER = 1 / 16
 
 
-#: Refusals that come before anything is executed, and that pass after a moment.
+#: Temporary refusals that are safe to retry, because nothing was executed.
 TEMPORARY_REFUSALS = (TransferInProgress, ChangePending)
 
 
 class Hold:
-    """A budget for the time without a leader."""
+    """How much longer a request may wait for a leader."""
 
     __slots__ = ("_error", "_left_s")
 
@@ -106,7 +106,7 @@ class Forwarding:
         self._timeouts = CallTimeouts()
 
     def leader_changed(self) -> None:
-        """Consensus has found another leader, or has lost the leader."""
+        """Wake the held requests, because the leader has changed or was lost."""
         self._changed.set()
         self._changed = asyncio.Event()
         if leader := self.consensus.leader_id:

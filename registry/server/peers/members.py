@@ -59,9 +59,9 @@ class Members:
 
     def __init__(self, pool: MemberPool, datacenter: str, own_id: str, own_name: str) -> None:
         self.pool = pool
-        #: Each member that has changed. REAPED means that the pool has forgotten it.
+        #: Publishes each changed member. The status REAPED means that the pool has forgotten it.
         self.changes = Publisher[Member]()
-        #: Those of them that are servers, or were until this change.
+        #: Like `changes`, but only for members that are servers, or were until this change.
         self.server_changes = Publisher[Member]()
         self._server_names: set[str] = set()
         self._datacenter, self._own = datacenter, {own_id: own_name}

@@ -73,7 +73,7 @@ class ServerNetwork:
         raft_settings = replace(settings.pool, backoff_max_s=RAFT_BACKOFF_MAX_S)
         self.transport = RpcTransport(self.hello, self.addresses, raft_settings)
         self._authenticator = PeerAuthenticator(settings.server_id, self.addresses, self.pool)
-        #: The Hello of each caller, also of one that is refused.
+        #: Publishes the greeting of each caller, even if the caller is then refused.
         self.hellos = Publisher[Hello]()
         self.rpc = RpcServer(
             self.hello,

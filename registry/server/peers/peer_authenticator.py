@@ -48,7 +48,7 @@ RETRY_S = 0.1
 #: A nonce is kept this long after its connection has ended, because the question may come late.
 _NONCE_GRACE_S = 5.0
 
-#: Within one period, each refused caller is logged once, and at most this many.
+#: In each period, a refused caller is logged only once, and at most `_LINES_MAX` are.
 _LINES_MAX, _PERIOD_S = 256, 3600.0
 
 
@@ -83,7 +83,7 @@ class Nonces:
 
 
 class PeerAuthenticator:
-    """The accepting side."""
+    """Verifies the identity of servers that open a Raft connection to this server."""
 
     def __init__(self, server_id: str, addresses: AddressBook, pool: Pool) -> None:
         """`pool` provides the connections over which servers are asked."""
@@ -95,7 +95,7 @@ class PeerAuthenticator:
 
     def addresses_changed(self) -> None:
         """Ask again at once: a server that could not be reached may have a new address."""
-        # An attempt can be ended only once, and takes some iterations of the event loop to end.
+        # Empty the set now: a timeout that is already expiring must not be rescheduled again.
         attempts, self._attempts = self._attempts, set()
         for attempt in attempts:
             attempt.reschedule(0)

@@ -52,8 +52,8 @@ class Peers:
     async def ask(self, server_id: str, call: Call[T], *, limit_s: float, token: str = "") -> T:
         """Return the answer of another server. Raises `RegistryError`, also for the time limit.
 
-        It dials at once, because an earlier failure says nothing about the present. A server that
-        has taken over the address does not get the call.
+        It dials at once, even after a recent failure. If another server now has the address, the
+        call is not sent.
         """
         address = self.address_of(server_id)
         self._pool.revive(address)
@@ -71,7 +71,7 @@ class Peers:
         return await _send(await self._pool.connect(address), call, "")
 
     async def probe(self, address: str, call: Call[T]) -> T:
-        """Like `ask_at`, but dials at once."""
+        """Like `ask_at`, but ignores the backoff after an earlier failure to connect."""
         self._pool.revive(address)
         return await self.ask_at(address, call)
 

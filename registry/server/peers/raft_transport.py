@@ -136,9 +136,9 @@ class RpcTransport:
         self._settings = settings
         self._pool = Pool(hello, settings, dial_peer=self._dial)  # its keys are peer ids
         self.nonces = Nonces()
-        #: Each message of a verified peer.
+        #: Publishes each message from a verified peer.
         self.received = Publisher[AnyMessage]()
-        #: The id of each peer whose connection was lost, and of those whose process has ended.
+        #: Publish a peer's id when its connection is lost, and when its process has ended.
         self.unreachable, self.gone = Publisher[str](), Publisher[str]()
         self._tasks: asyncio.TaskGroup | None = None
         self._links: dict[str, _Link] = {}

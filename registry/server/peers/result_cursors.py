@@ -17,7 +17,7 @@ from registry.state.pages import Pages
 #: Approximate size of one part: small enough to encode, send and decode within a millisecond.
 PART_BYTES: Final = 256 * 1024
 
-#: Limit for the open cursors of all callers. `CURSORS_MIN` results of any size fit.
+#: Memory limit of all open cursors. `CURSORS_MIN` cursors are allowed whatever their size.
 BYTES_MAX: Final = 256 << 20
 CURSORS_MIN: Final = 16
 
@@ -45,7 +45,8 @@ class ResultCursors:
     def __init__(self) -> None:
         self._cursors: dict[Caller, dict[int, _Cursor]] = {}
         self._memory = Budget(BYTES_MAX, "long answers")
-        #: The readers of each content. All agents that one change has woken share their pieces.
+        #: How many cursors read each result. Agents that were woken by the same change share its
+        #: memory.
         self._readers: Counter[int] = Counter()
 
     def open(self, caller: Caller, pages: Pages) -> int:

@@ -20,8 +20,8 @@ if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.acl.authorizer import Authorizer
     from registry.server.reading.reads import Reads
 
-#: Each written key is looked up once for each length of a cached prefix, and any client can add
-#: lengths. So a longer prefix is dropped by the changes under its first bytes.
+#: Longer prefixes are cut to this length for invalidation. A write costs one lookup for each
+#: distinct prefix length, so clients must not be able to add lengths without limit.
 PREFIX_BYTES_MAX: Final = 64
 
 #: The permissions of all tokens while access control is off.
@@ -43,7 +43,7 @@ def invalidation_topics(query: Query, reader: Reader) -> tuple[Topic, ...]:
 
 
 class CacheValidator:
-    """The server from whose state the cached responses come."""
+    """Tells the HTTP response cache whether this server may answer, and for which permissions."""
 
     def __init__(
         self,
@@ -60,7 +60,8 @@ class CacheValidator:
         if not self.reads.may_answer(options):
             return None
         known_leader, contact_ms = self.reads.leader_contact(options.mode)
-        return contact_ms if known_leader else None  # each cached response says that it is known
+        # A cached response says that the leader is known, so it is unusable without a leader.
+        return contact_ms if known_leader else None
 
     def permissions_of(self, token: str) -> object | None:
         """Return an object that stays the same while the token's permissions do.

@@ -69,7 +69,7 @@ class MapOf(msgspec.Struct, frozen=True):
 FilterField = type | Mapping[str, Any] | ListOf | MapOf
 Selectors = Mapping[str, FilterField]
 
-#: Fields of items that an expression cannot select, like all untyped ones.
+#: Fields that a filter cannot select. Fields of type `Any` cannot be selected either.
 _UNSELECTABLE = {"CreateIndex", "ModifyIndex", "ContentHash", "Ports", "ServicePorts"}
 
 
@@ -179,7 +179,7 @@ async def prepare_parser() -> None:
         await asyncio.get_running_loop().run_in_executor(_creator, _parser)
 
 
-#: An expression of this length is parsed in a few milliseconds.
+#: Expressions up to this length are parsed on the event loop, which takes a few milliseconds.
 _SHORT_LENGTH = 512
 
 #: The measured memory of a compiled expression, for each of its characters.
@@ -224,7 +224,7 @@ async def compile_soon(expression: str, kind: type) -> Predicate:
     if len(expression) > _SHORT_LENGTH:
         loop = asyncio.get_running_loop()
         tree = await run_long("filter", lambda: loop.run_in_executor(_creator, _parsed, expression))
-    # RE2 compiles without releasing the interpreter.
+    # Compiling a regular expression blocks the event loop, so wait for a turn.
     await take_turn(len(expression))
     return compile_expression(expression, kind, tree=tree)
 
@@ -264,7 +264,7 @@ def _compile(tree: Tree[Any], selectors: Selectors, depth: int, work: _Compilati
 def _compile_match(tree: Any, selectors: Selectors, work: _Compilation) -> Predicate:
     children = reversed(tree.children) if tree.data == "membership" else tree.children
     selector, token, *value = children
-    # "x contains v" is the same as "v in x", and errors name the latter.
+    # Treat "x contains v" as "v in x", which is also how error messages name it.
     operator = token.type.replace("CONTAINS", "IN")
     form, negated = operator.replace("NOT_", ""), "NOT_" in operator
     path, field = _resolve(tuple(map(_text, selector.children)), selectors)
@@ -317,7 +317,7 @@ def _character(escape: re.Match[str]) -> str:
 def _resolve(path: tuple[str, ...], selectors: Selectors) -> tuple[tuple[str, ...], FilterField]:
     """Return the path and type of the selected field. Raise `InvalidFilter` if it does not exist.
 
-    All parts after a field with metadata are one key, which has dots.
+    After a map such as `Meta`, the rest of the path is one key, which may contain dots.
     """
     field: Any = selectors
     for at, part in enumerate(path):

@@ -7,7 +7,7 @@ Each row has a *name* that topics report: its key, or its node. A write does not
 read asks `registry.state.recent` for the changed names, and reads their rows from the store.
 
 All of this runs on the event loop, within the first slice of a read (`long_reads`). If the slice
-ends, that read takes the long way, and the next read continues the work.
+ends, that read runs in the background without the cache, and the next read continues the work.
 
 Measured CPU time of a read of health over HTTP after one change, client included: 0.4 ms instead of
 0.7 for 100 instances, and 0.7 ms instead of 3.5 for 500. It saves nothing for three instances.
@@ -49,7 +49,7 @@ _ROW_BYTES, _LIST_BYTES = 64, 256
 
 #: Reading the rows of one name costs as much as this number of rows in a scan.
 _ROWS_PER_CHANGE: Final = 8
-#: Even the shortest list follows this number of changes.
+#: Up to this many changes are always applied row by row, however short the list is.
 _CHANGES_MIN: Final = 8
 
 _NODES: Final = Followed("nodes")
@@ -59,7 +59,7 @@ def _instances(query: ServiceHealth | ServiceNodes) -> Followed | None:
     return None if query.connect else Followed("service", query.name.encode())
 
 
-#: The part of the state from which a query selects its rows, if there is one.
+#: By type of query: returns the prefix or service whose rows it reads, or None if it has none.
 _PARTS: Final[dict[type[Query], Callable[[Any], Followed | None]]] = {
     KvList: lambda query: Followed("prefix", query.prefix),
     ServiceHealth: _instances,
@@ -105,7 +105,8 @@ class _CachedList:
     def __init__(self, part: Followed) -> None:
         self.part = part
         self.as_of = 0
-        #: Further reads that do not use this list. Many folders are read only once.
+        #: How many more reads bypass the cache. A prefix starts with 1, because many are read only
+        #: once.
         self.skips = 1 if part.kind == "prefix" else 0
         self._clear()
 
@@ -152,7 +153,7 @@ class _CachedList:
             self._clear()
 
     def _read_rest(self, query: _CachedQuery, reader: Reader, start: bytes) -> None:
-        self._replace(start, ())  # the last slice may have ended among the rows of this name
+        self._replace(start, ())  # drop this name's rows: the last slice may have read only some
         rows = self.rows
         for name, row in query.named_rows(reader, start, None):
             size = _ROW_BYTES + len(_encode(row))
@@ -182,7 +183,7 @@ class ListCache(QueryCache):
     shares_rows = True
 
     def __init__(self, machine: StateMachine, reader: FirstSlice) -> None:
-        """The owner of `reader` begins a slice before each `find`."""
+        """The caller must call `reader.begin` before each `find`."""
         self._machine, self._reader = machine, reader
         self._generation = machine.generation
         self._lists = BoundedDict[tuple[type, Followed], _CachedList](BYTES_MAX)
@@ -202,7 +203,7 @@ class ListCache(QueryCache):
     async def find(
         self, query: _CachedQuery, permissions: Permissions
     ) -> tuple[int, SharedRows] | None:
-        """None if the query's list is not cached. Raises `TakesLong`, and never pauses."""
+        """Answer from the cached list, or return None. Raises `TakesLong`, and never suspends."""
         part, reader = _PARTS[type(query)](query), self._reader
         if part is None or (cached := self._current(query, part, reader)) is None:
             return None
@@ -213,7 +214,8 @@ class ListCache(QueryCache):
         if chosen == rows:
             return index, SharedRows(rows, cached.copy())
         by_identity = dict(zip(map(id, rows), cached, strict=True))
-        # The query replaces a row that fails open.
+        # For a service that fails open, the query returns changed copies, which are not in the
+        # cache.
         shared = [by_identity.get(id(row)) or CachedRow(b"", row, 0) for row in chosen]
         return index, SharedRows(chosen, shared)
 

@@ -45,7 +45,7 @@ PAGE_BYTES: Final = 24 * 1024
 #: Added to the size of each row for its name, and of each list for its Python objects.
 _ROW_BYTES, _LIST_BYTES = 64, 512
 
-#: A list starts over if more names have changed than half of its rows, within these limits.
+#: A list is read again from scratch if the changes exceed half of its rows, clamped to this range.
 _CHANGES_MIN, _CHANGES_MAX = 8, 4096
 
 #: The lower-case name of a row, and the row in MessagePack.
@@ -60,7 +60,7 @@ class CachedPage(msgspec.Struct, gc=False):
     piece: bytes
     #: The name of each row. Empty for a page that belongs to a single answer.
     names: tuple[str, ...] = ()
-    #: A function that returns the view of a row, and the JSON array of these views.
+    #: The page's cached JSON, with the function that rendered its rows.
     #: `registry.http.responses.long_responses` sets it.
     json: tuple[Callable[[Any], object], bytes] | None = None
 
@@ -90,7 +90,7 @@ class PagedCache(QueryCache):
     A list does not depend on the token or on filters: `answer` selects from it in each read.
     """
 
-    #: One topic of each kind that has the name of a changed row.
+    #: The kinds of topics that name this list's changed rows, as one sample topic of each kind.
     followed: ClassVar[tuple[Topic, ...]]
 
     def __init__(self, machine: StateMachine) -> None:
@@ -147,7 +147,9 @@ class PagedCache(QueryCache):
         return found
 
     def _changed_names(self, known: _Version) -> set[str] | None:
-        """None if they are not known, or if it is better to start over."""
+        """Return the names changed since `known`, or None if the whole list should be
+        read again.
+        """
         if (len(known.pages) - 2) * PAGE_BYTES > 4 * known.size:
             return None  # deletions have left mostly small pages
         count_max = min(_CHANGES_MIN + known.rows // 2, _CHANGES_MAX)
@@ -182,7 +184,7 @@ def _updated(
 
 
 def _paged(rows: Iterable[NamedRow]) -> Iterator[CachedPage]:
-    """Pages of `PAGE_BYTES`. The last one takes a short rest as well, instead of a new page."""
+    """Split rows into pages of about `PAGE_BYTES`. A short remainder joins the last page."""
     page: list[NamedRow] = []
     size = full_count = full_size = 0
     for row in rows:

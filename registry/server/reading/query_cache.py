@@ -10,18 +10,22 @@ from registry.state.base import Query
 
 
 class QueryCache(ABC):
-    """A feature adds one in `AgentExtension.query_caches`. Without it, answers are the same.
+    """Base class of the caches. A cache must give the same answers as the plain query.
+
+    A feature adds its caches in `AgentExtension.query_caches`.
 
     `Reads` has checked the consistency mode and the token before it asks the cache.
     """
 
     kind: ClassVar[type[Query]]
-    #: Whether answers share their rows. Then it only answers reads that take pages.
+    #: Whether answers share row objects. If so, only reads with `takes_pages` use this cache.
     shares_rows: ClassVar[bool] = False
 
     @property
     def kinds(self) -> tuple[type[Query], ...]:
-        """A cache that answers several types overrides this, instead of setting `kind`."""
+        """The types of queries that this cache answers. Override it if there is more
+        than `kind`.
+        """
         return (self.kind,)
 
     def covers(self, query: Any, permissions: Permissions) -> bool:
@@ -32,7 +36,7 @@ class QueryCache(ABC):
     async def find(self, query: Any, permissions: Permissions) -> tuple[int, Any] | None:
         """Like `Query.run_as`, on a state no older than this call. A list may be `Pages`.
 
-        Before its first pause it may return None, or raise `TakesLong`. The store then answers.
+        To leave the query to the store, return None or raise `TakesLong`, before suspending.
         """
 
     async def warm_up(self) -> None:  # noqa: B027 - optional

@@ -51,11 +51,11 @@ from registry.values import limits
 from registry.values.consul_report import HANDOVER_KEY
 from registry.values.publisher import Publisher
 
-#: How long a read waits whose index the cluster has not reached: that index is of a lost state.
-#: The read is not answered at once, because a client that keeps its index would spin.
+#: Wait of a blocking read whose index is ahead of the cluster, as after a loss of data. An
+#: immediate answer would put a client that keeps its index into a tight loop.
 RESET_WAIT_S = 0.6
 
-#: The longest delay by `Query.rest_factor`.
+#: Longest pause between two runs of an expensive blocking query (`Query.rest_factor`).
 REST_MAX_S = 3.0
 
 _SHARED = ReadOptions(mode="stale", takes_pages=True)
@@ -69,7 +69,7 @@ def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
 
 
 def _needs_leader(options: ReadOptions) -> bool:
-    """Whether a read must fail where no changes arrive. So must a watch that limits its age."""
+    """Whether a read must fail without a leader: it is not stale, or blocks with an age limit."""
     has_limit = options.max_stale_ms is not None and options.max_stale_ms < NEVER_MS
     return options.mode != "stale" or (has_limit and options.min_index > 0)
 
@@ -82,7 +82,7 @@ def _is_for_thawing(query: Query, options: ReadOptions) -> bool:
 async def _from_cache(
     cache: QueryCache, query: Query, options: ReadOptions, permissions: Permissions
 ) -> tuple[int, Any] | None:
-    """Return index and value, or None without a pause if the store has to answer."""
+    """Return index and value from the cache, or None (without suspending) on a miss."""
     if (cache.shares_rows and not options.takes_pages) or not cache.covers(query, permissions):
         return None
     found = await cache.find(query, permissions)
@@ -124,7 +124,7 @@ class Reads:
         self._woken = SingleFlight()
         self._consensus = consensus
         self._hold_timeout_s = hold_timeout_s
-        #: The cause when the store cannot be read: the server must then stop (R-8).
+        #: Publishes the error if the store cannot be read. The server must then stop (R-8).
         self.failures = Publisher[Exception]()
         #: The number of sleeping reads, for the metric `rpc.queries_blocking`.
         self.blocking = 0
@@ -156,7 +156,7 @@ class Reads:
         now_s = asyncio.get_running_loop().time
         deadline, lag_ends = now_s() + options.wait_ms / 1000, now_s() + LAG_S
         generation, has_slept = self._machine.generation, False
-        # A deposed leader that is cut off applies no further change that could wake the read.
+        # Also wake when leadership changes: on a deposed leader that is cut off, no write would.
         role = (LEADERSHIP,) if _needs_leader(options) or self._is_ahead(options) else ()
         further: tuple[Topic, ...] = ()
         while True:
@@ -169,12 +169,13 @@ class Reads:
                     deadline = min(deadline, began + RESET_WAIT_S)
                 is_newer = result.index > options.min_index
                 if is_newer and self._access is not None and not (has_slept or result.value):
-                    # Such a listing has the index of all keys, which is nearly always newer.
+                    # Keep blocking if the token can see no key here. The empty listing has the
+                    # index of the whole KV store, and would return after every write.
                     is_newer = not self._access.hides_all(query, token)
                 if is_newer or now_s() >= deadline or self._machine.generation != generation:
                     return result
                 awaited, further = further, query.further_topics(result.value)
-                del result  # it may be large, and thousands of reads may sleep
+                del result  # free the result before sleeping: thousands of reads may sleep
                 if further != awaited:
                     continue
                 wakes_at = min(deadline, self._lag_limit(options, lag_ends))
@@ -188,13 +189,15 @@ class Reads:
         return options.min_index > max(self._machine.index, self._machine.index_floor)
 
     def _has_lost_index(self, options: ReadOptions) -> bool:
-        """Whether the caller's index may be of a lost state. Only the leader can tell."""
+        """Whether the caller's index may date from before a loss of data. Only the leader
+        can tell.
+        """
         if not (self._is_ahead(options) and self._consensus.is_leader):
             return False
         return self._cold is None or self._cold.may_follow_loss()
 
     def _lag_limit(self, options: ReadOptions, lag_ends: float) -> float:
-        """Return until when this server may keep the read. Raises `NotLeader` after that time."""
+        """Return until when a lagging follower may hold the read. After that, raise `NotLeader`."""
         leader_id = self._consensus.leader_id
         if self._consensus.is_leader or not (leader_id and self._is_ahead(options)):
             return math.inf
@@ -209,7 +212,7 @@ class Reads:
             limits.validate_sizes(query)
         except TooLarge:
             if not (await self._answer(query, options, token)).value:
-                raise  # otherwise that name came with a snapshot of Consul
+                raise  # an oversized name is allowed only if it exists, from a snapshot of Consul
 
     async def _sleep(
         self, query: Query, token: str, data: Waiter, rest_s: float, deadline: float
@@ -249,7 +252,7 @@ class Reads:
         """Run the query once for all readers that one change has woken, such as many agents."""
         name = encode_query(query), options.mode, options.max_stale_ms, token
         result = await self._woken.together(name, lambda: self._answer(query, options, token))
-        if isinstance(result.value, Pages):  # reading uses them up
+        if isinstance(result.value, Pages):  # each reader needs a copy: pages are read only once
             return replace(result, value=result.value.copy())
         return result
 
@@ -283,7 +286,8 @@ class Reads:
                 permissions = (
                     None if resolved is None else FilteringPermissions(resolved.permissions)
                 )
-                own_index = subject_index(self._reader, query)  # of the same moment
+                # read now, so that it matches the result
+                own_index = subject_index(self._reader, query)
                 found = await self._run(query, options, resolved, permissions)
                 if access is not None and type(query) is ResolveToken:
                     found = found[0], access.for_agent(found[1])
@@ -309,12 +313,13 @@ class Reads:
                     mode=mode,
                     filtered=hidden,
                 )
-            # The whole state was replaced meanwhile, so the indexes read before are meaningless.
+            # The whole state was replaced during the read, so read again.
 
     async def _wait_for_own_checks(
         self, has_own_checks: asyncio.Event, query: Query, options: ReadOptions
     ) -> None:
-        # This wait needs a leader, and the views of a restarted server do without one.
+        # Skip the wait for reads that accept any age: it needs a leader, and they must work
+        # without.
         may_wait = options.max_stale_ms != NEVER_MS and not self._machine.freeze.is_on
         if may_wait and shows_checks(query.topics(self._reader)):
             await self.admit(options)  # the agent cannot write before there is a leader
@@ -331,11 +336,12 @@ class Reads:
         if isinstance(query, MemoryQuery):
             if resolved is None or permissions is None:
                 return query.find(self._machine, self._consensus.cluster_id)
-            # Other permissions show another state, so a client that follows changes has to start
-            # again.
+            # Make the id depend on the permissions, so that a client that follows changes starts
+            # over when its permissions change.
             view_id = self._consensus.cluster_id + resolved.fingerprint()
             return query.find_as(permissions, self._machine, view_id)
-        if isinstance(query, ChecksInState):  # only its `run_as` has credentials for consul-esm
+        # Only `run_as` returns the checks' credentials, which consul-esm needs.
+        if isinstance(query, ChecksInState):
             permissions = permissions or ALL_PERMISSIONS
         self._first_slice.begin()
         try:
@@ -383,11 +389,13 @@ class Reads:
         return None if self._cold is None else self._cold.restored_at_s
 
     def may_lack_records(self, query: Query) -> bool:
-        """Whether the query reads the catalog, and that is cold."""
+        """Whether the query reads the catalog while that is incomplete after a loss of data."""
         return self._cold is not None and self._cold.is_cold and self._reads_catalog(query)
 
     async def _wait_until_warm(self) -> None:
-        """Raises `CatalogCold` after the hold time."""
+        """Wait until the agents have refilled the catalog. Raises `CatalogCold` after the hold
+        time.
+        """
         ends_s = time.monotonic() + self._hold_timeout_s
         while self._cold is not None and self._cold.is_cold:
             with self._machine.topics.waiting((WARM_TOPIC,)) as changed:
@@ -423,12 +431,12 @@ class Reads:
                 return False
             is_blank = not (self._machine.applied_index or self._consensus.is_leader)
             if is_blank or self._machine.is_restoring:
-                return False  # this is not an older version of the data, but other data
+                return False  # an empty or half restored state is not merely stale
             return is_fresh_enough(self._consensus.last_contact_ms(), options)
         return self._consensus.try_lease_read()
 
     def _acl_mode_error(self) -> RegistryError | None:
-        """The error of a server without access control, if others may have it."""
+        """Return an error if this server lacks access control but other servers may enforce it."""
         if (others := self._acl_mode_check) is None:
             return None
         if self._consensus.is_leader:

@@ -19,7 +19,7 @@ from registry.state.base import Query, ReadOptions, ReadResult
 
 
 class SecondaryReads(msgspec.Struct, frozen=True):
-    """Implements `registry.server.routing.LocalReads`."""
+    """The `registry.server.routing.LocalReads` that falls back on the primary datacenter."""
 
     reads: Reads
     authorizer: Authorizer
@@ -43,7 +43,7 @@ class SecondaryReads(msgspec.Struct, frozen=True):
     async def _with_new_object(
         self, missing: ReadResult, query: AclQuery, token: str
     ) -> ReadResult:
-        """A client may read the object that it has just created before replication brings it."""
+        """Ask the primary for a missing object: it may be too new to have been replicated."""
         with suppress(RegistryError, TimeoutError):
             async with asyncio.timeout(TIMEOUT_S):
                 found = (await self.primary.read(query, ReadOptions(), token)).value
@@ -52,12 +52,15 @@ class SecondaryReads(msgspec.Struct, frozen=True):
         return missing
 
     async def _resolve(self, secret: str, options: ReadOptions) -> ReadResult:
-        """The answer has no index of this datacenter, so a blocking read returns after the TTL."""
+        """Resolve a token in the primary. No local change can wake a blocking read, so it returns
+        after the TTL.
+        """
         if options.min_index == 1:
             await asyncio.sleep(min(options.wait_ms / 1000, self.authorizer.recheck_s))
         await self.grants.refresh(secret)
         grant = self.grants.find(secret)
         if grant is not None and grant.down_policy:
-            # The agent applies its own down policy, and does not keep that as an answer.
+            # Raise, so that the agent applies its own down policy instead of caching ours as an
+            # answer.
             raise Unavailable("the primary datacenter does not answer")
         return ReadResult(index=1, value=self.authorizer.for_agent(grant))

@@ -20,9 +20,9 @@ class NeededKey(msgspec.Struct):
 
     fingerprint: str
     service: str
-    #: The number of these rows, by `SecretRows.name`.
+    #: How many rows need the key, by `SecretRows.name`.
     secrets: dict[str, int] = {}
-    #: Some data keys that it has wrapped. A server that can unwrap them has the key.
+    #: Some data keys wrapped with this key. A server that can unwrap them has the key.
     samples: list[bytes] = []
 
     def __str__(self) -> str:
@@ -36,12 +36,12 @@ class ServerKeys(msgspec.Struct, frozen=True, kw_only=True):
     id: str = ""
     node: str = ""
     voter: bool = False
-    #: Why its keys are unknown.
+    #: Why the server's keys could not be determined, or "".
     error: str = ""
-    #: The key of the next secret that it writes.
+    #: The key with which the server would encrypt a new secret.
     encrypts: str = ""
     loaded: tuple[str, ...] = ()
-    #: The needed keys that it cannot use, with the reasons.
+    #: The needed keys that the server cannot use, with the reasons.
     missing: dict[str, str] = {}
 
 
@@ -64,7 +64,7 @@ class KeyReportCall(LeaderCall[KeyReport], frozen=True, array_like=True):
     """Makes all servers try the keys of a snapshot, or else those that the state needs."""
 
     method = "secrets-keys"
-    takes_s = 10 * TRIAL_S  # it may read all keys of the store
+    takes_s = 10 * TRIAL_S  # longer, because the call may scan the whole store
 
     of_snapshot: list[NeededKey] | None = None
 
@@ -80,7 +80,7 @@ class KeyReportCall(LeaderCall[KeyReport], frozen=True, array_like=True):
 
 
 class TryKeysCall(Call[ServerKeys], frozen=True, array_like=True):
-    """Asks one server for its keys. `decides_vote`: it gets no vote without all of `needed`."""
+    """Asks a server to try the `needed` keys. With `decides_vote`, its promotion depends on it."""
 
     method = "raft.try-keys"
     authorize = needs("acl", "write")

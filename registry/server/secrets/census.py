@@ -24,10 +24,11 @@ from registry.state.machine import StateMachine
 from registry.state.secret_rows import SECRET_TABLES, SECRETS_INDEX, SecretRows
 from registry.storage.store import Reader, prefix_stop
 
-#: The data keys with which a plugin's key service is tried. A key of the file needs only one.
+#: How many data keys are used to test a plugin's key service. The key file needs only one.
 SAMPLES_MAX: Final = 8
 
-#: Self-checks reuse a scan for a second for each so many rows, so scrapes cannot keep it running.
+#: Self-checks reuse a scan for one second per this many rows, so that metric scrapes cannot keep
+#: the server scanning.
 ROWS_PER_REST_S: Final = 2000
 
 
@@ -46,7 +47,7 @@ class KeyCensus:
         return [self._keys[name] for name in sorted(self._keys)]
 
     def add(self, row: bytes, value: bytes) -> None:
-        """Count any row of the state."""
+        """Count a row of the state if it holds a secret."""
         if row.startswith(self._prefixes):
             table = next(each for each in SECRET_TABLES if row.startswith(each.prefix))
             self._count(table, [(row, value)])
@@ -57,7 +58,7 @@ class KeyCensus:
             self._count(table, throttle.through(rows))
 
     def are_all_needed(self, reader: Reader) -> bool:
-        """Whether a later state is known to need each of these keys still, in the same tables."""
+        """Whether the example rows are unchanged in `reader`, so that all keys are still needed."""
         return all(
             (value := reader.get(row)) and table.sealed(value) == sealed
             for table, row, sealed in self._examples
@@ -102,7 +103,7 @@ class StateCensus:
         return self._last.needed if is_resting else await self.needed()
 
     async def needed(self, *, recount: bool = False) -> list[NeededKey]:
-        """The keys. Without `recount`, their numbers may include secrets that were deleted."""
+        """Return the needed keys. Without `recount`, their counts may include deleted secrets."""
         if not max_index(self._machine.reader, SECRETS_INDEX):
             return []
         if not recount:
@@ -114,7 +115,7 @@ class StateCensus:
         while True:
             await self._is_wanted.wait()
             self._is_wanted.clear()
-            with suppress(RegistryError):  # the callers get it too
+            with suppress(RegistryError):  # the waiting callers receive the error
                 await self._scans.queued(False, partial(self._read, False))
 
     async def _read(self, recount: bool) -> list[NeededKey]:
@@ -127,7 +128,7 @@ class StateCensus:
                 with closing(snapshot):
                     census.scan(snapshot, throttle)
 
-            await in_background(scan, is_urgent=True)  # a vote may wait for it
+            await in_background(scan, is_urgent=True)  # urgent: a server's promotion may wait
             self._last, self._last_version = census, version
             self._rests_until_s = time.monotonic() + census.rows_read // ROWS_PER_REST_S
         return self._last.needed

@@ -88,7 +88,7 @@ class Encryptor:
         return ServerKeys(encrypts=encrypts, loaded=loaded, missing=missing)
 
     async def _loaded(self) -> tuple[str, ...]:
-        """The fingerprints of the keys. That for new secrets comes first."""
+        """Return the fingerprints of the loaded keys. The key for new secrets comes first."""
         found = [] if self._service == "file" else [self._service]
         if self._key_file:
             with suppress(SecretUnavailable):  # a plugin's file may have another format
@@ -100,7 +100,8 @@ class Encryptor:
             if self._current is None or self._uses >= USES_MAX:
                 service, data_key = self._named(self._service), AESGCM.generate_key(256)
                 wrapped = await service.wrap(data_key, self._key_file)
-                # Otherwise a faulty service would accept values that can never be read.
+                # Test the round trip, or a faulty key service could store secrets that can never be
+                # read.
                 if await service.unwrap(wrapped, self._key_file) != data_key:
                     raise SecretUnavailable(f'the key service "{service.name}" returns wrong keys')
                 self._current, self._uses = (wrapped, AESGCM(data_key)), 0

@@ -24,7 +24,7 @@ async def unwrap(wrapped: bytes, path: str) -> bytes:
 
 
 def _wrap(data_key: bytes, path: str) -> bytes:
-    from cryptography.hazmat.primitives.keywrap import aes_key_wrap  # late: it loads slowly
+    from cryptography.hazmat.primitives.keywrap import aes_key_wrap  # slow to import
 
     key_id, key = next(iter(read_keys(path).items()))
     return key_id + aes_key_wrap(key, data_key)

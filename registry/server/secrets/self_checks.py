@@ -7,7 +7,7 @@ from typing import Final
 from registry.server.secrets.trials import KeyTrials
 from registry.values.findings import Finding
 
-#: A server that is slower is left out of the comparison. Another check reports it.
+#: Time limit for each server. A slower server is left out here, and reported by another check.
 _ANSWER_S: Final = 1.5
 
 
@@ -15,7 +15,7 @@ async def undecryptable(trials: KeyTrials, node: str) -> list[Finding]:
     """The keys that this server's state needs and that it lacks."""
     if not (await trials.own_keys(await trials.census.recently_needed())).missing:
         return []
-    needed = await trials.census.needed()  # a rotation may have ended the need
+    needed = await trials.census.needed()  # count again: a rotation may have finished
     missing = (await trials.own_keys(needed)).missing
     return [
         Finding(
@@ -29,7 +29,7 @@ async def undecryptable(trials: KeyTrials, node: str) -> list[Finding]:
 
 
 async def unshared_keys(trials: KeyTrials) -> list[Finding]:
-    """The servers that could not read a secret which another one would write as the leader."""
+    """Report servers that could not decrypt the secrets that another server would write."""
     if trials.keeper is None:
         return []
     servers = [each for each in await trials.ask_all([], _ANSWER_S) if not each.error]

@@ -1,4 +1,4 @@
-"""Lets the servers try the secrets keys that are needed: for a vote, a restore or an operator."""
+"""Asks servers whether they can decrypt the stored secrets, as before a promotion or a restore."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _NO_ACL = "secrets need access control; set acl.enabled and secrets.key_file"
 
 
 class KeyTrials(msgspec.Struct, frozen=True, kw_only=True):
-    """One server's part, as the leader or as the server that is asked."""
+    """Asks other servers to try their secrets keys, and answers the same question."""
 
     consensus: ClusterConsensus
     state: ReplicatedState

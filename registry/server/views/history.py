@@ -1,7 +1,7 @@
 """The latest result of a query, and the steps that have led to it. It has no clock and no network.
 
-A subscriber is only a digest. So one that is slow costs no memory: it gets the steps that it has
-missed, or the whole result if those are no longer known.
+The server remembers only the digest of each subscriber's result. So a slow subscriber costs no
+memory: it gets the steps that it has missed, or the whole result if they are forgotten.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ STEPS_MAX: Final = 16
 #: An agent decodes a piece of this size in about a millisecond. A single row may be larger.
 PIECE_BYTES: Final = 64 << 10
 
-#: What an edit costs beside the bytes of its row.
+#: Estimated overhead of an edit, in addition to the bytes of its row.
 _EDIT_BYTES: Final = 16
 
 
 class _Step(NamedTuple):
-    base: bytes  # the digest of the result before it
+    base: bytes  # the digest of the result to which the edits apply
     edits: Sequence[Edit]
     size: int
 
@@ -34,8 +34,7 @@ def size_of(edits: Iterable[Edit]) -> int:
 
 
 class History:
-    """Invariant: each step starts from the result of the one before, and the last gives
-    `content`."""
+    """The latest result, `content`, and an unbroken chain of the steps that led to it."""
 
     def __init__(self, content: Content) -> None:
         self.content = content

@@ -25,7 +25,7 @@ HEARTBEAT_S: Final = 15.0
 
 
 class Follow(msgspec.Struct, frozen=True, array_like=True):
-    """A view that the agent has. `view` is a number that the agent uses only once."""
+    """Asks for the updates of one view. The agent never reuses the number `view`."""
 
     view: int
     query: bytes
@@ -38,7 +38,7 @@ class Follow(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FollowCall(msgspec.Struct, frozen=True, array_like=True):
-    """If `is_first`, it begins a new subscription."""
+    """Adds views to the subscription and removes views. `is_first` begins a new subscription."""
 
     is_first: bool
     unfollow: list[int]
@@ -46,7 +46,7 @@ class FollowCall(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """Some edits of one step. After the last piece, the next step starts from the new rows."""
+    """Part of the edits that turn one result into the next. Large changes take several pieces."""
 
     view: int
     edits: list[Edit]
@@ -54,7 +54,7 @@ class Piece(msgspec.Struct, frozen=True, array_like=True, tag=0):
 
 
 class TokenTerms(msgspec.Struct, frozen=True, array_like=True):
-    """What an agent must know of a token to limit its views without a server."""
+    """What an agent must know about a token to expire the token's views without a server."""
 
     expires_ms: int = 0  # since 1970; 0 = never
     has_roles: bool = False
@@ -63,7 +63,7 @@ class TokenTerms(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Current(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The view is current with the steps since its last `Current`, which may be none."""
+    """Tells the agent that the pieces sent so far, if any, have brought a view up to date."""
 
     view: int
     version: Version
@@ -76,7 +76,7 @@ class Ended(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
     view: int
     fault: Fault
-    #: The present ones; empty if the token is gone.
+    #: The token's current terms; empty if the token is gone.
     terms: TokenTerms
 
 
@@ -91,7 +91,10 @@ class OwnHealth(msgspec.Struct, frozen=True, array_like=True):
     modify_index: int = 0
 
     def has_failed_since(self, before: OwnHealth) -> bool:
-        """Also true if the node has recovered meanwhile: only a failure changes a passing check."""
+        """Whether the node has failed since `before`, even if it has recovered.
+
+        Only a failure modifies a passing gossip check, so a higher index is proof.
+        """
         is_same_node = self.create_index == before.create_index
         return before.is_passing and is_same_node and self.modify_index > before.modify_index
 

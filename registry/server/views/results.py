@@ -1,10 +1,10 @@
-"""Keeps the results that agents follow current. Each is read once per change, for all of them.
+"""Reads each query that agents subscribe to once per change, however many agents there are.
 
-A `SharedResult` belongs to a query. It has an `Audience` for each set of rules, and a variant for
-each distinct content. After a change, the query runs once for each audience.
+Tokens with different rules may see different rows. So the `SharedResult` of a query has one
+`Audience` for each set of rules, and the query runs once for each audience.
 
-Audiences share rows and edits, but not their history: an earlier variant may have had rows that
-only one of them may see.
+Audiences that see the same rows share their memory (a *variant*). They never share a history,
+because an earlier result may have had rows that only one audience may see.
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ from registry.values.recorder import Recorder
 
 logger = logging.getLogger("registry.server")
 
-#: Turns in one iteration of the event loop. Most have one read, of less than a millisecond.
+#: How many results may be updated per loop iteration. Most updates take less than a millisecond.
 _TURNS_PER_ITERATION: Final = 4
-#: A turn reads for further audiences during this time. So an agent usually gets the updates of all
-#: its tokens in one answer.
+#: An update keeps reading for further audiences this long before it yields. So an agent usually
+#: gets the updates for all its tokens in one answer.
 _TURN_S: Final = 0.005
 
-#: After a read, changes gather for as long as it took, and for a time per follower, within these
-#: limits. So one busy result cannot take all the time of a server.
+#: The pause after an update is its duration plus a time per follower, within these limits. So a
+#: result that changes all the time cannot take over the server.
 PAUSE_S_MIN, PAUSE_S_MAX, _PAUSE_S_PER_FOLLOWER = 0.02, 0.5, 0.0002
-#: The longest rest by `Query.rest_factor`, which follows that pause.
+#: Longest extra pause of an expensive query (`Query.rest_factor`).
 _REST_S_MAX: Final = 30.0
 
-#: What a result, an audience and a row cost beside their bytes.
+#: Estimated memory overhead of a result, an audience and a row.
 _RESULT_BYTES, _AUDIENCE_BYTES, _ROW_BYTES = 2048, 1536, 48
 
 
@@ -56,10 +56,10 @@ class Follower(Protocol):
     caller: CallerPath
 
     def notify(self) -> None:
-        """The result was read again. It may be the same."""
+        """Called after the result was read again, whether or not it has changed."""
 
     def fail(self, error: RegistryError) -> None:
-        """The result is no longer kept. The follower must leave it."""
+        """Called when the result is no longer kept. The follower must then leave its audience."""
 
 
 @dataclass(slots=True, eq=False)
@@ -74,15 +74,16 @@ class SharedResult:
     due: dict[Audience, None] = field(default_factory=dict)
     variants: dict[bytes, _Variant] = field(default_factory=dict)  # by digest
     topics: tuple[Topic, ...] = ()
-    further_topics: dict[Topic, None] = field(default_factory=dict)  # by its last reads
-    #: Those reads have all changes up to this index.
+    # Extra topics that the last results depend on (`Query.further_topics`).
+    further_topics: dict[Topic, None] = field(default_factory=dict)
+    #: The last reads include all changes up to this index.
     as_of: int = 0
-    #: The number of times that its topics were touched, now and before those reads.
+    #: How many writes have touched the topics: in total, and before the last reads.
     touches: int = 0
     touches_read: int = -1
     #: The update of the due audiences, and the pause after it.
     task: asyncio.Task[None] | None = None
-    #: Ends the rest: a follower with new permissions has its old rows until the next update.
+    #: Set to end the pause early, because a follower with new permissions waits for its rows.
     is_awaited: asyncio.Event = field(default_factory=asyncio.Event)
 
     def callers(self) -> Iterator[CallerPath]:
@@ -105,7 +106,7 @@ class Audience:
     key: Hashable
     result: SharedResult
     resolved: ResolvedToken | None
-    #: Any token with these permissions. It only tells whether they are anonymous.
+    #: One of the audience's tokens. It is used only to tell whether they are anonymous.
     token: str
     #: `Query.captured_token` when these permissions were chosen.
     captured: str
@@ -113,12 +114,14 @@ class Audience:
     followers: dict[Follower, None] = field(default_factory=dict)
     #: None until its first update.
     history: History | None = None
-    #: As in `SharedResult`, at its last update.
+    #: Copies of the `SharedResult` fields, from this audience's last update.
     as_of: int = 0
     touches_read: int = -1
 
     def reaches(self, position: int) -> bool:
-        """Whether it has all changes up to an index that the state has reached."""
+        """Whether the audience has all changes up to `position`, which the state must
+        have reached.
+        """
         return self.as_of >= position or self.touches_read == self.result.touches
 
 
@@ -189,7 +192,7 @@ class SharedResults:
                 result.task.cancel()
 
     def _claim(self, caller: CallerPath, audiences: Iterable[Audience]) -> Claim:
-        """A claim whose displacement ends the views of those who are then in `audiences`."""
+        """Return a claim on memory. If it is evicted, the views of `audiences` end."""
         full = Overloaded("this server keeps too many results for views")
         return Claim(self._memory, caller, partial(_fail, audiences, full))
 
@@ -216,7 +219,7 @@ class SharedResults:
                 self._invalidate(result)
             await self._update_due(result)
         except Exception:
-            # The edge of a request: a bug in one query must not end the server.
+            # Catch everything: a bug in one query must not stop the server.
             logger.exception("a view could not be read: query=%s", type(result.query).__name__)
             error = RegistryError("internal error: the log of the server has details")
             _fail(result.audiences.values(), error)
@@ -245,14 +248,14 @@ class SharedResults:
     async def _update_due(self, result: SharedResult) -> None:
         due, result.due = result.due, {}
         diffs: _Diffs = {}
-        began_s = time.perf_counter()  # of the turn in which this task started
+        began_s = time.perf_counter()  # this task starts with a turn already granted
         for audience in due:
             if time.perf_counter() - began_s > _TURN_S:
                 self._turns.add(turn := asyncio.Event(), result.callers())
                 await turn.wait()
                 began_s = time.perf_counter()
             if not audience.followers:
-                continue  # they have left meanwhile
+                continue  # all followers have left meanwhile
             try:
                 await self._update(audience, diffs)
             except RegistryError as error:
@@ -277,7 +280,7 @@ class SharedResults:
             result.memory.resize(_RESULT_BYTES)
 
     def _validate_captured(self, audience: Audience) -> None:
-        """The token of one definition must not read for another. Agents open the view again."""
+        """End the views if a prepared query now has another token. Agents then open them again."""
         query, captured = audience.result.query, audience.captured
         if captured and captured != query.captured_token(self._machine.reader):
             raise PermissionDenied
@@ -289,7 +292,7 @@ class SharedResults:
         if further := result.query.further_topics(found.value):
             result.further_topics |= dict.fromkeys(further)
             if not set(further).issubset(result.topics):
-                self._touch(result)  # they may have changed since the read
+                self._touch(result)  # the newly found topics may have changed since the read
         return await content_of(found)
 
     def _advance(self, audience: Audience, content: Content, edits: list[Edit]) -> None:
@@ -305,7 +308,7 @@ class SharedResults:
         else:
             audience.history.advance(variant.content, edits)
         variant.memory.resize(version.size + _ROW_BYTES * len(content.rows))
-        if audience.followers:  # each claim may displace it
+        if audience.followers:  # claiming memory may have evicted this audience
             audience.memory.resize(_AUDIENCE_BYTES + audience.history.size - version.size)
 
 
@@ -324,7 +327,10 @@ def _leave_variant(audience: Audience) -> None:
 
 
 def _filter_of(resolved: ResolvedToken) -> Hashable:
-    """A value that is equal for tokens with the same rules. A recorded use is of one token."""
+    """Return a key that is equal for tokens with the same rules.
+
+    If the use of permissions is recorded, each token has its own key.
+    """
     if resolved.grant is None or isinstance(resolved.permissions, RecordingPermissions):
         return resolved.permissions
     return replace(resolved.grant, accessor="", expires_ms=0)

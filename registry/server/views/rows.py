@@ -37,7 +37,7 @@ class NotViewable(RegistryError):
 
 
 class TooLargeForView(NotViewable):
-    """The reason of which an agent warns."""
+    """A result is too large for a view. The agent logs a warning about it."""
 
 
 class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -113,7 +113,7 @@ async def content_of(result: ReadResult, bytes_max: int = RESULT_BYTES_MAX) -> C
 
 
 def _encoded(result: ReadResult, rows: Iterable[Any], bytes_max: int) -> Content | None:
-    """None if the rows have more bytes."""
+    """Encode the rows, or return None if they exceed `bytes_max`."""
     encoded, size = [], 0
     digest = hashlib.sha256(_encode((result.index, result.filtered)))
     for row in rows:

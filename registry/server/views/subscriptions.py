@@ -57,29 +57,29 @@ from registry.values import limits
 from registry.values.catalog import PASSING, SERF_CHECK_ID
 from registry.values.recorder import Recorder
 
-#: The memory of all results and subscriptions. The caller that has the most loses some first.
+#: Memory limit of all results and subscriptions. When it is reached, the largest user loses views.
 BYTES_MAX: Final = 256 << 20
-#: What a followed view costs beside its query and its token.
+#: Estimated memory of a subscribed view, in addition to its query and token.
 _VIEW_BYTES: Final = 512
 
-#: One answer is made and decoded in about two milliseconds. A due view counts as `_VIEW_BYTES`.
+#: Size limit of one answer, about two milliseconds of work. Each view counts `_VIEW_BYTES` extra.
 ANSWER_BYTES: Final = 96 << 10
 #: Subscriptions that answer in one iteration of the event loop.
 _WOKEN_PER_ITERATION: Final = 32
 
 #: A subscription ends if its agent does not ask for this long. It has moved to another server.
 IDLE_S: Final = 30.0
-#: A server that has heard no leader for this long has none, whatever it has last known.
+#: After this long without contact, the server reports that it has no leader.
 _CONTACT_MS_MAX: Final = 10_000
 
-#: A server that is behind a view looks again after this time: not every entry has a topic.
+#: How often a server that lags behind a view polls its index. Not every log entry would wake it.
 _BEHIND_S: Final = 1.0
 #: If a leader is behind for this long, the cluster has lost entries, as by a forced recovery.
 LOST_S: Final = 2.0
 
-#: Tokens that are checked in one iteration, and the pause after all, in which changes gather.
+#: After a change of permissions: tokens rechecked per loop iteration, and the pause after a round.
 _TOKENS_PER_ITERATION, _TOKENS_PAUSE_S = 16, 0.1
-#: Tokens that are looked up in the primary datacenter at once. Requests need room too.
+#: Most concurrent token lookups in the primary datacenter. It leaves room for ordinary requests.
 _LOOKUPS_MAX: Final = 64
 
 _STALE: Final = ReadOptions(mode="stale")
@@ -92,13 +92,14 @@ class _FollowedView:
     def __init__(self, subscription: _Subscription, follow: Follow, query: Query) -> None:
         self.subscription, self.query = subscription, query
         self.id, self.token, self.caller = follow.view, follow.token, current_caller.get()
-        #: What the agent has once it has received all updates.
+        #: The digest and position that the agent will have after the updates sent so far.
         self.digest, self.position = follow.digest, follow.position
         self.is_of_former_cluster = follow.is_of_former_cluster
         self.size = _VIEW_BYTES + len(follow.query) + len(follow.token) + len(follow.digest)
         self.followed_at_s = asyncio.get_running_loop().time()
         self.result: Audience | None = None
-        #: The permissions for which `result` was chosen, and those of `token` at that time.
+        #: The permissions with which the query runs, and the permissions of the agent's `token`.
+        #: They differ for a prepared query with a token of its own.
         self.resolved: ResolvedToken | None = None
         self.own: ResolvedToken | None = None
         self.terms = TokenTerms()
@@ -126,13 +127,13 @@ class _Subscription:
         self.awaited_index = 0
         self._due: OrderedDict[_FollowedView, None] = OrderedDict()
         self._behind: dict[_FollowedView, None] = {}
-        #: The rest of the updates of one view.
+        #: The remaining updates of a view that did not fit into the last answer.
         self._sending: Iterator[Update] = iter(())
         self._sending_view: _FollowedView | None = None
         self._status: tuple[bool, bool] | None = None
         self._size = 0
         self._memory = Claim(hub.memory, current_caller.get(), self.close)
-        #: None while `next` is running.
+        #: Ends the subscription if the agent stops asking. None while `next` is running.
         self._expiry: asyncio.TimerHandle | None = self._close_later()
 
     def _close_later(self) -> asyncio.TimerHandle:
@@ -176,7 +177,8 @@ class _Subscription:
             self._hub.results.leave(view, view.result)
             view.result = None
             if view is self._sending_view:
-                self._sending = iter(())  # only a result that has followers counts as memory
+                # release the rows, which the memory budget no longer counts
+                self._sending = iter(())
 
     def mark_due(self, view: _FollowedView) -> None:
         self._due[view] = None
@@ -191,7 +193,7 @@ class _Subscription:
         try:
             answer = await self._wait_for_answer()
         except BaseException:
-            self.close()  # the agent cannot know what was meant for it
+            self.close()  # updates may have been lost, so the agent must subscribe again
             raise
         self._expiry = self._close_later()
         return answer
@@ -219,7 +221,7 @@ class _Subscription:
         raise NotFound(_ENDED)
 
     def retry_behind(self) -> None:
-        """Make the views due that this server was behind. They count as such until their turn."""
+        """Try again to update the views that were ahead of this server's state."""
         self._hub.behind.pop(self, None)
         for view in self._behind:
             self.mark_due(view)
@@ -237,7 +239,8 @@ class _Subscription:
                 size += _VIEW_BYTES
             else:
                 break
-        # The view that was taken last must not wait for the heartbeat.
+        # If the loop stopped right after taking a view, send its first update now. An empty answer
+        # would leave it waiting for the next heartbeat.
         if not updates and (update := next(self._sending, None)) is not None:
             updates.append(update)
         return updates
@@ -247,12 +250,13 @@ class _Subscription:
             self._wait_for_state(view)
             return iter(())
         if view.error is None and self._hub.is_held(view):
-            self.leave_result(view)  # so it gets no result that was read meanwhile
+            # so that it never gets a result read from the incomplete catalog
+            self.leave_result(view)
             self._behind[view] = None
             return iter(())
         self._behind.pop(view, None)
         if self._hub.awaits_token(view):
-            return iter(())  # each change of permissions notifies it
+            return iter(())  # the next change of permissions marks the view as due again
         view.is_of_former_cluster = False
         try:
             result = self._result_for_token(view)
@@ -262,7 +266,7 @@ class _Subscription:
             resolved = None if access is None else access.resolved(view.token, ignores_token=True)
             return iter([Ended(view.id, fault_of(error), _terms_of(resolved))])
         if result.history is None or not result.reaches(view.position):
-            return iter(())  # the read that is under way notifies it
+            return iter(())  # the running read will mark the view as due again
         version, steps = result.history.content.version, result.history.steps_from(view.digest)
         if view.is_confirmed and not steps:
             return iter(())
@@ -289,13 +293,13 @@ class _Subscription:
                 self.leave_result(view)
             view.result, view.resolved, view.is_confirmed = result, resolved, False
             view.own, view.terms = own, _terms_of(own)
-            # The next server must know these permissions too.
+            # Raise the position, so that the agent's next server cannot use older permissions.
             view.position = hub.machine.index
         return view.result
 
 
 class Subscriptions:
-    """The subscriptions of one server. `run` must be running."""
+    """The subscriptions of all client agents at one server. Needs `run` in a task."""
 
     def __init__(
         self,
@@ -338,7 +342,9 @@ class Subscriptions:
     # The calls
 
     async def follow(self, caller: Caller, call: FollowCall) -> int:
-        """Remove and add views, and return how many were added. Each of those counts as a read."""
+        """Remove and add views, and return how many were added. Each added view counts as
+        a read.
+        """
         if len(call.follow) > FOLLOWS_MAX:
             raise RemoteProtocolError(f"one call may add {FOLLOWS_MAX} views at most")
         queries = [_viewed_query(each.query) for each in call.follow]
@@ -348,16 +354,17 @@ class Subscriptions:
         errors = {token: await self._preparation_error(token) for token in tokens}
         subscription = self._begin(caller) if call.is_first else self._of(caller)
         for number in call.unfollow:
-            if number in subscription.views:  # it may have ended here
+            if number in subscription.views:  # this server may have ended the view already
                 subscription.remove(subscription.views[number])
         for each, query in zip(admitted, queries, strict=False):
             view = _FollowedView(subscription, each, query or Query())
             view.error = errors[each.token] if query else NotViewable("this query has no views")
-            self._of(caller).add(view)  # each may displace the subscription
+            # look it up each time: adding a view may evict the subscription
+            self._of(caller).add(view)
         return len(admitted)
 
     def _count_admitted(self, queries: list[Query | None]) -> int:
-        """How many queries the rate limits admit, from the first. Raises if they refuse that."""
+        """Return how many of the first queries the rate limits admit. Raises if they admit none."""
         for count, query in enumerate(queries):
             try:
                 if query is not None:
@@ -419,7 +426,10 @@ class Subscriptions:
         return not (waited_s > LOST_S and self._consensus.try_lease_read())
 
     def is_held(self, view: _FollowedView) -> bool:
-        """Whether the view keeps its result for a cold catalog. New permissions end that."""
+        """Whether to hold updates back because the catalog is incomplete after a loss of data.
+
+        A change of the token's permissions is never held back.
+        """
         if not self._reads.may_lack_records(view.query):
             return False
         if self.access is None or view.own is None:
@@ -455,7 +465,7 @@ class Subscriptions:
     # Tokens
 
     async def _follow_permissions(self, access: Authorizer) -> None:
-        """Make views due when their permissions change. Agents know when a token expires."""
+        """Mark views as due when their permissions change. Agents handle expiry themselves."""
         while True:
             await self._permissions_changed.wait()
             self._permissions_changed.clear()
@@ -467,7 +477,7 @@ class Subscriptions:
                 await asyncio.sleep(_TOKENS_PAUSE_S)
 
     async def _follow_primary(self, access: Authorizer) -> None:
-        """Look the tokens up again. A slow primary must not delay the changes of this state."""
+        """Recheck tokens in the primary. A separate task, so that it delays no local change."""
         while True:
             await asyncio.sleep(access.recheck_s)
             tokens = list(self.by_token)
@@ -512,7 +522,7 @@ def _terms_of(resolved: ResolvedToken | None) -> TokenTerms:
 
 
 def _viewed_query(raw: bytes) -> Query | None:
-    """None for a query that has no views here. The agent may run a later version."""
+    """Decode a query, or return None if it cannot have a view or is from a newer version."""
     if len(raw) > limits.BLOCKING_READ.maximum:
         return None
     try:

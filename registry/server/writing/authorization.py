@@ -26,7 +26,7 @@ from registry.state.txn import (
 
 
 class Authorization(msgspec.Struct, frozen=True):
-    """The first step of a server with access control."""
+    """The write step that checks the token, on a server with access control."""
 
     consensus: Consensus
     state: ReplicatedState
@@ -35,7 +35,7 @@ class Authorization(msgspec.Struct, frozen=True):
     primary: SecondaryAcl | None
 
     async def run(self, write: Write, proceed: Proceed) -> Any:
-        """Pass on what the token allows, and return what it may see. Raises `PermissionDenied`."""
+        """Check the token, run the write, and filter its result. Raises `PermissionDenied`."""
         if not self.consensus.try_lease_read():
             await self.state.admit(ReadOptions())  # a new leader may not have applied a revocation
             await continue_in_turn(write.command)
@@ -52,8 +52,8 @@ class Authorization(msgspec.Struct, frozen=True):
         permissions, command = resolved.permissions, _with_origin(write.command, resolved)
         checked = CheckedPermissions(permissions) if command.is_contested else None
         command.authorize(checked or permissions, self.state.machine.reader)
-        # A command that needs no permission now may need one in `apply`, unless it only writes
-        # keys.
+        # Ask `apply` to check again even if no permission was needed now, because the state may
+        # change. Only a transaction that just writes keys can skip this.
         writes = checked.writes if checked else None
         if not writes and type(command) is Txn:
             writes = None
@@ -61,7 +61,7 @@ class Authorization(msgspec.Struct, frozen=True):
 
 
 def _with_origin(command: Command, resolved: ResolvedToken) -> Command:
-    """The command with the accessor of its token, whatever accessor the caller has sent."""
+    """Set the command's accessor from its token, so that a caller cannot forge the author."""
     sent, accessor = command.origin, resolved.permissions.accessor
     return replace(command, origin=replace(sent, accessor=accessor) if sent else resolved.origin)
 

@@ -27,7 +27,7 @@ from registry.values.session import Session
 #: this size: a whole group may be applied in one iteration of the event loop.
 GROUP_MAX: Final = 32
 
-#: Releasing this many locks takes as long as removing one service.
+#: For the size of a group, this many locks count as one service: they take as long to remove.
 _LOCKS_EACH: Final = 4
 
 
@@ -39,7 +39,7 @@ async def propose_in_groups(
     """Propose most of the work of `command` in small groups. Does nothing if the work is small."""
     if next(islice(_parts(command, machine.reader), GROUP_MAX, None), None) is None:
         return
-    snapshot = machine.snapshot()  # fixed, so that new registrations cannot make this endless
+    snapshot = machine.snapshot()  # a snapshot, so that new registrations cannot make this endless
     try:
         for group in _groups(_parts(command, snapshot), machine.reader):
             async with task_group() as tasks:
@@ -52,7 +52,8 @@ async def propose_in_groups(
 def _parts(command: Deregister | Register, reader: Reader) -> Iterator[Deregister | SessionDestroy]:
     """The small commands that together have the effect of `command`."""
     if isinstance(command, Register):
-        if command.service is None and command.skip_node_update:  # others may be refused
+        # Only plain check updates. Another registration might be refused after its parts have run.
+        if command.service is None and command.skip_node_update:
             for check in command.checks:
                 if (check.status or CRITICAL) == CRITICAL:
                     check_id = check.check_id or check.name

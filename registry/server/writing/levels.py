@@ -50,17 +50,19 @@ class FeatureLevels:
     def validate(self, need: Need) -> None:
         """Raise `ServerTooOld` unless this server has the level, and on the leader all servers."""
         level = need.level
-        # Not from gossip, which can be forged: a level that no version has would stop all servers.
+        # Check our own level from the code, not from gossip. A forged tag could otherwise admit a
+        # level that no version has, which would stop all servers.
         if level > self._own.feature_level:
             raise ServerTooOld(self._own.node_name, level, need.name)
-        # Gossip must not decide about the first level: a forged member could prevent each write.
+        # Every server has level 1. Asking gossip would let a forged member block all writes.
         if level <= 1 or not self._consensus.is_leader:
             return
         needs = level, self._consensus.configuration
         if needs != self._level_found:
             servers, members = needs[1].servers, self._members.servers()
             if state_level(self._reader) >= level:
-                # A restart forgets a dead server's tags. It had the level when the state got it.
+                # Skip servers that gossip has forgotten. They had this level when the state reached
+                # it.
                 known = {member.id for member in members}
                 servers = tuple(server for server in servers if server.id in known)
             validate_level(need, servers, members)

@@ -18,7 +18,7 @@ from registry.state.sessions import SessionCreate
 from registry.values.catalog import SERF_CHECK_ID
 from registry.values.members import MemberStatus
 
-#: After this time the session is refused as usual.
+#: How long a new session waits for its node to be registered before it is refused.
 WAIT_S = 5.0
 
 

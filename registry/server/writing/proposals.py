@@ -50,13 +50,17 @@ class Proposer:
         self, consensus: Consensus, machine: StateMachine, levels: FeatureLevels, recorder: Recorder
     ) -> None:
         self._consensus, self._machine, self._levels = consensus, machine, levels
-        #: Three quarters of what consensus takes. The rest is for the leader's own commands.
+        #: Clients may fill three quarters of the proposal queue. The rest is for the leader's own
+        #: commands.
         self._budget = CallBudget(scale=3, is_patient=True)
         self._timer = cache(recorder.timer)
         self._observers: dict[type[Command], list[Observer]] = {}
 
     def subscribe(self, kinds: Iterable[type[Command]], observer: Observer) -> None:
-        """Show these commands to `observer`. Its future is not cancelled with the caller."""
+        """Call `observer` for each submitted command of these types.
+
+        The future that it receives completes even if the proposing task is cancelled.
+        """
         for kind in kinds:
             self._observers.setdefault(kind, []).append(observer)
 
@@ -94,7 +98,7 @@ class Proposer:
         return self.propose(write.command, write.checked)
 
     def check_level(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
-        """The step that raises `ServerTooOld` before the leader prepares a command in vain."""
+        """The write step that raises `ServerTooOld` early, before any expensive preparation."""
         self._levels.validate(needed_level(write.command))
         return proceed(write)
 
@@ -113,7 +117,8 @@ class Proposer:
     def _encode(self, command: Command, checked: set[str] | None) -> bytes:
         """Return the data of the entry. Raises `OutOfRange` and `TooLarge`."""
         entry = command
-        if checked is not None and acl_index(self._machine.reader):  # else all callers are alike
+        # Without any ACL data in the state, there is nothing to check again.
+        if checked is not None and acl_index(self._machine.reader):
             entry = Rechecked.around(command, checked)
         data = encode_command(entry)
         if len(data) > USUAL_ENTRY_BYTES:
@@ -131,7 +136,9 @@ class Proposer:
 
 
 def _weight(command: Command) -> int:
-    """Keeps few costly commands in the log, where nothing can overtake or refuse them."""
+    """Return a command's cost in the budget. Expensive commands count more, because once they are
+    in the log, all later commands must wait for them.
+    """
     if isinstance(command, Txn):
         return 2 * len(command.operations) or 1
     return 4 if isinstance(command, _NODE_COMMANDS) else 1

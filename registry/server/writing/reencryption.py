@@ -17,7 +17,7 @@ from registry.state.reencryption import NewCiphertext, Reencrypt
 from registry.state.secret_rows import SECRET_TABLES
 from registry.storage.store import Reader, prefix_stop
 
-#: One command visits so many rows, or bytes and one more row. They limit a step of the event loop.
+#: Rows and bytes that one command covers, so that it does not block the event loop for long.
 ROWS_MAX: Final = 128
 _BYTES_MAX: Final = 128 << 10
 
@@ -32,7 +32,7 @@ async def _run(
     assert isinstance(write.command, Reencrypt)
     if keeper is None:
         return Refused("secrets need access control: set acl.enabled", "conflict")
-    await asyncio.sleep(0)  # rows without secrets would never make the caller's loop wait
+    await asyncio.sleep(0)  # yield, even if these rows have no secrets to encrypt
     await state.admit(ReadOptions())
     secrets, next_start = _next_secrets(state.machine.reader, write.command.start)
     ciphertexts = [

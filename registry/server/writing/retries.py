@@ -1,4 +1,4 @@
-"""The step that starts a write again if another one has made its checks outdated."""
+"""The step that retries a write if a concurrent write has invalidated its permission check."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _ATTEMPTS: Final = range(3)
 
 
 def retry_step(commands: Iterable[type[Command]]) -> WriteStep:
-    """Covers those of `commands` whose permissions depend on the state."""
+    """Return the retry step for the `commands` whose permissions depend on the state."""
     kinds = tuple(kind for kind in commands if kind.is_contested)
     return WriteStep("retry", kinds, _retry)
 

@@ -1,7 +1,7 @@
-"""A step of the leader's work on the write of a client, and the list that runs the steps in order.
+"""The pipeline through which the leader passes each write of a client.
 
-A step surrounds all later ones. It can refuse the write, pass on a changed one, wait, hold a lock
-until the write is applied, or change the result.
+Steps nest like middleware: each step calls the next. So a step can refuse the write, change it,
+wait, hold a lock until the write is applied, or change the result.
 """
 
 from __future__ import annotations
@@ -27,15 +27,16 @@ _NO_DRY_RUN: Final = Refused("only plain writes and transactions have a dry run"
 class Write(msgspec.Struct, frozen=True):
     """A client's command on its way through the steps. A step passes on a copy to change it."""
 
-    #: A step must not change its type.
+    #: A step may replace the command, but only by a command of the same type.
     command: Command
     token: str = ""
-    #: The end of the list then applies the command to a copy of the state, and proposes nothing.
+    #: If True, the command is applied to a copy of the state, and is not proposed.
     is_dry_run: bool = False
     permissions: Permissions = ALL_PERMISSIONS
     #: The permissions that `apply` checks again (`registry.state.acl.rechecked`), or None.
     checked: set[str] | None = None
-    #: Each list of key writes that validators have accepted. All attempts share this list.
+    #: The key writes that validators have accepted, shared by retries so that they are not asked
+    #: again.
     validated: list[Sequence[KeyWrite]] = msgspec.field(default_factory=list)
 
     @property

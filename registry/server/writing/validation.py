@@ -25,11 +25,11 @@ DELETE_TREE = "delete-tree"
 
 
 class Validation(msgspec.Struct, frozen=True, kw_only=True):
-    """Shows the `key_writes` of each command to the validators. It holds no lock meanwhile."""
+    """The write step that passes a command's `key_writes` to the validators, without a lock."""
 
-    #: A reload of plugins may change them.
+    #: Returns the current validators, which a reload may change.
     validators: Callable[[], Sequence[KvValidator]]
-    #: The step that admitted the write. It runs again: the token may lose permissions meanwhile.
+    #: The step that checks the token. It runs again after the validators, in case of a revocation.
     authorize: WriteStep
 
     def run(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
