@@ -43,13 +43,16 @@ _KEYS = {
 
 
 class ReceivedSettings(ConfigSource, frozen=True):
-    """The source that `auto_config.enabled` stands for. Without it, that key is refused."""
+    """Consul's stored `auto_config` settings, as a source of configuration.
+
+    If Consul has stored none, `auto_config.enabled` is refused.
+    """
 
 
 def received_settings(
     sources: Sequence[ConfigSource], errors: ErrorCollector
 ) -> ReceivedSettings | None:
-    """Return them if the sources turn `auto_config` on and Consul has stored any, else None."""
+    """Return Consul's stored settings if the sources turn `auto_config` on, else None."""
     if not any(SWITCH in source.decoded.ignored for source in sources):
         return None
     written = {path: value for source in sources for path, value in source.written().items()}
@@ -65,7 +68,7 @@ def received_settings(
     except (OSError, ValueError) as error:
         errors.add(Unreadable(f"cannot read Consul's settings: {error}", file=str(path)))
         return None
-    # The stored certificate is one of the mesh's authority. The agent fetches a new one.
+    # Consul's stored certificate comes from its mesh authority, so fetch our own instead.
     keys: dict[str, Any] = {"auto_encrypt": {"tls": bool(stored.get("Certificate"))}}
     for key, place in _KEYS.items():
         if (value := _member(stored["Config"], place)) not in (None, ""):

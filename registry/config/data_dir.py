@@ -12,19 +12,20 @@ LAYOUT_PREFIX = "layout-"
 LAYOUT_FILE = f"{LAYOUT_PREFIX}{FORMAT}"
 #: Our directory inside that of a Consul agent.
 SUBDIRECTORY = "registry"
-#: In that directory: what was imported from Consul. An import writes it last.
+#: A file in `SUBDIRECTORY` that lists what was imported from Consul. An import writes it last.
 IMPORTED_FILE = "taken-over"
-#: The agent has written Consul's files, for the way back.
+#: Marks that the agent has written its data in Consul's format, for a return to Consul.
 HANDED_BACK_FILE = "handed-back"
-#: One of them is a check of a missing service. Consul deletes it, which shows that it has run.
+#: A check for a missing service, written along with the files for Consul. Consul deletes such a
+#: check at its start, so its absence shows that Consul has run.
 CANARY_ID, CANARY_FILE = "handed-back", "checks/8ac50926e699c7cbf9d3d327deddc4c9"
 #: The members that gossip knew. Consul appends to it in every run, and keeps it open.
 MEMBERS_FILE = "serf/local.snapshot"
 #: In a Consul server's directory. It begins with `MOVED` once our store has replaced Consul's log.
 FENCE_FILE, MOVED = "raft/peers.json", b"Moved to the registry."
-#: Consul's log. As a directory, it keeps Consul from starting without the state of our server.
-#: It cannot replace the fence: a move must keep the log. Nor can the fence replace it: where Consul
-#: never ran, `peers.json` is for our own recovery, and a Consul that fails on it leaves a new log.
+#: The path of Consul's log. We create a directory there so that Consul cannot start with an empty
+#: state. Where Consul has run, its log must be kept, so `FENCE_FILE` blocks it instead.
+#: `FENCE_FILE` cannot serve everywhere, because our own recovery uses `peers.json` too.
 BARRIER = "raft/raft.db"
 
 
@@ -52,7 +53,7 @@ def awaits_move(data_dir: str) -> bool:
 def awaits_consul(data_dir: str | Path) -> bool:
     """Whether the agent has written Consul's files, and Consul has not run since.
 
-    A server that could not read them leaves an empty log. It has served nobody, and does not count.
+    A Consul server that failed to read these files does not count as having run.
     """
     marks = (Path(data_dir, name) for name in (HANDED_BACK_FILE, CANARY_FILE))
     return all(map(os.path.exists, marks))

@@ -1,6 +1,7 @@
 """Decodes the keys of one configuration file by `registry.config.key_table`.
 
-It sorts the keys by their use, and collects the errors of all of them. `FILE` reads their values.
+It separates effective keys, ignored keys and definitions, and collects all errors. The dialect
+`FILE` reads the values.
 """
 
 from __future__ import annotations
@@ -92,7 +93,7 @@ def _key_value(key: Key, path: str, value: Any) -> Any:
             items = enumerate(FILE.as_list(value, path))
             return [_entry(key, f"{path}[{number}]", item) for number, item in items]
         case "objects-by-name":
-            blocks = value if isinstance(value, list) else [value]  # HCL has one for each name
+            blocks = value if isinstance(value, list) else [value]  # HCL has one block per name
             named = [pair for block in blocks for pair in FILE.as_map(block, path).items()]
             return {name: _entry(key, f"{path}[{name}]", item) for name, item in named}
     return FILE.read(key.kind, value, path)

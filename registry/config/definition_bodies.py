@@ -51,7 +51,8 @@ def check_body(check: CheckDefinition, check_types: Iterable[CheckType] = ()) ->
         body[name] = f"{value}ns" if field.endswith("_ns") else value
     key, settings = check.plugin_type, check.plugin_settings
     declares = not key or any(kind.key == key and kind.fields for kind in check_types)
-    # Without declared fields, the reader stores a plain value as an object with one member.
+    # Undo what the reader did: for a type without declared fields, it wraps a plain value in `{key:
+    # value}`.
     return body | (settings if declares or settings.keys() == {key} else {key: settings})
 
 
@@ -88,7 +89,7 @@ def _read(
     check_types: Sequence[CheckType],
 ) -> ServiceDefinition:
     if changed == service_body(before, check_types):
-        return before  # keeps what a body cannot express
+        return before  # unchanged: keep the original, which has fields that a body lacks
     try:
         service = read_service(changed, source="http", check_types=check_types)
         validate_service(service)

@@ -127,7 +127,9 @@ def check_kind(
 
 
 def _check(kinds: Mapping[str, CheckType | CheckSyntax], /, **found: Any) -> CheckDefinition:
-    """Values without a field become `plugin_settings`. Of several types in them, the last wins."""
+    """Build a check. Unknown fields go to `plugin_settings`; if they name several types, the last
+    wins.
+    """
     others = [name for name in found if name not in CheckDefinition.__struct_fields__]
     values = {name: found.pop(name) for name in others}
     check = CheckDefinition(**found)
@@ -170,7 +172,7 @@ def _declared(source: DefinitionOrigin, check_types: Iterable[CheckType | CheckS
 def _members(
     source: DefinitionOrigin, struct: type[Struct], *without: str, **stated: Kind
 ) -> _Members:
-    """Return a member for each field, `without` some. `stated` has the kinds that are not plain."""
+    """Return a member for each field not in `without`. `stated` overrides the kinds of fields."""
     members: _Members = {}
     for each in fields(struct):
         if each.name not in without:
@@ -193,7 +195,7 @@ def _object(name: str, members: _Members, build: Callable[..., Any]) -> ObjectKi
 
 
 def _record(source: DefinitionOrigin, struct: type[Struct]) -> ObjectKind:
-    """Missing members are zero, as in Go. Only files use defaults, such as a weight of 1."""
+    """Describe a small object. Missing members are zero over HTTP, and have defaults in files."""
     zero = {each.name: each.type() for each in fields(struct) if each.required or source == "http"}
     return _object(struct.__name__, _members(source, struct), partial(struct, **zero))
 
@@ -207,7 +209,7 @@ def _mesh(source: DefinitionOrigin, name: str) -> Kind:
         for each in PROXY_SETTINGS[name]
     }
     if name == "Expose":
-        kinds["Port"] = "int"  # only agents accept it
+        kinds["Port"] = "int"  # accepted by the agent's endpoints, but not by the catalog's
     members = {
         key.lower(): Member(key, kind, key if source == "http" else key.lower())
         for key, kind in kinds.items()

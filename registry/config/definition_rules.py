@@ -210,7 +210,7 @@ def dns_warnings(what: str, *names: str) -> Iterator[str]:
 
 
 def fits_dns(name: str) -> bool:
-    """Whether a question can have this name."""
+    """Whether the name is within the length limits of DNS."""
     raw = name.encode("utf-8", "replace")
     sizes = map(len, raw.split(b"."))
     return len(raw) <= _DNS_NAME_BYTES_MAX and all(

@@ -77,7 +77,8 @@ class ServiceDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
     enable_tag_override: bool = False
     token: str = ""
     checks: tuple[CheckDefinition, ...] = ()
-    #: Mesh parts are only stored and returned, in the spelling of the API.
+    #: Service mesh settings, in the API's spelling. They are stored and returned, but have no
+    #: effect.
     proxy: dict[str, object] | None = None
     connect: dict[str, object] | None = None
 

@@ -210,7 +210,7 @@ DEFINITION_BODY: Final = Dialect(
         "int": Leaf(partial(_http_typed, int, "int"), {"type": "integer"}),
         "ints": _INTS,
         "duration": Leaf(_http_duration, {"oneOf": [DURATION, {"type": "integer"}]}),
-        # Leaves, because their errors name Go's type, and no position.
+        # Read as a whole, because Consul's errors name the Go type and not the wrong item.
         "strings": Leaf(_http_strings, {"type": "array", "items": _TEXT}),
         "map": Leaf(_http_map, {"type": "object", "additionalProperties": _TEXT}),
         "header": _HEADER,

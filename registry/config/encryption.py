@@ -180,7 +180,7 @@ def encryption_warnings(config: AgentConfig) -> Iterator[str]:
 
 
 def _server_certificate_warnings(config: AgentConfig) -> Iterator[str]:
-    """These are no errors, because a single server works without being called."""
+    """Warn of a server's missing or wrong certificate. A single server works without one."""
     rpc, remedy = config.tls.internal_rpc, "see `registry tls cert create -server`"
     if rpc.verify_outgoing and not rpc.cert_file:
         yield f"this server has no cert_file, so agents with verify_outgoing refuse it; {remedy}"

@@ -22,7 +22,8 @@ def without_disabled_features(
     asking: dict[str, dict[str, object]] = {
         "acl": {"acl.record_usage": config.acl.record_usage},
         "console": {
-            "ui_config.enabled": config.ui_config.enabled and not config.dev_mode,  # -dev sets it
+            # no warning if only -dev has set it
+            "ui_config.enabled": config.ui_config.enabled and not config.dev_mode,
             "ui_config.dir": config.ui_config.dir,
         },
         "dns": {

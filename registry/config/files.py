@@ -222,7 +222,7 @@ class _Watch:
 
     def run(self) -> None:
         try:
-            from watchfiles import watch  # late: an agent opens its port first
+            from watchfiles import watch  # imported here, so that the agent opens its ports sooner
 
             for changes in watch(
                 *self.watched.places,
@@ -242,7 +242,7 @@ class _Watch:
             self._report(set())
 
     def is_set(self) -> bool:
-        """Whether to stop. watchfiles asks after each step, so it watches from the first call."""
+        """Tell watchfiles whether to stop. Its first call also shows that watching has begun."""
         missed, self._missed = self._missed, None
         if missed is not None and (paths := missed()):
             self._report(paths)

@@ -91,7 +91,7 @@ def finalize(
 def _with_room_for_values(
     config: AgentConfig, given: Mapping[str, Any], warnings: list[str | Finding]
 ) -> AgentConfig:
-    """Lower the sizes to what the log carries, and give a leader the time that they need."""
+    """Cap the KV size limits at what the log supports, and raise Raft's timeouts to match."""
     room = LARGEST if config.log_engine == "raft" else USUAL
     sizes = {"kv_max_value_size": room.value_bytes, "txn_max_req_len": room.txn_bytes}
     for name, most in sizes.items():
@@ -119,7 +119,8 @@ def _with_other_errors(
     others = deepcopy(dict(values))
     above, _, name = error.field.rpartition(".")
     (others[above] if above else others).pop(name, None)
-    others.setdefault("advertise_addr", "127.0.0.1")  # else its search may fail
+    # Avoid a second error from the search for an address to advertise.
+    others.setdefault("advertise_addr", "127.0.0.1")
     errors = ErrorCollector([error])
     try:
         finalize(others, host=host, dev=dev)
@@ -228,7 +229,7 @@ def _with_addresses(
         advertise_addr_ipv4=of_family("advertise_addr_ipv4", lan, 4),
         advertise_addr_ipv6=of_family("advertise_addr_ipv6", lan, 6),
         advertise_addr_wan_ipv4=of_family("advertise_addr_wan_ipv4", wan, 4),
-        # Consul 1.8 reads the LAN key here, too.
+        # Like Consul 1.8, fall back on the LAN setting.
         advertise_addr_wan_ipv6=of_family(
             "advertise_addr_wan_ipv6" if config.advertise_addr_wan_ipv6 else "advertise_addr_ipv6",
             wan,

@@ -82,7 +82,7 @@ def line_of(text: str, path: str) -> int | None:
     return None
 
 
-@lru_cache(maxsize=1)  # each definition in a file asks for a line
+@lru_cache(maxsize=1)  # cached, because each definition in a file looks up its line
 def _lines_of(text: str) -> dict[str, int]:
     """Return the line of each key, by path; empty if the text cannot be parsed."""
     try:

@@ -8,7 +8,7 @@ from typing import Any
 from registry.config.key_table import OLD_NAMES
 from registry.config.merging import flattened, merged, nested
 
-#: Former names that also turn on a switch.
+#: Former key names that, when set, also turn on another setting.
 _IMPLIED = {
     "acl_datacenter": "acl.enabled",
     "acl_replication_token": "acl.enable_token_replication",

@@ -49,7 +49,7 @@ _KINDS: Mapping[Any, str] = {
 
 
 class Key(Struct):
-    """One key. What it says about reloads and secrets also holds for the keys below it."""
+    """One configuration key. `reloads` and `is_secret` also apply to the keys nested in it."""
 
     path: str
     kind: str
@@ -113,9 +113,10 @@ for _key in _derived(AgentConfig):
 for _path, _kind in _DEFINITIONS.items():
     _add(Key(_path, _kind, "core"))
 for _row in ROWS.values():
-    if not _row.switch:  # some have a field, because `DebugConfig` shows it or the agent reads it
+    # Mark the key as ignored, even if it has a field for `DebugConfig` or for the agent to read.
+    if not _row.switch:
         (KEYS.get(_row.path) or _add(Key(_row.path, _row.kind, ""))).use = "ignored"
-# The type of this section belongs to a lower layer, which does not know the marks.
+# Set by hand, because this section's type is in a lower layer that cannot import the marks.
 KEYS["plugins.settings"].reloads = KEYS["plugins.settings"].is_secret = True
 
 #: Former names and the keys that replace them. If a file sets both, the new name wins.

@@ -1,4 +1,4 @@
-"""The table of the keys that do not simply work: what happens to each, and why.
+"""Consul's configuration keys that are ignored or refused here, each with the reason.
 
 A key that is not listed works: it has a field in `registry.config.values`, which also names its
 former spellings. To make a listed key work, give it a field and delete its line.
@@ -11,8 +11,9 @@ Each group starts with its verdict and the reason:
 - refused: the key would protect something, so the agent does not start without that protection.
 
 A line has the path of a key, its kind (see `registry.config.key_table`) and optionally, in JSON,
-the value that describes this program. That value causes no message. If none is given, this holds
-for the default of the key and for values that turn a thing off: false, 0, -1, "0s" and empty ones.
+the value that matches what the registry does anyway. Setting that value causes no message. If the
+line gives none, the silent values are the key's default and the values that turn a thing off:
+false, 0, -1, "0s" and empty ones.
 """
 
 from __future__ import annotations
@@ -263,7 +264,7 @@ class Row(NamedTuple):
     reason: str
     is_refused: bool
     switch: str  # the key that makes this one work; "" if nothing does
-    actual: Any  # the value that describes this program; None if the line gives none
+    actual: Any  # the value that matches what the registry does anyway; None if not given
 
 
 def _rows() -> Iterator[Row]:

@@ -9,7 +9,8 @@ from registry.config.values import AgentConfig
 from registry.values.durations import SECOND
 from registry.values.kv_versions import PREFIXES_MAX
 
-#: A deletion needs a version before it, and each write decodes the list of its key's versions.
+#: The range of `versions_max`. At least 2, so that a deleted key keeps its last value. The upper
+#: limit exists because each write decodes the key's list of versions.
 _VERSIONS: Final = range(2, 1001)
 _BYTES: Final = range(1 << 10, (64 << 30) + 1)
 _PREFIX_BYTES_MAX: Final = 256

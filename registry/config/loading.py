@@ -66,14 +66,14 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     services: tuple[ServiceDefinition, ...] = ()
     checks: tuple[CheckDefinition, ...] = ()
     watches: tuple[WatchDefinition, ...] = ()
-    key_findings: tuple[Finding, ...] = ()  # not for keys that simply work
+    key_findings: tuple[Finding, ...] = ()  # only for keys that need a remark
     definition_findings: tuple[Finding, ...] = ()
     sources: tuple[str, ...] = ()
     paths: tuple[str, ...] = ()
     ignored: dict[str, Any] = msgspec.field(default_factory=dict)
     #: Settings by plugin, each of the type that the plugin declares.
     plugin_settings: dict[str, msgspec.Struct] = msgspec.field(default_factory=dict)
-    #: What the sources say besides definitions. While it stays the same, `config` does too.
+    #: All settings except definitions, as text. If a reload finds it unchanged, so is `config`.
     keys_text: str = ""
     #: The `paths` whose edits cause a reload: none with `auto_reload_config = false`.
     watched: tuple[str, ...] = ()
@@ -135,7 +135,8 @@ def examine_flags(
         values = merged(values, with_new_names(source.decoded.values))
     config, warnings, is_finalized = overlaid(AgentConfig(), values), list[str | Finding](), False
     if any(isinstance(error, Unreadable) for error in errors.found):
-        # That file may allow scripts, and have keys that the rules would report as missing.
+        # A file is unreadable. It might allow scripts or set required keys, so report no errors
+        # that could follow from its absence.
         config = replace(config, enable_script_checks=True)
     else:
         host = host or HostFacts(socket.gethostname(), HostInterfaces())
@@ -277,7 +278,7 @@ def _keys_text(sources: Sequence[ConfigSource]) -> str:
 def _ignored(sources: Sequence[ConfigSource]) -> dict[str, Any]:
     ignored = {path: value for each in sources for path, value in each.decoded.ignored.items()}
     if ignored.get(auto_config.SWITCH) and isinstance(sources[0], auto_config.ReceivedSettings):
-        del ignored[auto_config.SWITCH]  # it has an effect
+        del ignored[auto_config.SWITCH]  # `auto_config.enabled` took effect, so it is not ignored
     return ignored
 
 
@@ -328,7 +329,7 @@ def located(sources: Sequence[ConfigSource], error: ConfigError) -> ConfigError:
 
 
 class _Definitions:
-    """Reads the definitions of all sources. Of two with one id the later wins, with a warning."""
+    """Reads the definitions of all sources. If an id repeats, the later one wins with a warning."""
 
     def __init__(self, loaded: LoadedConfig, plugins: Plugins | None) -> None:
         self._loaded = loaded

@@ -27,7 +27,7 @@ ChangeOutcome = Literal["applied", "needs restart", "ignored"]
 
 RELOADABLE = tuple(key.attribute for key in KEYS.values() if key.reloads)
 _SECRET = tuple(key.attribute for key in KEYS.values() if key.is_secret)
-#: These repeat other keys, so a change of them would be reported twice.
+#: Fields that are derived from other keys. Reports skip them, or a change would appear twice.
 _FILLED_IN = (
     "tls.defaults",
     "has_min_quorum",

@@ -49,7 +49,7 @@ SYSLOG_FACILITIES = (
 _LIMIT_MODES = ("disabled", "permissive", "enforcing")
 HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 HEADER_VALUE = re.compile(r"[^\x00-\x08\x0a-\x1f\x7f]*")
-#: They delimit the response, so a fixed value would corrupt every response.
+#: Headers that `response_headers` must not set, because a fixed value would corrupt responses.
 FRAMING_HEADERS = ("content-length", "transfer-encoding")
 ENCRYPT_KEY_LENGTHS = (16, 24, 32)
 RECONNECT_TIMEOUT_NS_MIN = 8 * HOUR

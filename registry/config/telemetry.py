@@ -15,7 +15,7 @@ _ADDRESSES = ("statsd_address", "statsite_address", "dogstatsd_addr")
 
 
 def host_and_port(address: str) -> tuple[str, int]:
-    """Split `host:port`; without a host it is this one. Raises `OSError` for another form."""
+    """Split `host:port`. An empty host means this machine. Raises `OSError` for another form."""
     host, colon, port = address.removeprefix("udp://").rpartition(":")
     if not (
         colon and port.isascii() and port.isdigit() and len(port) < 6 and int(port) <= PORT_MAX

@@ -21,7 +21,7 @@ from registry.rpc.security import BOUND_KEY_PROTOCOL
 Listener = Literal["https", "internal_rpc"]
 LISTENERS: tuple[Listener, ...] = ("internal_rpc", "https")
 
-#: The names of `tls_min_version`. All but those of TLS 1.3 mean 1.2, the oldest that is offered.
+#: The values of `tls_min_version` that mean TLS 1.3. All others mean 1.2, the oldest we offer.
 _TLS_1_3 = ("TLSv1_3", "tls13")
 _OUTDATED = ("TLSv1_0", "TLSv1_1", "tls10", "tls11")
 _VERSIONS = ("", "TLS_AUTO", "TLSv1_2", "tls12", *_TLS_1_3, *_OUTDATED)
@@ -85,7 +85,8 @@ def accepting_context(
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
     if verifies:
         context.verify_mode = ssl.CERT_REQUIRED
-        # A resumed session shows no certificate, so it would outlive a removed authority.
+        # No session resumption: it skips the certificate check, so a removed authority would still
+        # work.
         context.options |= ssl.OP_NO_TICKET
         context.num_tickets = 0
         if listener == "internal_rpc":

@@ -32,7 +32,8 @@ def of_warning(warning: str | Finding, subject: str = "", place: str = "") -> Fi
     """Return the finding for a rule's warning. By default, a text's first word is the subject."""
     if isinstance(warning, Finding):
         return warning._replace(place=place)
-    key = re.sub(r"\B(?=[A-Z])", "_", re.split("[ :]", warning)[0]).lower()  # BootstrapExpect
+    # Turn a name like "BootstrapExpect" into "bootstrap_expect".
+    key = re.sub(r"\B(?=[A-Z])", "_", re.split("[ :]", warning)[0]).lower()
     return Finding(Verdict.WARNING, subject or key, warning, place)
 
 
@@ -44,7 +45,7 @@ def file_and_line(place: str) -> tuple[str, int]:
 
 
 def warning_lines(findings: Iterable[Finding]) -> list[str]:
-    """Return the lines for the log. Keys of one file without effect for one reason share a line."""
+    """Return the lines for the log. Ignored keys with the same file and reason share a line."""
     groups: dict[object, list[Finding]] = {}
     for each in (each for each in findings if each.verdict is not Verdict.WORKS):
         is_shared = each.verdict is Verdict.NO_EFFECT

@@ -11,7 +11,7 @@ The values are final: templates in addresses are expanded, `node_name` is never 
 that depend on the mode (`leave_on_terminate`, `skip_leave_on_interrupt`) are filled in.
 """
 
-# Annotations are read at each start, which is slower if `from __future__` makes them text.
+# No `from __future__ import annotations`: evaluating string annotations would slow each start.
 import ipaddress
 import math
 from typing import Annotated, Any
@@ -58,13 +58,14 @@ class Tokens(Struct, frozen=True):
         old("acl.tokens.agent_master", "acl_agent_master_token"),
         flat("ACLAgentMasterToken"),
     ] = ""
-    #: The token of requests that bring none.
+    #: The token for requests that have no token of their own.
     default: Annotated[str, RELOADS, old("acl_token"), flat("ACLToken")] = ""
     #: The token with which the agent writes its node to the catalog. Default: `acl.tokens.default`.
     agent: Annotated[str, RELOADS, old("acl_agent_token"), flat("ACLAgentToken")] = ""
     #: The token of DNS queries. Default: `acl.tokens.default`.
     dns: Annotated[str, RELOADS] = ""
-    #: The token for services and checks in files that name none. Default: `acl.tokens.default`.
+    #: The token for services and checks in files that have no token of their own. Default:
+    #: `acl.tokens.default`.
     config_file_service_registration: Annotated[str, RELOADS] = ""
     #: The token of plugins on a client agent, and towards other datacenters. Default:
     #: `acl.tokens.agent`.
@@ -87,7 +88,7 @@ class Acl(Struct, frozen=True):
     #: What a token may do while it cannot be looked up: "extend-cache", "async-cache", "deny" or
     #: "allow".
     down_policy: Annotated[str, old("acl_down_policy"), flat("ACLDownPolicy")] = "extend-cache"
-    #: What applies where no rule does: "allow" or "deny".
+    #: The decision if no rule matches a request: "allow" or "deny".
     default_policy: Annotated[str, old("acl_default_policy"), flat("ACLDefaultPolicy")] = "allow"
     #: Listing the keys below a prefix needs the permission `list`.
     enable_key_list_policy: Annotated[
@@ -130,9 +131,9 @@ class Addresses(Struct, frozen=True):
 class AutoEncrypt(Struct, frozen=True):
     #: A client agent fetches its certificate from the servers.
     tls: bool = False
-    #: More names in that certificate.
+    #: Additional DNS names for the certificate of `auto_encrypt.tls`.
     dns_san: Annotated[tuple[str, ...], flat("AutoEncryptDNSSAN")] = ()
-    #: More addresses in that certificate.
+    #: Additional IP addresses for the certificate of `auto_encrypt.tls`.
     ip_san: Annotated[tuple[str, ...], flat("AutoEncryptIPSAN")] = ()
     #: A server issues certificates to client agents, and accepts them.
     allow_tls: bool = False
@@ -141,11 +142,11 @@ class AutoEncrypt(Struct, frozen=True):
 class AuditSink(Struct, frozen=True):
     """A file of the audit log. A limit of 0 means none."""
 
-    #: Its name in logs and metrics. Default: the key of this sink.
+    #: The sink's name in logs and metrics. Default: the key of this sink.
     name: str = ""
-    #: Only "file".
+    #: The type of the sink. Only "file" is supported.
     type: str = "file"
-    #: Only "json".
+    #: The format of the lines. Only "json" is supported.
     format: str = "json"
     #: The file to write. Default: none; it is required.
     path: str = ""
@@ -167,7 +168,7 @@ AUDIT_STAGES = ("OperationStart", "OperationComplete")
 class AuditFilter(Struct, frozen=True):
     """Excludes the lines of the audit log that match all three lists."""
 
-    #: Only "HTTPEvent".
+    #: The type of events to filter. Only "HTTPEvent" is supported.
     type: str = "HTTPEvent"
     #: Paths, such as `/v1/health/*`. Default: none; it is required.
     endpoints: tuple[str, ...] = ()
@@ -182,8 +183,8 @@ class Audit(Struct, frozen=True):
     enabled: bool = False
     #: The files of the audit log, each under a name of your choice.
     sink: dict[str, AuditSink] = field(default_factory=dict)
-    #: Filters, each under a name of your choice. One excludes the lines that match all three of its
-    #: lists.
+    #: Filters, each under a name of your choice. A filter excludes the lines that match all three
+    #: of its lists.
     filter: dict[str, AuditFilter] = field(default_factory=dict)
 
 
@@ -206,7 +207,7 @@ class Cache(Struct, frozen=True):
 
 
 class Soa(Struct, frozen=True):
-    """Times in seconds, as in DNS."""
+    """The SOA record of the DNS domain. Times are in seconds."""
 
     #: The field REFRESH, in seconds.
     refresh: Unsigned = 3600
@@ -219,7 +220,7 @@ class Soa(Struct, frozen=True):
 
 
 class DnsConfig(Struct, frozen=True):
-    #: The agent's views and any server may answer, also without a leader.
+    #: Answer from the agent's cache or from any server, so that DNS works without a leader.
     allow_stale: bool = True
     #: The most A or AAAA records in an answer, over UDP and TCP; 0: no limit.
     a_record_limit: int = 0
@@ -262,9 +263,9 @@ class Gossip(Struct, frozen=True):
     probe_interval_ns: int = SECOND
     #: The time that a member has to answer a direct probe.
     probe_timeout_ns: int = 500 * MILLISECOND
-    #: A factor of the time after which a suspect member counts as failed.
+    #: Scales the time after which a suspect member counts as failed.
     suspicion_mult: int = 4
-    #: A factor of the number of times that a message is passed on.
+    #: Scales how often a gossip message is passed on.
     retransmit_mult: int = 4
 
 
@@ -277,11 +278,11 @@ GOSSIP_WAN = Gossip(
 
 
 class HttpConfig(Struct, frozen=True):
-    #: Prefixes of paths that get 403. So does each request that reaches the same data another way:
-    #: `?recurse` from above, `/v1/stream`, `/v1/txn`, executing a prepared query, the UI, plugins.
-    #: Lists of key names leave out blocked ones. It blocks endpoints, not objects:
+    #: Requests for paths with these prefixes get 403. Other routes to the same data are blocked
+    #: too: `?recurse` on a parent, `/v1/stream`, `/v1/txn`, prepared queries, the UI and plugins.
+    #: Lists of keys omit blocked keys. To hide data, use access control instead, because
     #: `/v1/catalog/node/`, the UI's nodes, DNS and `/v1/snapshot` still show a service whose own
-    #: paths are blocked. To hide data, use access control.
+    #: paths are blocked.
     block_endpoints: Annotated[tuple[str, ...], flat("HTTPBlockEndpoints")] = ()
     #: Networks in CIDR form whose requests may write. Default: any.
     allow_write_http_from: Annotated[tuple[str, ...], flat("AllowWriteHTTPFrom")] = ()
@@ -296,13 +297,13 @@ class HttpConfig(Struct, frozen=True):
     use_cache: Annotated[bool, flat("HTTPUseCache")] = True
     #: The limit for the request line and all headers; at least 4096. Default: 128 KiB.
     max_header_bytes: Annotated[int, flat("HTTPMaxHeaderBytes")] = 0
-    #: The time that a client has to send them.
+    #: The time that a client has to send the request line and all headers.
     read_header_timeout_ns: int = 10 * SECOND
     #: The longest pause between two requests of a connection.
     idle_timeout_ns: int = 120 * SECOND
-    #: Whose code reads the connections: "registry" or "uvicorn". The latter is slower, rejects a
-    #: URL with bytes beyond ASCII, and has no limits on a client's connections, their memory and
-    #: their time, except `http_config.idle_timeout`.
+    #: The HTTP implementation: "registry" or "uvicorn". Uvicorn is slower, and rejects URLs with
+    #: non-ASCII bytes. With it, a client's connections have no limits on number, memory or time,
+    #: except `http_config.idle_timeout`.
     protocol: str = "registry"
 
 
@@ -322,17 +323,17 @@ class RequestLimitsConfig(Struct, frozen=True):
 
 
 class LimitsConfig(Struct, frozen=True):
-    #: Connections from one address, HTTP and HTTPS together. Further ones get 429.
+    #: The most connections from one address, HTTP and HTTPS together. Further connections get 429.
     http_max_conns_per_client: Annotated[int, RELOADS] = 200
     #: The time limit for a TLS handshake of the HTTPS API.
     https_handshake_timeout_ns: int = 5 * SECOND
-    #: The requests that one server takes.
+    #: Rate limits for the requests that one server accepts.
     request_limits: Annotated[RequestLimitsConfig, RELOADS] = RequestLimitsConfig()
     #: The time limit for the first bytes on the server port.
     rpc_handshake_timeout_ns: int = 5 * SECOND
-    #: The calls that may come at once under `limits.rpc_rate`.
+    #: The largest burst of calls that `limits.rpc_rate` allows.
     rpc_max_burst: Annotated[int, RELOADS] = 1000
-    #: Connections from one address to the server port.
+    #: The most connections from one address to the server port.
     rpc_max_conns_per_client: int = 100
     #: Calls per second from this agent to the servers; -1: no limit. On a server it limits the
     #: calls for its own HTTP and DNS clients.
@@ -352,25 +353,25 @@ class LimitsConfig(Struct, frozen=True):
 class Performance(Struct, frozen=True):
     #: How long a leaving server still answers, so that agents can turn to another one.
     leave_drain_time_ns: Annotated[int, flat("LeaveDrainTime")] = 5 * SECOND
-    #: Memory for answers that the HTTP API sends again, in MiB; 0: each request runs its query.
+    #: Memory for cached HTTP responses, in MiB; 0: each request runs its query.
     response_cache_mb: Annotated[Unsigned, RELOADS] = 32
     #: Memory for the views that serve `?cached`, DNS and watches, in MiB; 0: none are kept.
     view_cache_mb: Unsigned = 128
-    #: A factor of Raft's timeouts, from 1 to 10. A low one replaces a silent leader sooner; a high
-    #: one bears slow machines.
+    #: Scales Raft's timeouts, from 1 to 10. A low value replaces a silent leader sooner; a high
+    #: value tolerates slow machines.
     raft_multiplier: int = 5
     #: How long a request waits while there is no leader.
     rpc_hold_timeout_ns: Annotated[int, flat("RPCHoldTimeout")] = 7 * SECOND
 
 
 class Ports(Struct, frozen=True):
-    """0 or less disables a listener, where that is possible."""
+    """The agent's ports. A value of 0 or less disables a listener, if it is optional."""
 
     #: DNS, over UDP and TCP; -1: off.
     dns: Annotated[int, flat("DNSPort")] = 8600
     #: The HTTP API and the web UI; -1: off.
     http: Annotated[int, flat("HTTPPort")] = 8500
-    #: The same over TLS; -1: off.
+    #: The HTTP API and the web UI over TLS; -1: off.
     https: Annotated[int, flat("HTTPSPort")] = -1
     grpc: Annotated[int, flat("GRPCPort")] = -1
     #: Gossip within the datacenter, over UDP and TCP.
@@ -384,7 +385,7 @@ class Ports(Struct, frozen=True):
 class SecretsConfig(Struct, frozen=True):
     #: On servers: the file with the keys that encrypt the secrets of releases.
     key_file: str = ""
-    #: The key service of a plugin, in place of that file.
+    #: The name of a plugin's key service to use instead of `secrets.key_file`.
     key_service: str = "file"
 
 
@@ -442,7 +443,7 @@ class ListenerTls(Struct, frozen=True):
     ca_path: Annotated[str, RELOADS] = ""
     #: The agent's certificate. It has no effect without `key_file`.
     cert_file: Annotated[str, RELOADS] = ""
-    #: The private key of that certificate.
+    #: The private key for `cert_file`.
     key_file: Annotated[str, RELOADS] = ""
     #: The cipher suites of TLS 1.2, separated by commas. Default: those of the library.
     tls_cipher_suites: Annotated[str, RELOADS] = ""
@@ -464,7 +465,7 @@ class RpcTls(ListenerTls, frozen=True):
 
 
 class Tls(Struct, frozen=True):
-    """Each listener has the values of `defaults` that it does not set itself."""
+    """The TLS settings. Each listener inherits from `defaults` what it does not set itself."""
 
     #: The values for each listener that does not set its own.
     defaults: RpcTls = RpcTls()
@@ -474,7 +475,7 @@ class Tls(Struct, frozen=True):
     internal_rpc: RpcTls = RpcTls()
 
 
-#: Former names in `tls`. Its sections share their fields, which therefore cannot have the marks.
+#: Former names of the keys in `tls`. They cannot use `old`, because the sections share one class.
 OLD_TLS_NAMES = {
     **{f"tls.defaults.{name}": name for name in ListenerTls.__struct_fields__},
     "tls.https.verify_incoming": "verify_incoming_https",
@@ -486,7 +487,7 @@ OLD_TLS_NAMES = {
 class UiConfig(Struct, frozen=True):
     #: Serve the built-in web UI.
     enabled: Annotated[bool, old("ui"), flat("EnableUI")] = False
-    #: Serve the files of this directory in its place.
+    #: Serve the files of this directory instead of the built-in web UI.
     dir: Annotated[str, old("ui_dir"), flat("UIDir")] = ""
     #: The path of the web UI: letters, digits and `-_/`.
     content_path: Annotated[str, old("ui_content_path"), flat("UIContentPath")] = "/ui/"
@@ -532,7 +533,7 @@ class AgentConfig(Struct, frozen=True):
 
     #: Access control.
     acl: Acl = Acl()
-    #: Listen addresses for single protocols.
+    #: Listen addresses that override `client_addr` for one protocol.
     addresses: Addresses = Addresses()
     #: The address at which other members reach this agent; may be a template. Default: `bind_addr`,
     #: or the machine's private address.
@@ -548,7 +549,7 @@ class AgentConfig(Struct, frozen=True):
     #: The node's tagged address `wan_ipv6`. Default: `advertise_addr_wan`, if that is IPv6.
     advertise_addr_wan_ipv6: str = ""
     #: On a client agent: the others remove this node once it has been failed for this time, in
-    #: place of their `reconnect_timeout`. They look every 15 s. Use it for spot instances.
+    #: place of their `reconnect_timeout`. They check every 15 s. Use it for spot instances.
     advertise_reconnect_timeout_ns: int = 0
     #: Certificates that the servers issue to client agents.
     auto_encrypt: Annotated[AutoEncrypt, flat("AutoEncrypt*")] = AutoEncrypt()
@@ -564,7 +565,7 @@ class AgentConfig(Struct, frozen=True):
     autopilot: Annotated[AutopilotConfig, flat("Autopilot*")] = AutopilotConfig()
     #: The address for traffic within the cluster: one IP address, or a template.
     bind_addr: str = "0.0.0.0"
-    #: This one server elects itself at once.
+    #: Start a new cluster with this server alone, which elects itself at once.
     bootstrap: bool = False
     #: The number of servers to wait for before the first election.
     bootstrap_expect: int = 0
@@ -580,8 +581,8 @@ class AgentConfig(Struct, frozen=True):
     dns_config: Annotated[DnsConfig, RELOADS, flat("DNS*")] = DnsConfig()
     #: The domain that DNS answers for.
     domain: Annotated[str, flat("DNSDomain")] = "consul."
-    #: A second such domain. It must not start with service, connect, node, query, addr or the
-    #: datacenter.
+    #: A second domain that DNS answers for. It must not start with service, connect, node, query,
+    #: addr or the datacenter.
     alt_domain: Annotated[str, flat("DNSAltDomain")] = ""
     #: DNS servers to ask about other domains; may be templates. The default port is 53.
     recursors: Annotated[tuple[str, ...], RELOADS, flat("DNSRecursors")] = ()
@@ -641,7 +642,8 @@ class AgentConfig(Struct, frozen=True):
     log_level: Annotated[str, RELOADS] = "INFO"
     #: Write log lines as JSON.
     log_json: bool = False
-    #: Where the node runs, and so its instances and the clients that ask this agent.
+    #: The region and zone of this node. They also apply to its instances and to this agent's
+    #: clients.
     locality: Locality = Locality()
     #: Also write the log to this file, or into this directory if it ends with `/`.
     log_file: str = ""
@@ -679,7 +681,7 @@ class AgentConfig(Struct, frozen=True):
     raft_trailing_logs: int = 10240
     #: A failed member is removed after this time. Below 8 hours, the log warns.
     reconnect_timeout_ns: Annotated[int, flat("ReconnectTimeoutLAN")] = 72 * HOUR
-    #: The same for the servers of other datacenters.
+    #: Like `reconnect_timeout`, for the servers of other datacenters.
     reconnect_timeout_wan_ns: Annotated[int, flat("ReconnectTimeoutWAN")] = 72 * HOUR
     #: Join again at the start, although the agent has left the cluster.
     rejoin_after_leave: bool = False
@@ -723,7 +725,7 @@ class AgentConfig(Struct, frozen=True):
     syslog_facility: str = "LOCAL0"
     #: Certificates, and who must show one. A reload applies to new connections.
     tls: Tls = Tls()
-    #: The agent's order of cipher suites counts, not that of its client.
+    #: Prefer the agent's order of cipher suites to the client's.
     tls_prefer_server_cipher_suites: bool = False
     #: More addresses of the node. `lan`, `wan` and their forms with `_ipv4` and `_ipv6` are filled
     #: in.
@@ -734,7 +736,7 @@ class AgentConfig(Struct, frozen=True):
     translate_wan_addrs: Annotated[bool, flat("TranslateWANAddrs")] = False
     #: The web UI.
     ui_config: UiConfig = UiConfig()
-    #: The files of `unix://` addresses.
+    #: The owner and permissions of the sockets for `unix://` addresses.
     unix_sockets: Annotated[UnixSockets, flat("UnixSocket*")] = UnixSockets()
 
     # Constants that files may contain but cannot change.
@@ -826,7 +828,7 @@ class AgentConfig(Struct, frozen=True):
 
     @property
     def restricts_writers(self) -> bool:
-        """Whether strangers in the network are kept from writing over HTTP."""
+        """Whether anything prevents an arbitrary host in the network from writing over HTTP."""
         is_closed = self.acl.enabled and "allow" not in (
             self.acl.default_policy,
             self.acl.down_policy,

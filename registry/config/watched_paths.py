@@ -22,14 +22,15 @@ FileVersion = tuple[Path, int, int, int]
 
 
 class WatchedPaths(msgspec.Struct, frozen=True):
-    """Real paths: none has a symbolic link before its last part."""
+    """The paths to watch, with symbolic links resolved except in their last part."""
 
     #: Links, files and directories whose change is an edit. They need not exist.
     targets: frozenset[Path]
-    #: Directories in which a new file is an edit: if it has a known suffix, or in any case.
+    #: Directories in which a new file counts as an edit: only with a known suffix, or with any
+    #: name.
     directories: frozenset[Path]
     any_suffix_directories: frozenset[Path]
-    #: What to give to the operating system.
+    #: The paths that the operating system is asked to watch.
     places: frozenset[Path]
 
     def includes(self, path: Path, suffixes: Collection[str]) -> bool:
@@ -80,7 +81,7 @@ def _directories(paths: Iterable[str]) -> frozenset[Path]:
 
 
 def _place(path: Path) -> Path:
-    """Return the directory of `path`, or `path` itself if that is closed like /etc/ssl/private."""
+    """Return the directory of `path`, or `path` itself if the directory is not readable."""
     return path.parent if os.access(path.parent, os.R_OK) else path
 
 

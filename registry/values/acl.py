@@ -21,8 +21,8 @@ HIDDEN: Final = "<hidden>"
 _ZoneOffset = Annotated[int, Bound(ge=-86_399, le=86_399)]
 _RestNs = Annotated[int, Bound(ge=0, le=999_999)]
 
-#: Fields that only a snapshot of Consul sets, so that the API shows its records as Consul did. The
-#: hash is shown until the record is changed. They decide nothing.
+#: Fields that are imported from a Consul snapshot only so that the API shows the same values as
+#: Consul did. They do not affect permissions. The hash is shown until the record is changed.
 DISPLAY_FIELDS: Final = ("consul_hash", "time_details")
 
 
@@ -60,18 +60,18 @@ class TemplatedPolicy(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def variable(self) -> str:
-        """The only variable that templates have, or ""."""
+        """The template's only variable, `name`, or ""."""
         return self.template_variables.name if self.template_variables else ""
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A named text of rules."""
+    """A named set of ACL rules, in text form."""
 
     id: str = ""
     name: str = ""
     description: str = ""
     rules: str = ""
-    datacenters: tuple[str, ...] = ()  # where the rules count; empty = everywhere
+    datacenters: tuple[str, ...] = ()  # where the rules apply; empty = everywhere
     consul_hash: bytes = b""  # see `DISPLAY_FIELDS`
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
@@ -93,7 +93,7 @@ class AclRole(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class TimeDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What Consul's times of a token have beyond ours: the rest of the millisecond, and a zone."""
+    """The sub-millisecond part and the time zone of a token's times, as imported from Consul."""
 
     created_rest_ns: _RestNs = 0
     created_zone_s: _ZoneOffset = 0
@@ -117,7 +117,7 @@ class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     auth_method: str = ""  # the method whose login made the token
     subject: str = ""  # who has logged in
     expires_ms: TimeMs = 0  # 0 = never
-    expires_zone_s: _ZoneOffset = 0  # with which the client wrote the time
+    expires_zone_s: _ZoneOffset = 0  # the UTC offset in which the client gave the expiry
     created_ms: TimeMs = 0
     legacy_type: str = ""  # "client" or "management" for a token of the old endpoints
     rules: str = ""  # of a legacy token, in the old syntax
@@ -149,8 +149,8 @@ class AclReplicationStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TokenUsage(msgspec.Struct):
-    """The permissions that one token has used since a time: resource, name and access of each."""
+    """The permissions that one token has used, each as resource, name and access."""
 
     since_ms: int
     needs: set[tuple[str, str, str]] = msgspec.field(default_factory=set)
-    is_complete: bool = True  # False if a permission did not fit
+    is_complete: bool = True  # False if some uses could not be recorded

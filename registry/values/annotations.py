@@ -1,6 +1,6 @@
-"""Reads annotations, for code that derives readers and rules from them.
+"""Reads type annotations cheaply, for code that derives parsers and rules from them.
 
-Annotations are texts, and compiling them is a noticeable part of an agent's start.
+Annotations are stored as strings, and evaluating them is a noticeable part of an agent's start.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import msgspec
 
 @cache
 def struct_fields(kind: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldInfo, ...]:
-    """Like `msgspec.structs.fields`, which compiles all annotations again in each call."""
+    """A cached `msgspec.structs.fields`, which would evaluate all annotations at each call."""
     return msgspec.structs.fields(kind)
 
 

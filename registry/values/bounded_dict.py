@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class BoundedDict(MutableMapping[K, V]):
-    """Entries whose sizes add up to `size_max` at most, oldest first. Not thread-safe.
+    """A dictionary whose entries have a total size of at most `size_max`. Not thread-safe.
 
     An entry has the size 1, unless `put` gives it another one, such as its bytes. Writing an entry
     makes it the newest. Reading does not, except with `use`.
@@ -44,7 +44,9 @@ class BoundedDict(MutableMapping[K, V]):
     @overload
     def get(self, key: K, /, default: V | T) -> V | T: ...
     def get(self, key: K, /, default: object = None) -> object:
-        """Faster than the inherited method, which catches a `KeyError`."""
+        """Like `dict.get`. It is overridden because the inherited method is slow for a
+        missing key.
+        """
         entry = self._entries.get(key)
         return default if entry is None else entry[0]
 

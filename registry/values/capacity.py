@@ -25,15 +25,15 @@ URGENCY: Final = {CRITICAL: 0, WARNING: 1, MAINTENANCE: 2, PASSING: 3}
 
 
 class Fact(msgspec.Struct, frozen=True, rename=api_name):
-    """A part of a report, with the names of its JSON. Times are None if they are unknown."""
+    """Base class of the parts of a health report. Times are None if they are unknown."""
 
 
 class CheckPast(Fact, frozen=True):
-    """What the history of a check says at some moment. The defaults stand for no history.
+    """A summary of a check's history. The defaults mean that there is no history.
 
     `since` is the last change of the status. `availability` is the share of the last day in which
-    the check was not critical, and `downtime_s` the rest. `recovered`: it passes again, since less
-    than an hour.
+    the check was not critical, and `downtime_s` is the rest of that day. `recovered` means that the
+    check began to pass again within the last hour.
     """
 
     since: datetime | None = None
@@ -44,7 +44,7 @@ class CheckPast(Fact, frozen=True):
 
 
 class CheckState(CheckPast, frozen=True, kw_only=True):
-    """`output` is the reason if this check stands for maintenance."""
+    """One check in a health report. For a maintenance check, `output` is the reason."""
 
     node: str
     check_id: str
@@ -59,7 +59,7 @@ class CheckState(CheckPast, frozen=True, kw_only=True):
 
 
 class InstanceState(Fact, frozen=True):
-    """The check that decides the status is the first."""
+    """One instance in a health report. Its first check is the check that decides its status."""
 
     service: str
     id: str
@@ -71,9 +71,11 @@ class InstanceState(Fact, frozen=True):
 
 
 class ServiceState(Fact, frozen=True):
-    """`healthy` includes `warning`. `since` is the latest change among the instances with the
-    worst status, and `cause` is the check of that instance. `availability` is the share of the
-    last day in which it had a healthy instance. `recovery` is the check that recovered last.
+    """One service in a health report. The count `healthy` includes instances with a warning.
+
+    `since` is the latest change among the instances with the worst status, and `cause` is the check
+    of that instance. `availability` is the share of the last day in which the service had a healthy
+    instance. `recovery` is the check that recovered last.
     """
 
     name: str
@@ -145,10 +147,11 @@ def instance_state(
     address: str,
     checks: Iterable[CheckState],
 ) -> InstanceState:
-    """`checks` are those of the instance and of its node."""
+    """Summarize an instance from `checks`, which include the checks of its node."""
     checks = deciding_first(checks)
     status, since = (checks[0].status, checks[0].since) if checks else (PASSING, None)
-    if status == PASSING:  # it passes since its last check does, but its node may be older
+    # A passing instance has passed since the last of its checks began to pass.
+    if status == PASSING:
         is_known = any(each.recovered or not each.is_of_node for each in checks)
         since = max((each.since for each in checks if is_known), key=seconds_of, default=None)
     return InstanceState(service, service_id, node, address, status, since, checks)
@@ -187,7 +190,7 @@ def is_severe(healthy: int, instances: int) -> bool:
 
 
 def ranked(services: Iterable[ServiceState]) -> list[ServiceState]:
-    """Failures by the share and then the number of lost instances, maintenance, the rest."""
+    """Sort services: failing first, by share and number of lost instances, then maintenance."""
     return sorted(
         services,
         key=lambda each: (
@@ -201,7 +204,9 @@ def ranked(services: Iterable[ServiceState]) -> list[ServiceState]:
 
 
 def triage(services: Iterable[ServiceState], nodes: Iterable[CheckState]) -> Triage:
-    """`nodes` has the deciding check of each node."""
+    """Select the services and nodes that need attention. `nodes` has one deciding check
+    per node.
+    """
     services = ranked(each for each in services if each.cause or each.recovery)
     nodes = sorted(nodes, key=lambda each: (URGENCY[each.status], each.node))
     others = [each for each in services if not each.is_failing]
@@ -225,5 +230,5 @@ def _has_recovered(service: ServiceState) -> bool:
 
 
 def seconds_of(time: datetime | None) -> float:
-    """An unknown time counts as long ago."""
+    """Return the time as a sort key, in which an unknown time counts as long ago."""
     return time.timestamp() if time else 0

@@ -30,7 +30,7 @@ def is_maintenance_id(check_id: str) -> bool:
 
 
 class Locality(msgspec.Struct, frozen=True, gc=False):
-    """Where a node or service runs. An empty one is false."""
+    """Where a node or service runs. `bool()` of it is False if both fields are empty."""
 
     #: The region, such as "eu-west-1".
     region: str = ""
@@ -80,7 +80,7 @@ class ServicePort(msgspec.Struct, frozen=True, gc=False):
 def ip_of(text: str) -> bytes | None:
     """Return the 4 or 16 bytes of an IP address, or None for other texts, such as host names.
 
-    All spellings give the same bytes. `::ffff:10.0.0.1` is one of `10.0.0.1`.
+    All spellings of an address give the same bytes, even `::ffff:10.0.0.1` and `10.0.0.1`.
     """
     try:
         if ":" in text:
@@ -104,7 +104,7 @@ class Adjustment(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class Adjusted(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """The adjustment of an instance, and the values with which it was registered."""
+    """The drain or weight that applies to an instance, and the original values that it hides."""
 
     by: Adjustment
     meta: dict[str, str] | None = None
@@ -128,7 +128,7 @@ class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
     tagged_addresses: dict[str, ServiceAddress] | None = None
     meta: dict[str, str] | None = None
     port: int = 0
-    ports: tuple[ServicePort, ...] | None = None  # if set, `port` equals the default one of them
+    ports: tuple[ServicePort, ...] | None = None  # if set, `port` is the default port in this list
     socket_path: str = ""
     locality: Locality | None = None
     weights: Weights | None = None
@@ -141,7 +141,10 @@ class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
 
 
 class CheckSpec(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """The definition of a check that no agent holds. Durations are in nanoseconds."""
+    """The definition of a check that is registered directly in the catalog, not at an agent.
+
+    Durations are in nanoseconds.
+    """
 
     interval_ns: int = 0
     output_max_size: int = 0
@@ -195,7 +198,7 @@ class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     definition: CheckSpec = NO_DEFINITION
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
-    #: Only in answers: the server has found that the reader may see the whole definition.
+    #: Set only in answers, if the reader may see the credentials in the check's definition.
     shows_credentials: bool = False
 
     name_limit = CHECK_NAME
@@ -207,7 +210,8 @@ class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
     node: Node
     service: Service
     checks: list[Check]
-    #: Discovery returns it although it does not pass (`registry.state.catalog.fail_open`).
+    #: True if discovery returns this instance although it is unhealthy, because too few are healthy
+    #: (`registry.state.catalog.fail_open`).
     fails_open: bool = False
 
 
@@ -262,7 +266,7 @@ def weights_error(weights: Weights | None) -> str | None:
 
 
 def percent_of(meta: Mapping[str, str], key: str) -> int | None:
-    """A share in metadata: 0 if it is missing, and None if its text is invalid."""
+    """Return the percentage under a metadata key: 0 if it is missing, and None if it is invalid."""
     return _PERCENTS.get(meta.get(key, "0%"))
 
 
@@ -311,9 +315,9 @@ fold: Callable[[str], str] = str.lower
 
 
 def aliases_of(name: str, meta: Mapping[str, str] | None) -> list[str]:
-    """The other names whose traffic an instance of a service gets. It needs write on each."""
+    """Return an instance's Eureka aliases. Registering it needs write access to each of them."""
     if not meta:
         return []
-    # Clients compare them in upper case, in which some other letters become ASCII.
+    # Go through upper case, as the clients do: it turns some letters, such as "ſ", into ASCII.
     listed = ",".join(meta.get(key, "") for key in ALIAS_KEYS).upper().lower()
     return sorted({each.strip() for each in listed.split(",")} - {"", fold(name)})

@@ -1,4 +1,4 @@
-"""The end of a certificate, and the gossip tags with which an agent announces that it is near.
+"""The expiry of a certificate, and the gossip tags with which an agent warns of it.
 
 Gossip needs no certificate, so the warning also arrives after the servers have lost each other.
 """
@@ -16,7 +16,7 @@ from registry.values.members import Member, MemberStatus
 
 DAY_S = 24 * 3600
 
-#: Thousands of agents may share an authority.
+#: Most expiry warnings in a report. One expiring authority may affect thousands of agents.
 FINDINGS_MAX = 100
 
 _TIME = re.compile(r"[0-9]{1,11}")
@@ -41,7 +41,7 @@ class Expiry(msgspec.Struct, frozen=True):
         return f"The {subject} of {self.node} expires in {left}, on {date}"
 
 
-#: Whether it is the authority -> the tag. An agent has it only while it warns.
+#: The gossip tags by `is_authority`. An agent has a tag only while the expiry is near.
 EXPIRY_TAGS = {False: "cert_expires", True: "ca_expires"}
 
 

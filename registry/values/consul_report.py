@@ -1,4 +1,4 @@
-"""What becomes of the records in a snapshot from or for Consul. The JSON form has Pascal case."""
+"""The report of a snapshot's conversion from or to Consul: what is kept, skipped or refused."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ import msgspec
 from registry.values.limits import printable
 from registry.values.quote import quote
 
-#: The key with the plan of a switch to Consul. Servers that have handed over still show it.
+#: The KV key with the plan of a switch to Consul. It stays readable after the hand-over.
 HANDOVER_KEY: Final = "registry-to-consul"
 
-#: A finding names this many of its records, each with this many characters.
+#: A finding lists at most this many record names, each cut to a maximum length.
 NAMES_MAX: Final = 5
 _NAME_LENGTH_MAX: Final = 128
 
-#: Different findings in one list. Further ones are counted together.
+#: Most findings in one list. Further findings are merged into one count.
 FINDINGS_MAX: Final = 100
 
-#: Records that a program writes by itself, or that end within a minute anyway.
+#: Kinds of records that can be skipped without loss: they are recreated, or expire within a minute.
 _NO_LOSS: Final = {
     "records of the mesh's CA",
     "federation states",
@@ -36,7 +36,7 @@ class Finding(msgspec.Struct, rename="pascal"):
     kind: str  # a plural, such as "tokens"
     reason: str
     count: int = 0
-    names: list[str] = []  # of the first records
+    names: list[str] = []  # the names of the first few records
 
     @property
     def is_loss(self) -> bool:
@@ -50,7 +50,7 @@ class Finding(msgspec.Struct, rename="pascal"):
 
 
 class ConsulReport(msgspec.Struct, rename="pascal"):
-    """The snapshot can be restored unless `refused` has a finding."""
+    """The report of one conversion. The snapshot can be restored if `refused` is empty."""
 
     #: The number of records by kind.
     taken: dict[str, int] = {}

@@ -22,19 +22,19 @@ import msgspec
 
 from registry.values.absent_features import is_absent
 
-#: A text is the name of a kind in `Dialect.kinds`, so one description can serve several dialects.
+#: A string is looked up in `Dialect.kinds`, so that one description can serve several dialects.
 Kind: TypeAlias = "str | Leaf | ListKind | MapKind | ObjectKind | Converted"
 
 
 class Leaf(msgspec.Struct, frozen=True):
-    """A value that one function reads, from the value and its path. `schema` is its JSON schema."""
+    """A value without parts. `read(value, path)` converts it, and `schema` is its JSON schema."""
 
     read: Callable[[Any, str], Any]
     schema: Mapping[str, Any] = msgspec.field(default_factory=dict)
 
 
 class ListKind(msgspec.Struct, frozen=True):
-    """A list. A null in it is read like any item, skipped, or read as an empty object."""
+    """A list of items of one kind, with a rule for how a null item is treated."""
 
     item: Kind
     null_is: Literal["read", "skipped", "empty"] = "read"
@@ -56,9 +56,9 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class ObjectKind(msgspec.Struct):
-    """An object with known members. One that is null counts as not set."""
+    """An object with known members. A member that is null counts as not set."""
 
-    #: By the names that `fold` returns. A member may have several.
+    #: The members by name, normalized with `fold`. A member may have several names.
     members: Mapping[str, Member]
     #: Makes the value. It receives the members that are set, as keyword arguments.
     build: Callable[..., Any] = dict

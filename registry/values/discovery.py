@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from registry.redaction import MASK, sounds_secret
 
 _QUOTED = r'"(?:[^"\\]|\\.)*+"'
-#: After `key= `, another `key=` starts the next pair: a template has left the value empty.
+#: One `key=value` pair. In `a= b=1`, `a` is empty, as happens when a template leaves it out.
 _PAIR = (
     rf"""({_QUOTED}|[^\s="]++)\s*+=(?:(?=\s++\w++=)|\s*+({_QUOTED}|'[^']*+'|[^\s"]*+))(?:\s++|\Z)"""
 )

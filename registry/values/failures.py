@@ -1,6 +1,7 @@
-"""Groups failing instances by where their checks fail, and ranks the groups by harm to services.
+"""Groups failing instances by their likely common cause, so that an operator sees a few groups.
 
-Each failing instance is in one group: that of its zone, of its node, or else of its service.
+An instance belongs to its zone's group if the zone has failed, else to its node's group if the node
+has failed, else to its service's group. Groups are ranked by their harm to services.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ WINDOW_MS: Final = 5 * 60_000
 #: The check of an instance may notice the failure of its node this much earlier than gossip.
 NODE_LAG_MS: Final = 60_000
 _NAMED_NODES_MAX: Final = 20
-#: The output of a drain whose target is a whole node or zone.
+#: Matches the check output of a drain that covers a whole node or zone.
 _DRAINED_PLACE: Final = re.compile(r"drained \((node|zone) ([^\s)]+)\)")
 
 Kind = Literal["zone", "node", "service"]
@@ -66,10 +67,10 @@ class Harm(Fact, frozen=True):
 
 
 class FailureGroup(Fact, frozen=True):
-    """It is critical if it leaves a service with less than half of its instances.
+    """Instances that failed together. Critical if a service is left with less than half.
 
-    `nodes` are the first of `node_count`, and the worst service is first. `since`, `check`
-    and `instance` describe the oldest of the worst failures.
+    `nodes` lists the first few of `node_count` nodes. The worst service comes first. `since`,
+    `check` and `instance` describe the oldest of the worst failures.
     """
 
     kind: Kind
@@ -90,7 +91,10 @@ class Diagnosis(Triage, frozen=True):
 
 
 def explaining_check(instance: InstanceState, service: ServiceState) -> CheckState | None:
-    """None for a sound instance. Maintenance counts only if it alone has stopped the service."""
+    """Return the check that explains an instance's failure, or None if it has not failed.
+
+    Maintenance counts only if it is the sole reason why the service has no healthy instance.
+    """
     if not instance.checks or not (first := instance.checks[0]).is_notable:
         return None
     if first.status == MAINTENANCE and (service.healthy or service.critical):
@@ -167,7 +171,9 @@ def _drained_place(check: CheckState) -> tuple[Kind, str] | None:
 
 
 def _failed_zones(nodes: Sequence[CheckState], zones: Mapping[str, Locality]) -> dict[str, str]:
-    """The zone of each node that has failed like most of that zone, unless all zones have."""
+    """Return the zone of each node that failed along with most of its zone, unless all
+    zones did.
+    """
     sizes, down = Counter(zones.values()), defaultdict[tuple[Locality, str], dict[str, float]](dict)
     for each in nodes:
         if each.status == CRITICAL and (place := zones.get(fold(each.node))) and place.zone:
@@ -180,7 +186,7 @@ def _failed_zones(nodes: Sequence[CheckState], zones: Mapping[str, Locality]) ->
             failed[place] = together
     if len(failed) == len(sizes):
         return {}
-    names = Counter(each.zone for each in sizes)  # some clouds repeat them in each region
+    names = Counter(each.zone for each in sizes)  # zone names can repeat across regions
     return {
         node: f"{place.region}/{place.zone}" if names[place.zone] > 1 else place.zone
         for place, together in failed.items()
@@ -189,7 +195,7 @@ def _failed_zones(nodes: Sequence[CheckState], zones: Mapping[str, Locality]) ->
 
 
 def _rank(group: FailureGroup) -> tuple[float, int, float, float, int, int, str]:
-    """By its part in outages, then by the largest share that a service has lost to it."""
+    """Sort key of a group: first its part in total outages, then the largest share of a service."""
     shares = [each.lost / each.instances for each in group.services]
     return (
         -sum(each.lost / each.instances for each in group.services if not each.healthy),

@@ -12,10 +12,10 @@ Severity = Literal["critical", "warning", "unknown", "note"]
 #: The worst first.
 SEVERITIES: tuple[Severity, ...] = get_args(Severity)
 
-#: The checks of whether a server answers, and can use its log engine.
+#: Names of the self-checks for "a server answers" and "it can use its log engine".
 SERVERS, LOG_ENGINE = "servers", "log-engine"
 
-#: The checks of whether a server could start again, and connect again.
+#: Names of the self-checks for "a server could restart" and "it could reconnect over TLS".
 RESTART, TLS = "restart", "tls"
 
 

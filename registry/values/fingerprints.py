@@ -16,12 +16,12 @@ def fingerprint(key: bytes) -> str:
 
 
 class Fingerprints(msgspec.Struct, frozen=True, kw_only=True):
-    """What an agent has read at its start or last reload. Certificates are the server port's."""
+    """Fingerprints of the gossip key and RPC certificates that an agent last loaded."""
 
     #: The key in `encrypt`, which the agent uses if it loses its keyring.
     gossip_key: str = ""
     authorities: tuple[str, ...] = ()
-    #: The end of the chain of `cert_file`; "" without that file.
+    #: The authority at the end of `cert_file`'s chain; "" if there is no `cert_file`.
     issuer: str = ""
     #: Whether this server has ever met another datacenter, which may share its keys.
     was_federated: bool = False

@@ -1,8 +1,9 @@
 """The number of the format in which agents store and exchange data.
 
 Data directories, stores, snapshots, logs in PostgreSQL or etcd, gossip tags and connections all
-carry it. An agent uses none that has another number. Releases do not change it: what they add has a
-feature level (`registry.values.levels`), so that a cluster can be upgraded while it runs.
+carry it. An agent refuses data and peers with another number. Releases keep the number, and give
+each addition a feature level (`registry.values.levels`), so that a cluster can be upgraded while it
+runs.
 """
 
 from __future__ import annotations

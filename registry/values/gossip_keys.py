@@ -22,7 +22,7 @@ class PoolKeys(msgspec.Struct, frozen=True, kw_only=True):
     wan: bool
     nodes: int
     answers: int
-    errors: int  # among the answers
+    errors: int  # how many of the answers were errors
     messages: dict[str, str]  # by node name
     keys: dict[str, int]
     primary_keys: dict[str, int]

@@ -137,7 +137,8 @@ class HclReader:
     def _value(self, path: str, depth: int) -> Any:
         token = self._next()
         if not self._finds_lines:
-            path = ""  # each member would repeat the path, which may be long
+            # Skip the paths if no lines are wanted: each member would copy a possibly long path.
+            path = ""
         if depth > DEPTH_MAX:
             self._fail("nested too deeply", token)
         if token.kind == "{":
@@ -187,7 +188,8 @@ class HclReader:
             self._fail(f"expected {kind}, found {_render(token)}", token)
 
     def _next(self) -> _Token:
-        token, self._ahead = self._ahead, next(self._tokens, self._ahead)  # "end" repeats
+        # At the end of the input, the "end" token is returned again and again.
+        token, self._ahead = self._ahead, next(self._tokens, self._ahead)
         return token
 
     def _scan(self, text: str) -> Iterator[_Token]:
@@ -251,7 +253,8 @@ def _dedent(content: str) -> str:
 def _number(text: str) -> int | float:
     digits = text.lstrip("-")
     if digits[:2].lower() == "0x":
-        return int(text, 16) if len(digits) <= 1000 else float("inf")  # too long to print
+        # Python refuses to print very long integers, so treat them as infinite.
+        return int(text, 16) if len(digits) <= 1000 else float("inf")
     if re.fullmatch(r"[0-9]+", digits) is None:
         return float(text)
     octal = len(digits) > 1 and digits.startswith("0") and re.fullmatch(r"[0-7]+", digits)

@@ -6,7 +6,10 @@ PREFIXES_MAX = 64
 
 
 class KvVersions(Struct, frozen=True):
-    """A key that is not set keeps the cluster's value, so a forgotten section deletes nothing."""
+    """Which KV keys keep old versions, and for how long.
+
+    An omitted setting keeps the cluster's value, so that a forgotten section deletes nothing.
+    """
 
     #: The keys with these prefixes have versions; "" is all keys. The versions below a prefix that
     #: you remove are deleted. Empty: the cluster keeps its list, at first `["config/"]`.

@@ -20,25 +20,26 @@ REMOVE_AFTER_MS: Final = 60_000
 
 
 class Lease(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """`service` is as it was registered, without a drain or a set weight."""
+    """A leased instance. `service` is the record as registered, without drains or set weights."""
 
     service: Service
     ttl_ms: Unsigned
     #: How long the catalog keeps the instance after the lease has lapsed.
     remove_after_ms: Unsigned = REMOVE_AFTER_MS
-    #: The status of its check while it is renewed, and the notes of that check.
+    #: The status and notes of the lease's check as long as the lease is renewed.
     status: str = PASSING
     notes: str = ""
     #: When one of the fields above last changed.
     registered_ms: TimeMs = 0
-    #: The index at which the holder has registered it; 0 if an agent has repeated that.
+    #: The index of the holder's own registration; 0 if an agent has registered it again on its
+    #: behalf.
     holder_index: Unsigned = 0
     has_lapsed: bool = False
     modify_index: Unsigned = 0
 
 
 def lease_node(service_name: str) -> str:
-    """The node that has all leased instances of a service. It keeps the spelling, as rules do."""
+    """Return the node for all leased instances of a service. The case is kept, for ACL rules."""
     return _NODE_PREFIX + service_name
 
 

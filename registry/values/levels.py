@@ -1,6 +1,7 @@
 """The feature level that a command, query or call needs, by its type and the fields that it sets.
 
-A decoder drops the fields that it does not know. So whatever a release adds declares its level:
+During an upgrade, an older server would silently drop fields that it does not know. So each new
+field or message declares a feature level, and is used only once the servers have that level:
 
     owner: Annotated[str, Since(2)] = ""     # a field, at any depth
     level = 2                                # a command, a query, a call or a member of a union
@@ -44,9 +45,9 @@ class _Field(NamedTuple):
 
 
 def need_of(value: Any) -> Need:
-    """The highest need of a struct and of all that it contains.
+    """Return the highest feature level that a struct or anything in it needs.
 
-    It reads only the fields whose types can have a need: for most types, none.
+    It inspects only fields whose types can declare a level, which for most types is none.
     """
     kind: Any = type(value)
     level = getattr(kind, "level", 1)
@@ -79,7 +80,7 @@ def _fields_to_read(kind: type[msgspec.Struct]) -> tuple[_Field, ...]:
 def _may_have_need(hint: Any, outer: set[type]) -> bool:
     if not (isinstance(hint, type) and issubclass(hint, msgspec.Struct)):
         return any(_may_have_need(it, outer) for it in get_args(hint))
-    # The value decides if it may be of a subclass, such as any `Command`, or if the type recurs.
+    # For a base class such as `Command`, or a recursive type, only the actual value can tell.
     if hint in outer or hint.__subclasses__() or type(getattr(hint, "level", None)) is int:
         return True
     return any(

@@ -1,4 +1,4 @@
-"""The limits for the sizes of requests, and of what an agent repeats from them.
+"""Size limits for requests, and for the parts of them that appear in logs and errors.
 
 This is the only table of such limits; compatibility.md, section 9, lists the same rows. A size is
 validated before the work that grows with it: bytes before they are read, the shape of JSON before
@@ -45,13 +45,13 @@ BODY: Final = Limit("request body", 1 << 20, "bytes")
 JSON_VALUES: Final = Limit("JSON body", 32_768, "values")
 NESTING: Final = Limit("nesting", 128, "levels")
 
-# Other ways in. A call has the values of a JSON body, and those that the agent adds.
+# Other inputs. An RPC call must have room for a full JSON body, plus what the agent adds.
 CALL: Final = Limit("call to a server", 2 << 20, "bytes")
 CALL_VALUES: Final = Limit("content of a call", 65_536, "values")
 BLOCKING_READ: Final = Limit("blocking read", 64 << 10, "bytes")
 DNS_QUERY: Final = Limit("DNS query", 4096, "bytes")
 
-# Records. The default id and name of a check contain those of its service.
+# Records. Checks get more room, because their default id and name contain the service's.
 NAME: Final = Limit("name or id", 1024, "bytes")
 CHECK_NAME: Final = Limit("name or id of a check", 2048, "bytes")
 KEY: Final = Limit("key", 16 << 10, "bytes")

@@ -1,8 +1,9 @@
 """The fields of a service's `Proxy` and `Connect`, in the order and spelling of the API.
 
 Bodies are read, settings shown, filters checked and the API described by this one table. A field is
-`Name:kind`, without a kind a text. `[kind]` is a list, `{kind}` a map, and a name with a capital is
-an object from an earlier line. `!` marks fields that are shown even if they are not set.
+written `Name:kind`, and is a string if it has no kind. `[kind]` is a list, `{kind}` a map, and a
+name with a capital is an object from an earlier line. `!` marks fields that are shown even if they
+are not set.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class Setting(NamedTuple):
     kind: str
     many: str
     is_always_rendered: bool
-    fields: tuple[Setting, ...]  # of the kind; empty unless it is an object
+    fields: tuple[Setting, ...]  # the nested fields, if the kind is an object
 
     def as_type(
         self, of: Callable[[str], T], list_of: Callable[[T], T], map_of: Callable[[T], T]

@@ -1,4 +1,4 @@
-"""Events of one kind, for objects that are created after the object that causes them."""
+"""A minimal publish/subscribe mechanism, so that an object need not know its listeners."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ def listed(reasons: Sequence[str]) -> str:
 
 
 def first_few(names: Sequence[str], most: int) -> str:
-    """Such as "a, b and 3 more"."""
+    """Join the first `most` names, as in "a, b and 3 more"."""
     rest = len(names) - most
     return ", ".join(names[:most]) + (f" and {rest} more" if rest > 0 else "")
 

@@ -9,14 +9,14 @@ from typing import Protocol
 
 
 class Adder(Protocol):
-    """One series. Keep it for frequent values, because it needs no lookup."""
+    """A handle for one metric series. It saves the lookup by name for frequent values."""
 
     @property
     def add(self) -> Callable[[float], None]: ...
 
 
 class Recorder(Protocol):
-    """Receives measurements. `registry.agent.telemetry.metrics.Metrics` is one."""
+    """Receives measurements. `registry.agent.telemetry.metrics.Metrics` implements it."""
 
     def count(self, name: str, amount: float = 1, **labels: str) -> None: ...
     def sample(self, name: str, value: float, **labels: str) -> None: ...

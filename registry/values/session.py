@@ -20,7 +20,7 @@ class ServiceCheck(msgspec.Struct, frozen=True):
 
 
 class Session(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """One session. For a list, None is what the API shows as null."""
+    """One session. A list field that is None appears as null in the API."""
 
     id: str
     name: str = ""

@@ -23,10 +23,10 @@ from registry.values.catalog import (
     fold,
 )
 
-#: The id of a drain's check is this and the id of the instance. Clients take it for maintenance.
+#: A drain's check has this prefix and the instance's id, so that clients treat it as maintenance.
 DRAIN_PREFIX: Final = SERVICE_MAINTENANCE_PREFIX + "_drain:"
 
-#: The end of the refusal after which the command line and the web UI ask a person.
+#: If an error ends with this text, the command line and the web UI offer to force the change.
 FORCE_HINT: Final = "; repeat it with force"
 
 #: Spring's load balancer reads the weight only from this key of the metadata.
@@ -34,7 +34,9 @@ _WEIGHT_KEY: Final = "weight"
 
 
 class Target(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """The instances that have all of these names, in any case. An empty name matches each."""
+    """Selects the instances that match all fields, ignoring case. An empty field
+    matches anything.
+    """
 
     service: str = ""
     service_id: str = ""
@@ -54,7 +56,8 @@ class Drain(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     """Keeps a target out of discovery until `expires_ms` since 1970; 0 = for ever."""
 
     target: Target
-    #: A program labels its drain, as in "eureka:DOWN", and ends no other. An operator's has none.
+    #: Set by programs, as in "eureka:DOWN", so that each ends only its own drains. "" for an
+    #: operator.
     label: str = ""
     reason: str = ""
     expires_ms: TimeMs = 0

@@ -28,7 +28,7 @@ _NOWHERE, _DEFAULT_WEIGHTS = Locality(), Weights()
 
 
 def stated_locality(locality: Locality | None, meta: Mapping[str, str] | None) -> Locality:
-    """A locality without a zone takes the metadata `zone`, which Spring Cloud registers."""
+    """Return the locality. A missing zone is taken from the metadata `zone` of Spring Cloud."""
     locality = locality or _NOWHERE
     if locality.zone or not meta or "zone" not in meta:
         return locality
@@ -38,7 +38,7 @@ def stated_locality(locality: Locality | None, meta: Mapping[str, str] | None) -
 def locality_of(node: Node, service: Service | None = None) -> Locality:
     """Where a node or an instance runs. The node supplies what an instance does not state.
 
-    Any `locality` goes before metadata.
+    A `locality` field, also the node's, takes precedence over metadata.
     """
     host = stated_locality(node.locality, node.meta)
     if service is None:
@@ -80,7 +80,10 @@ def in_weighted_order(
 
 
 def zone_percent(instances: Iterable[InstanceHealth]) -> int | None:
-    """The share of healthy instances that a zone needs: the highest that one asks for, or None."""
+    """Return the healthy share that a zone needs to be preferred, or None if no instance sets it.
+
+    If the instances disagree, the highest value wins.
+    """
     asked = (
         percent_of(meta, PREFER_ZONE_KEY)
         for each in instances
@@ -92,7 +95,9 @@ def zone_percent(instances: Iterable[InstanceHealth]) -> int | None:
 def preferred(
     instances: Iterable[InstanceHealth], client: Locality, *, only_passing: bool = False
 ) -> list[InstanceHealth]:
-    """The instances that a client should use, of all that it has asked for, healthy or not."""
+    """Return the instances that a client should use. `instances` must include the
+    unhealthy ones.
+    """
     usable, others = list[InstanceHealth](), list[InstanceHealth]()
     for each in instances:
         (usable if is_healthy(each, only_passing=only_passing) else others).append(each)
@@ -102,10 +107,11 @@ def preferred(
 def nearest(
     usable: list[InstanceHealth], unusable: Iterable[Locality], client: Locality
 ) -> list[InstanceHealth]:
-    """Those in the client's zone if enough are healthy there, else in its region, else all.
+    """Return the usable instances in the client's zone, else in its region, else all of them.
 
-    `unusable` has the locality of each other instance. A client that states no region is in that of
-    the instances in its zone.
+    A zone or region is chosen only if enough of its instances are healthy, so `unusable` gives the
+    localities of the unhealthy instances. A client without a region is assumed to be in the same
+    region as the instances in its zone.
     """
     if not client or (percent := zone_percent(usable)) is None:
         return usable
@@ -122,7 +128,7 @@ def nearest(
 
 
 def _is_same_zone(one: Locality, other: Locality) -> bool:
-    """Some clouds have the same names of zones in each region."""
+    """Whether both are in one zone. The region counts too, because zone names can repeat."""
     return one.zone != "" and fold(one.zone) == fold(other.zone) and not _regions_differ(one, other)
 
 

@@ -20,7 +20,9 @@ _SEEN_EVENTS_MAX = 2048
 
 
 class WatchType(NamedTuple):
-    """The endpoint of a type of watch, and its parameters. The required one ends the path."""
+    """The endpoint and parameters of a type of watch. The required parameter is part of
+    the path.
+    """
 
     path: str  # "": the type needs the service mesh, which is not supported
     required: str = ""
@@ -55,7 +57,7 @@ NO_DEFINITION: Final = {
     "TLSSkipVerify": False,
     "TCP": "",
 }
-#: Where the Go client has another order: the fields of a key, and the first fields of a service.
+#: Field orders in which Consul's Go client differs from the API, for keys and for services.
 _KEY_ORDER = ("Key", "CreateIndex", "ModifyIndex", "LockIndex", "Flags", "Value", "Session")
 _SERVICE_ORDER = ("Kind", "ID", "Service", "Tags", "Meta", "Port")
 
@@ -117,7 +119,7 @@ def _key(entry: Mapping[str, Any]) -> dict[str, Any]:
 def _instance(entry: Mapping[str, Any]) -> dict[str, Any]:
     given = entry["Service"]
     service = {name: given[name] for name in _SERVICE_ORDER if name in given} | given
-    for name in ("Proxy", "Connect"):  # these come last
+    for name in ("Proxy", "Connect"):  # the Go client puts these fields last
         service[name] = service.pop(name, {})
     return {**entry, "Service": service, "Checks": for_handler("checks", entry["Checks"])}
 

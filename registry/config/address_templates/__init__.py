@@ -42,7 +42,7 @@ def expand(text: str, interfaces: Iterable[Interface]) -> str:
     """Return `text` with its templates expanded. Raises `ValueError` if a template is invalid."""
     if not is_template(text):
         return text
-    from registry.config.address_templates.language import render  # late: lark loads slowly
+    from registry.config.address_templates.language import render  # imported here: slow
 
     try:
         return render(text, list(interfaces))

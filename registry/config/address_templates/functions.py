@@ -138,7 +138,7 @@ def _compare(keys: list[str], first: Interface, second: Interface, *, like_go: b
             if name in ("address", "size"):
                 one, other = (0, 0) if like_go else (first.version, second.version)
             elif name == "private" and like_go:
-                other = True  # the second counts as public
+                other = True  # go-sockaddr treats the second address as public here
         if one != other:
             return -1 if (one < other) != key.startswith("-") else 1
     return 0

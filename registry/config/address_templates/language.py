@@ -129,7 +129,7 @@ class _Run:
         first, *rest = node.children
         if first not in ("and", "or"):
             return self.operand(first, scopes, [*(self.operand(x, scopes) for x in rest), *piped])
-        # These two evaluate only as many arguments as they need.
+        # `and` and `or` evaluate only as many arguments as they need.
         for each in rest:
             value = self.operand(each, scopes)
             if bool(value) == (first == "or"):
@@ -212,7 +212,7 @@ def _kind(value: object) -> str:
 
 
 def _text(value: object) -> str:
-    """Return the printed form. Interfaces print as addresses; Go's own form is no address."""
+    """Return a value's printed form. Unlike in Go, an interface prints as its plain address."""
     if isinstance(value, list):
         return addresses(value)
     if isinstance(value, Interface):

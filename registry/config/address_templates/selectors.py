@@ -110,7 +110,9 @@ def unknown(what: str, name: str, known: Iterable[str]) -> ValueError:
 
 
 def _flags(value: str) -> Condition:
-    """Match if the interface has all of its flags in `value`, or the address has any of its own."""
+    """Match if the interface has all interface flags in `value`, or the address any
+    address flag.
+    """
     names = value.lower().split("|")
     for name in names:
         if name not in _INTERFACE_FLAGS | _ADDRESS_FLAGS:
@@ -128,7 +130,7 @@ def _pattern(text_of: Callable[[Interface], str], value: str) -> Condition:
 
 
 def _network(value: str) -> Condition:
-    _networks(value)  # raises also if there is no address to compare
+    _networks(value)  # validate now, even if there is no address to compare
     return partial(is_within, value)
 
 
