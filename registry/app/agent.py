@@ -30,9 +30,10 @@ def run(arguments: Sequence[str]) -> int:
     """
     status_of_run: list[int] = []
     with EarlySignals() as signals:
-        atexit.register(_end_quickly, status_of_run)  # first, so that it is called last
+        atexit.register(_end_quickly, status_of_run)  # `atexit` runs in reverse, so this is last
         startup = read_startup(arguments, builtins.load())
-        if not startup.loaded.config.dev_mode:  # before the sockets, which Consul would still have
+        # Check this before opening the sockets: a running Consul would still hold the ports.
+        if not startup.loaded.config.dev_mode:
             consul_import(startup.plugins).validate_stopped(startup.loaded.config.data_dir)
             if awaits_move(startup.loaded.config.data_dir):
                 _move_server(startup)
@@ -48,8 +49,12 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _move_server(startup: AgentStartup) -> None:
-    """This may wait for long. On open sockets, writes would queue up and take effect too late."""
-    # All servers load the program now, and not one after the other when they have agreed.
+    """Convert a Consul server's data directory, once all servers have agreed.
+
+    This may take long, so it runs before the sockets open. Otherwise writes would queue up in them,
+    and take effect long after they were sent.
+    """
+    # Import now, while waiting anyway, so that the servers start quickly after they have agreed.
     import registry.agent.process.main
     import registry.http.front_ends  # noqa: F401
     from registry.agent.process import logs

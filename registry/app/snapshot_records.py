@@ -30,7 +30,7 @@ from registry.storage.keys import SEPARATOR
 from registry.values.catalog import Check, Node, Service
 from registry.values.consul_report import ConsulReport
 
-#: The type of all other tables: indexes and bookkeeping. Their content is not shown.
+#: The type shown for tables of indexes and bookkeeping. Their content is not shown.
 INTERNAL: Final = "Internal"
 
 
@@ -54,7 +54,7 @@ class SnapshotRow(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The name of a key."""
+        """The row's key as text."""
         return self.key.decode("utf-8", "backslashreplace")
 
     def render(self) -> Any:
@@ -79,7 +79,8 @@ def read_state(archive: IO[bytes], state: IO[bytes]) -> ConsulReport | None:
         return None
     importing = next(iter(from_all_features(import_hook)), ConsulImport())
     with ExitStack() as stack:
-        plugins = cache(lambda: stack.enter_context(closing(load_all())))  # for auth methods
+        # Plugins are loaded only if the snapshot has auth methods.
+        plugins = cache(lambda: stack.enter_context(closing(load_all())))
         dump, report = importing.convert_offline(state, meta, lambda: plugins().login_types())
     with dump:
         state.seek(0)

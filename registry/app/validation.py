@@ -24,7 +24,7 @@ from registry.plugins import Plugins
 
 #: A file with one of these keys describes an agent, so it must be complete.
 _KEYS_OF_AN_AGENT = {"data_dir", "server", "datacenter", "node_name", "bind_addr", "retry_join"}
-#: What a part of a configuration may expect from the rest.
+#: Settings that are assumed if the files are only a part of an agent's configuration.
 _REST = {"data_dir": "/nonexistent", "bind_addr": "127.0.0.1", "enable_local_script_checks": True}
 
 
@@ -57,7 +57,7 @@ def validate_paths(
             examination = examine_flags(flags, plugins)
             _add_start_errors(examination, plugins)
             imported = _previewed_import(examination, plugins)
-    except ConfigError as error:  # mostly of a plugin that cannot be loaded
+    except ConfigError as error:  # usually a plugin that cannot be loaded
         if error.field == "config-format":
             raise
         return Validation(list(map(_failure, error.errors)), ErrorCollector(list(error.errors)))
@@ -112,7 +112,7 @@ def _previewed_import(examination: Examination, plugins: Plugins) -> list[Findin
 
 
 def _invalid_filters(loaded: LoadedConfig) -> Iterator[Finding]:
-    """Yield the watches whose handler is never called. As in Consul, the agent still starts."""
+    """Report watches with an invalid filter. As in Consul, the agent starts in spite of them."""
     findings = (each for each in loaded.definition_findings if each.subject.startswith("watch "))
     for watch, finding in zip(loaded.watches, findings, strict=True):
         if watch.filter and (reason := filter_error(watch)):
@@ -130,7 +130,7 @@ def _place(sources: Sequence[ConfigSource], finding: Finding) -> str:
 
 
 def _without_disproved(findings: Sequence[Finding]) -> list[Finding]:
-    """Leave out "works" for each subject that has another verdict than a warning."""
+    """Drop the verdict "works" for a subject that also has a verdict worse than a warning."""
     harmless = (Verdict.WORKS, Verdict.WARNING)
     judged = {(each.subject, each.place) for each in findings if each.verdict not in harmless}
     return [

@@ -32,9 +32,8 @@ __all__ = [
     "token_of",
 ]
 
-#: How long `follow` waits for a change before it asks again, and the extra time that it allows for
-#: the response. An agent adds up to a sixteenth to the first, so that its clients do not all return
-#: at once.
+#: The `wait` of `follow`'s blocking reads, and the extra time allowed for the response. The margin
+#: covers the random delay of up to a sixteenth that an agent adds to `wait`.
 FOLLOW_S, FOLLOW_MARGIN_S = 300, 30
 
 #: `events` reconnects if a connection is silent for this long. Agents send something every 15 s.
@@ -113,7 +112,7 @@ class Client:
     def __init__(
         self, settings: Settings | None = None, on_incomplete: Callable[[str], None] | None = None
     ) -> None:
-        """`on_incomplete` gets `Response.incomplete` of each answer that has such a text."""
+        """`on_incomplete` is called with the reason whenever ACLs may have hidden results."""
         self._on_incomplete = on_incomplete
         self.settings = settings or Settings()
         self._connector = Connector(self.settings)
@@ -213,11 +212,11 @@ class Client:
             except (AgentUnreachable, ApiError) as error:
                 _pause_after(error, failures, on_failure)
                 failures += 1
-                index = 0  # the agent's state may be another one, with lower indexes
+                index = 0  # start over: after an outage the indexes may be lower
                 continue
             failures = 0
-            # A lower index means that the state was replaced. The index 0 would not wait for a
-            # change at all.
+            # Start over if the index went down, because the state was replaced. Otherwise use at
+            # least 1, because a read with index 0 does not block.
             is_older, is_new = answer.index < index, answer.index != index
             index = 0 if is_older else max(1, answer.index)
             if is_new:
@@ -257,12 +256,13 @@ class Client:
         namespace = self.settings.namespace or environment("NAMESPACE")
         scope = (("ns", namespace), ("partition", environment("PARTITION")))
         pairs += [(name, value) for name, value in scope if value not in ("", "default")]
-        consistent = (parameters or {}).get("consistent")  # the two cannot be combined
+        # `stale` and `consistent` exclude each other.
+        consistent = (parameters or {}).get("consistent")
         if self.settings.stale and method == "GET" and not consistent:
             pairs.append(("stale", ""))
         if not pairs:
             return path
-        pairs.sort(key=itemgetter(0))  # error messages then match those of other clients
+        pairs.sort(key=itemgetter(0))  # so that URLs in errors match those of other clients
         return f"{path}?{urlencode(pairs, encoding='utf-8', errors='surrogateescape')}"
 
     # Shortcuts for examples and plugins.
@@ -287,7 +287,7 @@ class Client:
 
 
 def _asked_pause_s(response: Response) -> float:
-    """The pause that a refusal asks for, or 0. Some more keeps clients from returning at once."""
+    """Return the `Retry-After` of a 429 response plus some jitter, or 0 for other responses."""
     seconds = response.headers.get("retry-after", "")
     is_refusal = response.status == 429 and seconds.isdecimal()
     return float(seconds) * random.Random().uniform(1, 1.5) if is_refusal else 0

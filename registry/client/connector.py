@@ -49,7 +49,7 @@ class Settings(NamedTuple):
     client_key: str = ""
     tls_server_name: str = ""
     datacenter: str = ""
-    namespace: str = ""  # the client sends it, and agents reject it
+    namespace: str = ""  # passed on to the agent, which has no namespaces
     stale: bool = False
 
 
@@ -175,8 +175,8 @@ def _tls_context(settings: Settings) -> Any:
     ca_path = settings.ca_path or environment("CAPATH") or None
     try:
         context = ssl.create_default_context(cafile=ca_file, capath=ca_path)
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # it may be an intermediate
-        # OpenSSL finds only files that are named by the hash of their subject.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
+        # Load each file ourselves: in a directory, OpenSSL finds only files with hashed names.
         for folder, _, names in os.walk(ca_path) if ca_path else ():
             for name in names:
                 with suppress(ssl.SSLError):  # not a certificate

@@ -31,6 +31,6 @@ def read_events(chunks: Iterable[bytes]) -> Iterator[StreamEvent]:
             del unread[: end + len(_END)]
             looked_at = 0
             fields = dict(line.split(b": ", 1) for line in lines if b": " in line)
-            if b"data" in fields:  # otherwise it is a comment
+            if b"data" in fields:  # a block without data is a comment
                 kind, event_id = fields[b"event"].decode(), fields.get(b"id", b"").decode()
                 yield StreamEvent(kind, json.loads(fields[b"data"]), event_id)

@@ -18,7 +18,7 @@ from registry.runtime.tasks import run_on
 if TYPE_CHECKING:  # the command line uses plugins without loading Starlette
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-#: Time limits for the two ends of a mounted application's lifespan.
+#: Time limits for the startup and the shutdown of a mounted application.
 STARTUP_LIMIT_S, SHUTDOWN_LIMIT_S = 10.0, 5.0
 
 _HEADER_NAME = re.compile(rb"[!#$%&'*+.^_`|~\w-]+")
@@ -36,7 +36,7 @@ class Lifespan:
         self._replies: asyncio.Queue[Message] = asyncio.Queue()
 
     async def startup(self) -> None:
-        """Raises `RuntimeError` if the application reports a failure."""
+        """Start the application. Raises `RuntimeError` if it reports a failure."""
         state: dict[str, Any] = {}
         self._events, self._replies = asyncio.Queue(), asyncio.Queue()
         self._task = asyncio.get_running_loop().create_task(self._run(state))
@@ -44,7 +44,7 @@ class Lifespan:
         self.state = state
 
     async def shutdown(self) -> None:
-        """Raises like `startup`."""
+        """Stop the application. Raises `RuntimeError` if it reports a failure."""
         self.state = None
         if self._task is not None and not self._task.done():
             await self._announce("lifespan.shutdown")
@@ -58,7 +58,8 @@ class Lifespan:
             self._task.cancel()
             raise
         if reply.get("type") == f"{event}.failed":
-            reason = str(reply.get("message", "")).strip().rpartition("\n")[2]  # of a traceback
+            # The message may be a whole traceback. Keep its last line.
+            reason = str(reply.get("message", "")).strip().rpartition("\n")[2]
             raise RuntimeError(f"{event} failed: {reason}")
 
     async def _run(self, state: dict[str, Any]) -> None:
@@ -66,14 +67,16 @@ class Lifespan:
         replies = self._replies
         try:
             await self._app(scope, self._events.get, replies.put)
-        except Exception:  # ASGI: an application without a lifespan raises, and is served anyway
+        # By the ASGI specification, an application without lifespan support raises, and is still
+        # served.
+        except Exception:
             return
         finally:
             replies.put_nowait({})
 
 
 class IsolatedRoute(HttpRoute, frozen=True, kw_only=True, eq=False):
-    """A plugin's route. Call `serve` instead of the route itself."""
+    """A plugin's route, wrapped so that `serve` runs it on the plugin's event loop."""
 
     record: PluginRecord
     hook: str
@@ -82,7 +85,7 @@ class IsolatedRoute(HttpRoute, frozen=True, kw_only=True, eq=False):
 
     async def serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Run one request. Raises `PluginError`, or the `RegistryError` that the plugin raises."""
-        from starlette.middleware.exceptions import ExceptionMiddleware  # late: see the imports
+        from starlette.middleware.exceptions import ExceptionMiddleware  # imported here: slow
 
         loop, limit = asyncio.get_running_loop(), asyncio.timeout(self.limit_s)
 
@@ -127,7 +130,7 @@ class IsolatedRoute(HttpRoute, frozen=True, kw_only=True, eq=False):
 
 
 def isolate_route(given: HttpRoute, record: PluginRecord, hook: str) -> IsolatedRoute:
-    from starlette.routing import Mount  # late: see the imports
+    from starlette.routing import Mount  # imported here: slow
 
     lifespan = Lifespan(given.route.app) if isinstance(given.route, Mount) else None
     return IsolatedRoute(**asdict(given), record=record, hook=hook, lifespan=lifespan)

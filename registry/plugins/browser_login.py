@@ -1,7 +1,7 @@
 """A login type for people, who sign in at a provider with their browser.
 
-Only built-in features may return one from `registry_login_types`: its own functions run on the
-leader's event loop, without isolation.
+Only built-in features may return this type from `registry_login_types`, because its functions run
+on the leader's event loop, without isolation.
 """
 
 from __future__ import annotations
@@ -33,11 +33,13 @@ class LoginCallback(NamedTuple):
 
 class VerifiedLogin(NamedTuple):
     claims: LoginClaims
-    meta: dict[str, str]  # that of the start
+    meta: dict[str, str]  # the metadata given at the start of the login
 
 
 class BrowserLoginType(LoginType, frozen=True, kw_only=True):
-    """Both functions receive the `Config` of the auth method, and may raise `LoginRefused`.
+    """A login in two steps: before and after the browser visits the provider.
+
+    Both functions receive the `Config` of the auth method, and may raise `LoginRefused`.
 
     They may run on different servers, if the leader changes during a login.
     """

@@ -41,7 +41,7 @@ def _bounded(message: bytes) -> bytes:
 
 
 class IsolatedCallHandler(CallHandler, frozen=True, kw_only=True):
-    """A plugin's handler. Call `handle` instead of `answer`."""
+    """A plugin's call handler, wrapped so that `handle` runs it in the plugin's threads."""
 
     record: PluginRecord
     hook: str
@@ -62,7 +62,8 @@ class IsolatedCallHandler(CallHandler, frozen=True, kw_only=True):
         except RegistryError as error:
             if isinstance(error, Rejected) and not isinstance(error, PermissionDenied):
                 raise Rejected(str(error)) from error
-            # Passed on, `NotLeader` or `Unreachable` would make the caller run the handler again.
+            # Wrap the error: a `NotLeader` or `Unreachable` would make the caller run the handler
+            # again.
             raise RuntimeError(f"{type(error).__name__}: {error}") from error
         try:
             encoded = encode_message(response)

@@ -53,21 +53,22 @@ R = TypeVar("R")
 
 
 class Plugins:
-    """All plugins of this process, created by `load`. Each plugin contributes only once."""
+    """All plugins of this process. Create it with `load`. Contributions are cached."""
 
     def __init__(self) -> None:
-        #: Calls and errors, for the metrics. Those need the configuration, which needs the plugins.
+        #: Publishes hook calls and errors. The metrics subscribe later, because they are created
+        #: after the plugins.
         self.events = Publisher[HookEvent]()
         # One manager per plugin: a call reaches only that plugin, and a registration that fails
         # half-way leaves nothing behind.
         self._managers: dict[str, pluggy.PluginManager] = {}
         self._records: dict[str, PluginRecord] = {}
-        #: The built-in ones among them, as they were given.
+        #: The modules of the built-in features, by name.
         self._features: dict[str, object] = {}
         #: Empty records of the features and plugins that the selection leaves out.
         self._disabled: dict[str, PluginRecord] = {}
         self._contributions: dict[type, list[Any]] = {}
-        #: The types that were ever collected. `configure` collects them again.
+        #: The types of contributions that were requested so far. `configure` collects them again.
         self._used_kinds: list[type] = []
         #: The isolated contributions of a plugin to a hook; by hook and plugin.
         self._isolated_items: dict[tuple[str, str], list[Any]] = {}
@@ -121,7 +122,7 @@ class Plugins:
         options = {name: manager.parse_hookimpl_opts(plugin, name) for name in dir(plugin)}
         marked = [found["specname"] or name for name, found in options.items() if found]
         _record_hook_errors(plugin, marked, record)
-        # Only the hooks that it implements: declaring all of them takes milliseconds per plugin.
+        # Declare only the hooks that this plugin implements. Declaring all takes milliseconds.
         if declared := _DECLARATIONS.keys() & marked:
             module = ModuleType(hooks.__name__)
             vars(module).update({hook: _DECLARATIONS[hook] for hook in declared})
@@ -446,7 +447,7 @@ class Plugins:
         return self._collect(hooks.RolloutJudge)
 
     def self_checks(self) -> list[hooks.SelfCheck]:
-        """A plugin whose hook has failed gets a check that says so."""
+        """The self-checks of all plugins. If a plugin's hook has failed, a check reports that."""
         hook, found = "registry_self_checks", self._collect(hooks.SelfCheck)
         for record in filter(self.is_configured, self.records(hook)):
             has_failed = any(each.startswith(hook) for each in record.errors)
@@ -463,7 +464,9 @@ class Plugins:
         return [each for each in found if not isinstance(each, IsolatedCallHandler)]
 
     def isolated_call_handler(self, plugin: str, name: str) -> IsolatedCallHandler | None:
-        """A call handler of any other plugin; None if it has none with this name now."""
+        """Return a call handler of a plugin that is not built in, or None if it has no such
+        handler.
+        """
         for each in self._collect(hooks.CallHandler):
             if isinstance(each, IsolatedCallHandler) and (each.record.name, each.name) == (
                 plugin,

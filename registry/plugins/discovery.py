@@ -55,7 +55,8 @@ def installed_copies(directories: Sequence[Path]) -> tuple[str, ...]:
     """The names of the installed plugins whose modules are also in the directories."""
     modules = {each.name for each in in_directories(directories)}
     names = {point.name for point in entry_points(group=GROUP) if point.module in modules}
-    return tuple(sorted(names - modules))  # a shared name would select both copies
+    # If both copies have the same name, disabling that name would disable both.
+    return tuple(sorted(names - modules))
 
 
 def in_directories(directories: Sequence[Path]) -> Iterator[FoundPlugin]:

@@ -1,12 +1,12 @@
 """`FeatureHook`: a hook that only built-in features (`registry.features`) may implement.
 
 Such a hook hands out the core's own objects and runs on the agent's event loop, without isolation.
-An exception is a bug of the registry, and stops the start. Code of others must not do this: inside
-`apply`, for example, it would make servers differ and break upgrades.
+An exception is a bug of the registry, and stops the start. Third-party plugins get no such hooks,
+because their code inside `apply`, for example, could make the servers' states differ.
 
-The layers `state`, `server`, `agent` and `http` each declare one, in their module `extensions`.
-Features import these modules before the agent opens its ports, so they import only types.
-One more is needed earlier than that: `registry.agent.consul_import`.
+The layers `state`, `server`, `agent` and `http` each declare one such hook, in their module
+`extensions`. Features import these modules before the agent opens its ports, so they import only
+types. One more is needed earlier than that: `registry.agent.consul_import`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class FeatureHook(Generic[P, R]):
     implementations, so mypy checks each of them."""
 
     def __init__(self, name: str) -> None:
-        #: For the report of the plugins.
+        #: The hook's name in the report of the plugins.
         self.name = name
 
     def __call__(self, function: Callable[P, R]) -> Implementation[P, R]:
@@ -40,6 +40,6 @@ class Implementation(Generic[P, R]):
 
 
 def implementations_in(plugin: object) -> list[Implementation[..., Any]]:
-    """They are found by their type, so their names do not matter."""
+    """Return the feature hooks that a module implements. They are found by type, not by name."""
     members = getattr(plugin, "__dict__", {}).values()
     return [each for each in members if isinstance(each, Implementation)]

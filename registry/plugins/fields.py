@@ -43,7 +43,8 @@ def _value_error(value: object, kind: typing.Any) -> str | None:
         is_valid = callable(value) or (value is None and _NONE in arguments)
         return None if is_valid else f"Expected a function, got `{type(value).__name__}`"
     try:
-        msgspec.convert(value, kind, builtin_types=(bytes,))  # or text would be read as base64
+        # Without `builtin_types`, msgspec would accept a str for bytes, as base64.
+        msgspec.convert(value, kind, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
         return str(error)
     return None

@@ -11,7 +11,7 @@ from registry.errors import RegistryError
 from registry.hooks import FrontEnd, FrontEndServer, PluginContext
 from registry.plugins.record import PluginRecord
 
-#: Time limits. `START_LIMIT_S` is also that for `configure`.
+#: Time limits for a front end to start (or reconfigure), to drain, and to stop.
 START_LIMIT_S, DRAIN_LIMIT_S, STOP_LIMIT_S = 10.0, 5.0, 5.0
 
 
@@ -21,7 +21,7 @@ class _Serving:
     def __init__(self, front_end: FrontEnd) -> None:
         self._front_end = front_end
         self._task: asyncio.Task[None] | None = None
-        #: None unless it has started.
+        #: None while the server is not started.
         self._server: FrontEndServer | None = None
 
     async def start(self, context: PluginContext) -> None:
@@ -53,7 +53,7 @@ class _Serving:
             self._server = server
             tried.set()
             await server.run()
-            await asyncio.Event().wait()  # a server may have nothing to do in `run`
+            await asyncio.Event().wait()  # keep the server up even if its `run` has returned
         finally:
             self._server = None
             tried.set()

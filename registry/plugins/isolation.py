@@ -166,7 +166,10 @@ class _Factory(msgspec.Struct, frozen=True):
         return self._checked(made)
 
     def _try(self, definition: Any) -> Any:
-        """Errors are returned, so that one client's wrong definitions cannot pause the hook."""
+        """Call `create`, and return its error instead of raising it.
+
+        Otherwise one client's invalid definitions would count as failures, and pause the hook.
+        """
         try:
             made = self.create(definition)
         except Exception as error:
@@ -252,7 +255,7 @@ class IsolatedRunner:
 
 
 class FollowingRunner(IsolatedRunner):
-    """A `IsolatedRunner` for a check that also reports its status by itself."""
+    """An `IsolatedRunner` for a check that also reports its status by itself."""
 
     async def follow(self, report: Callable[[CheckResult], None]) -> None:
         runner = await self._bound()
@@ -266,7 +269,7 @@ class FollowingRunner(IsolatedRunner):
 
 
 def isolate_handler(handler: WatchHandler, record: PluginRecord, hook: str) -> WatchHandler:
-    """The new `create` blocks."""
+    """Wrap a watch handler. The wrapped `create` blocks until the plugin has answered."""
     factory = _Factory(handler.create, "__call__", record, hook)
 
     def create(definition: Any) -> Callable[[int, bytes], Awaitable[None]]:
@@ -281,7 +284,7 @@ def isolate_handler(handler: WatchHandler, record: PluginRecord, hook: str) -> W
 
 
 def isolate_sink(sink: ChangeSink, record: PluginRecord, hook: str) -> ChangeSink:
-    """The new `deliver` takes only the changes. They wait while the plugin is not started."""
+    """Wrap a sink. The wrapped `deliver` waits for the plugin's start, and adds its context."""
 
     async def deliver(changes: Sequence[Change]) -> None:
         context = await record.started_context()
@@ -298,7 +301,7 @@ def isolate_sink(sink: ChangeSink, record: PluginRecord, hook: str) -> ChangeSin
 
 
 def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -> KvValidator:
-    """Makes `validate` async. It raises nothing but `WriteRefused`."""
+    """Wrap a validator. The wrapped `validate` is async, and raises only `WriteRefused`."""
 
     async def validate(writes: Sequence[KvWrite]) -> None:
         try:
@@ -360,7 +363,7 @@ def isolate_transform(
 
 
 class IsolatedPanel(UiPanel, frozen=True, kw_only=True):
-    """A plugin's panel. Call `draw` instead of `render`."""
+    """A plugin's UI panel, wrapped so that `draw` runs `render` in the plugin's threads."""
 
     record: PluginRecord
     hook: str
@@ -374,7 +377,7 @@ class IsolatedPanel(UiPanel, frozen=True, kw_only=True):
 
 
 def _html_error(given: object) -> str | None:
-    if type(given) is not str:  # no subclass: its methods would be plugin code
+    if type(given) is not str:  # a subclass of str could run plugin code in the agent
         return f"returned {type(given).__name__}, expected text"
     # Compare the number of characters first, which needs no encoding.
     size = len(given) if len(given) > PANEL_BYTES_MAX else len(given.encode("utf-8", "replace"))
@@ -401,7 +404,7 @@ class HookRule(NamedTuple):
 
     hook: str
     isolate: Callable[[Any, PluginRecord, str], Any]
-    #: The format of the name that only one contribution may have.
+    #: Formats the name that must be unique among the contributions of this type.
     name: str = "{item.name}"
 
 

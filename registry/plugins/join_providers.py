@@ -56,7 +56,7 @@ def isolate_provider(
 
 
 def _texts(function: Any, arguments: Mapping[str, str]) -> list[str] | DiscoveryFailed:
-    """Call the plugin. Errors of libraries may quote requests, so only a cleaned text leaves."""
+    """Call the plugin. Credentials are removed from its errors, which may quote requests."""
     try:
         result = function(dict(arguments)) or ()
         texts = list(result)

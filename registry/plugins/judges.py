@@ -18,9 +18,9 @@ REASON_MAX = 160
 
 
 def isolate_judge(given: RolloutJudge, record: PluginRecord, hook: str) -> RolloutJudge:
-    """The new `judge` takes only the step, and raises only `RegistryError`.
+    """Wrap a judge. The wrapped function takes only the step, and raises only `RegistryError`.
 
-    It has no circuit breaker: a wrong setting for one application must not hold all others.
+    It has no circuit breaker, so that one application's wrong setting cannot stall other rollouts.
     """
     slots = asyncio.Semaphore(ISOLATED_CALLS_MAX)
 
@@ -38,7 +38,8 @@ def isolate_judge(given: RolloutJudge, record: PluginRecord, hook: str) -> Rollo
         except (RegistryError, asyncio.CancelledError) as error:
             if (task := asyncio.current_task()) and task.cancelling():
                 raise
-            raise RuntimeError(f"{type(error).__name__}: {error}") from error  # to be recorded
+            # Wrap the error, because a `RegistryError` would not be recorded as a failure.
+            raise RuntimeError(f"{type(error).__name__}: {error}") from error
         if found is None:
             return None
         if wrong := struct_error(found, StepVerdict):

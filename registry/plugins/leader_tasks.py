@@ -20,8 +20,10 @@ class _Leadership(Protocol):
 
 
 def isolate_leader_task(task: LeaderTask, record: PluginRecord, hook: str) -> LeaderTask:
-    """The new `run` raises nothing, and its cancellation does not wait for the plugin: neither
-    may disturb the leader's other work."""
+    """Wrap a leader task so that it cannot disturb the leader's other work.
+
+    The wrapped `run` raises nothing, and its cancellation does not wait for the plugin.
+    """
     previous_term_ended = asyncio.Lock()
 
     async def run(leadership: _Leadership) -> None:
@@ -30,7 +32,7 @@ def isolate_leader_task(task: LeaderTask, record: PluginRecord, hook: str) -> Le
 
     async def supervise(context: PluginContext, term: int) -> None:
         async with previous_term_ended:
-            if record.context is context:  # else the plugin was stopped meanwhile
+            if record.context is context:  # skip it if the plugin was stopped meanwhile
                 work = partial(task.run, context, term)
                 await wait_or_cancel(context.tasks.supervise(work, name=task.name))
 

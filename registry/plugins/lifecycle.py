@@ -46,7 +46,7 @@ _WITH_CONTEXT = (
     "registry_change_sinks",
     "registry_rollout_judges",
 )
-#: The same, except for built-in features, which receive the core's objects there.
+#: These hooks also need a context, except in built-in features, which get the core's objects.
 _WITH_CONTEXT_UNLESS_BUILTIN = (
     "registry_leader_tasks",
     "registry_front_ends",
@@ -66,7 +66,7 @@ class AgentFacts(msgspec.Struct, frozen=True):
     datacenter: str
     is_server: bool
     config: Mapping[str, Any]
-    #: These return the API and the private keys of the plugin with a name.
+    #: Return `context.api` and `context.store` for a plugin's name.
     api_of: Callable[[str], Api]
     store_of: Callable[[str], PluginStore]
     #: The parent of the plugins' data directories. None: their data ends with the agent.
@@ -165,7 +165,7 @@ class Lifecycle:
         self._started.clear()
 
     async def _serve(self, wanted: set[IsolatedRoute | IsolatedFrontEnd]) -> None:
-        """Start these front ends and mounted applications, after all others have stopped."""
+        """Stop the front ends and applications that are not `wanted`, then start the new ones."""
         before, self._serving = self._serving, wanted
         async with asyncio.TaskGroup() as group:
             for each in before - wanted:

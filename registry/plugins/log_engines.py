@@ -26,7 +26,7 @@ def log_opener(plugins: Plugins, engine: str) -> Callable[[str], Awaitable[Exter
         for each in plugins.contributions_of(_HOOK, record):
             if each.name == engine:
                 return partial(each.open, plugins.settings_of(record.name))
-    # Only a plugin that works names its engines. By convention, it has the name of its engine.
+    # A broken plugin cannot list its engines, so look for a plugin that is named like the engine.
     report = next((each for each in plugins.report() if each["Name"] == engine), None)
     if report and report["Errors"]:
         raise ConfigError(f"the plugin {engine!r} failed: {report['Errors'][0]}")

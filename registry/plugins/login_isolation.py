@@ -1,4 +1,4 @@
-"""Isolates login types, as `registry.plugins.isolation` describes."""
+"""Wraps the login types of plugins, so that their failures cannot harm the agent."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def isolate_login_type(kind: LoginType, record: PluginRecord, hook: str) -> Logi
                 result_error=lambda result: struct_error(result, LoginClaims),
             )
         except RegistryError as error:
-            # The client is anonymous, and the reason may contain parts of the configuration.
+            # Hide the reason: it may quote the configuration, and the client is not logged in.
             raise LoginRefused("the auth method has failed; see the log of the leader") from error
 
     # Not through the circuit breaker: a faulty probe must not pause logins.

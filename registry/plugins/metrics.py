@@ -11,12 +11,12 @@ from contextlib import suppress
 
 from registry.values.recorder import Recorder
 
-#: Series of one plugin; further ones are dropped. All plugins and the core share a few thousand.
+#: Most series per plugin, because all plugins and the core share a limit of a few thousand.
 SERIES_MAX = 256
 LABELS_MAX = 8
 LABEL_CHARACTERS_MAX = 128
 
-#: Samples that wait for the agent's event loop; further ones are dropped.
+#: Most samples that are buffered for the agent's event loop. Further samples are dropped.
 SAMPLES_MAX = 1024
 
 _NAME = re.compile(r"[a-z][a-z0-9_.]{0,99}")
@@ -36,7 +36,8 @@ class BufferedMetrics:
         self._agent_loop = asyncio.get_running_loop()
         self._lock = threading.Lock()
         self._series: set[_Series] = set()
-        #: Prometheus rejects all metrics of the agent if one name has two types.
+        #: The type of each metric. It must not change, or Prometheus would reject all metrics of
+        #: the agent.
         self._kinds: dict[str, str] = {}
         self._counts: dict[_Series, float] = {}
         self._gauges: dict[_Series, float] = {}

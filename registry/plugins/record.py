@@ -41,7 +41,7 @@ ERRORS_MAX = 20
 FAILURES_MAX = 5
 #: A call that timed out counts as several failures, because its caller had to wait.
 HANG_WEIGHT = 3
-#: The first pause. It doubles with each failed trial, up to the longest.
+#: The first pause of a failing hook. It doubles with each further failure, up to `PAUSE_S_MAX`.
 PAUSE_S = 30.0
 PAUSE_S_MAX = 600.0
 
@@ -53,12 +53,12 @@ ISOLATED_CALLS_MAX = OUTSTANDING_MAX // 8
 
 #: How many requests the routes of one plugin serve at once. Their clients share this fairly.
 REQUESTS_MAX = OUTSTANDING_MAX // 2
-#: The same for routes that wait; a request takes about 80 KiB. The other half is for cancelled
-#: calls, which count until the plugin has ended them.
+#: How many long polls the routes of one plugin serve at once, at about 80 KiB each. The other half
+#: of `WAITING_MAX` is for cancelled calls that the plugin has not ended yet.
 POLLS_MAX = WAITING_MAX // 2
 
 
-#: Packages that a call passes before it reaches the plugin's code.
+#: Frames of these packages are cut from the start of a plugin's traceback.
 _CALLERS = {"registry", "pluggy", "concurrent", "asyncio", "importlib", "_frozen_importlib"}
 
 _ErrorTypes = tuple[type[Exception], ...]
@@ -152,7 +152,7 @@ class PluginRecord:
         self._start_ended.clear()
 
     def set_context(self, context: PluginContext | None) -> None:
-        """Note that the plugin has started, or with None that it is stopping or has failed to."""
+        """Set the context once the plugin has started, or None if it stops or failed to start."""
         self.context, self._last_context = context, context or self._last_context
         self._start_ended.set()
         if context is None:
@@ -167,8 +167,11 @@ class PluginRecord:
         return self.context
 
     async def context_for_request(self) -> PluginContext:
-        """Return the context for a route or a panel, which the agent serves before it starts the
-        plugins and after it has stopped them. Raises `Unavailable` without a successful start."""
+        """Return the context for a route or panel. Raises `Unavailable` if the start has failed.
+
+        Requests can arrive before the plugin starts (they wait) and after it stops (they get the
+        last context).
+        """
         if self._last_context is None:
             await is_set_within(self._start_ended, START_WAIT_S)
         if self._last_context is None:
@@ -257,7 +260,7 @@ class PluginRecord:
         the plugin's event loop, with a time limit of its own.
 
         With `limit_s` None, the caller sets the time limit by cancelling. An async function that
-        `waits` does not count as work.
+        `waits` counts towards `WAITING_MAX` instead of `OUTSTANDING_MAX`.
         """
         with self._recorded(hook, allowed_errors):
             on_loop = partial(self.threads.submit_async, waits=waits)
@@ -279,7 +282,8 @@ class PluginRecord:
         call = partial(self.call, hook, function, *arguments, limit_s=limit_s, waits=waits)
         if waits:
             return await self._waiting.run(current_caller.get(), 1, call)
-        # Cancelled calls count until the plugin has ended them. They must leave room for others.
+        # Refuse early, so that cancelled requests that still run leave room for the plugin's other
+        # hooks.
         if self.threads.outstanding >= OUTSTANDING_MAX - 2 * ISOLATED_CALLS_MAX:
             raise Overloaded(f"plugin {self.name} is busy; retry later")
         return await self._requests.run(current_caller.get(), 1, call)
@@ -376,7 +380,7 @@ async def _result_within(future: Future[Any], limit_s: float | None) -> Any:
             return waiting.result()
         raise TimeoutError(timeout_text(limit_s or 0.0))
     finally:
-        waiting.cancel()  # no longer needed
+        waiting.cancel()
 
 
 def _is_async(function: Any) -> bool:

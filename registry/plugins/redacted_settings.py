@@ -34,7 +34,7 @@ def redacted_settings(settings: msgspec.Struct) -> dict[str, Any]:
 
 
 def redacted_unread(settings: object) -> Any:
-    """The same for settings as written in the configuration, when their type is unknown."""
+    """Like `redacted_settings`, for raw settings whose type is unknown."""
     return _value(settings, 0)
 
 

@@ -12,7 +12,7 @@ from registry.values.findings import Finding
 
 
 def isolate_self_check(given: SelfCheck, record: PluginRecord, hook: str) -> SelfCheck:
-    """The new `run` raises only `RegistryError`. Its caller sets the time limit."""
+    """Wrap a self-check. It then raises only `RegistryError`. The caller sets the time limit."""
 
     async def run(agent: object) -> list[Finding]:
         context = await record.context_for_request()

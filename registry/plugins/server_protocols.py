@@ -18,7 +18,7 @@ class _Connection(ServerConnection, Protocol):
 
 
 class IsolatedServerProtocol(ServerProtocol, frozen=True, kw_only=True):
-    """A plugin's protocol. Call `for_connection` instead of `serve`."""
+    """A plugin's protocol for the server port. `for_connection` returns its isolated form."""
 
     record: PluginRecord
     hook: str
@@ -30,7 +30,7 @@ class IsolatedServerProtocol(ServerProtocol, frozen=True, kw_only=True):
 
 
 class ProtocolInUse(msgspec.Struct, frozen=True):
-    """Implements `registry.rpc.foreign.ForeignProtocol`."""
+    """A plugin's protocol for one connection, as a `registry.rpc.foreign.ForeignProtocol`."""
 
     _protocol: IsolatedServerProtocol
     _context: PluginContext | None  # None unless the plugin is started

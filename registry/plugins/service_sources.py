@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 HOOK = "registry_service_sources"
 
-#: The longest list of one source.
+#: Most services that one source may list.
 SERVICES_MAX = 4096
 
 #: How many skipped services a report names, and the characters for each.

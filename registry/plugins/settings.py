@@ -65,7 +65,10 @@ def read_settings(plugin: str, kind: type[msgspec.Struct], given: object) -> msg
 
 
 def _with_lists(value: object, wanted: inspect.Type) -> object:
-    """Restore each list of one object. The configuration has unwrapped it, like a block of HCL."""
+    """Wrap an object in a list where the type expects a list.
+
+    The configuration reader unwraps lists of one object, because HCL writes blocks that way.
+    """
     match wanted, value:
         case inspect.Metadata(type=inner), _:
             return _with_lists(value, inner)

@@ -15,7 +15,7 @@ from registry.runtime.backoff import Backoff
 PAUSE_S_FIRST = 1.0
 PAUSE_S_MAX = 60.0
 
-#: A task that has run for so long begins with the first pause again.
+#: After a task has run this long without failing, its backoff is reset.
 HEALTHY_AFTER_S = 60.0
 
 
@@ -76,13 +76,13 @@ class Supervisor:
             self._on_agent_loop(self._record.failed, f"task {task.get_name()}", error)
 
     def _on_agent_loop(self, function: Callable[..., object], *arguments: object) -> None:
-        """A failure is counted in the agent's metrics, which are not thread-safe."""
+        """Run a function on the agent's event loop, because the metrics are not thread-safe."""
         with suppress(RuntimeError):  # the agent has ended
             self._agent_loop.call_soon_threadsafe(function, *arguments)
 
 
 async def wait_or_cancel(task: asyncio.Task[Any]) -> None:
-    """Wait until the task has ended, in any way. If the caller is cancelled, cancel it first."""
+    """Wait until the task has ended. If the caller is cancelled, cancel the task and still wait."""
     try:
         await asyncio.wait((task,))
     except asyncio.CancelledError:

@@ -31,7 +31,7 @@ IDLE_S = 1.0
 #: How many calls of one plugin may be running or waiting: a hanging plugin must not collect more.
 OUTSTANDING_MAX = 1024
 
-#: The same for calls that wait, such as long polls.
+#: A separate limit for calls that mostly wait, such as long polls.
 WAITING_MAX = 8192
 
 #: How long `close` waits for the plugin's event loop to end.
@@ -46,11 +46,11 @@ class PluginThreads:
         self._lock = threading.Lock()
         #: The number of calls that have not ended, including those whose caller stopped waiting.
         self.outstanding = 0
-        #: The same for calls that wait. They do not count as `outstanding`.
+        #: The number of open long polls and similar calls. They do not count as `outstanding`.
         self.waiting = 0
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._workers = 0
-        #: Workers without a call, less the calls that wait for a worker.
+        #: Idle workers minus queued calls. It is negative if calls wait for a worker.
         self._idle = 0
         self._loop: asyncio.AbstractEventLoop | None = None
         self._loop_thread: threading.Thread | None = None
@@ -168,7 +168,7 @@ class PluginThreads:
             with suppress(queue.Empty):
                 return self._jobs.get(timeout=IDLE_S)
             with self._lock:
-                if self._idle > 0:  # otherwise `submit` has just counted on this worker
+                if self._idle > 0:  # if not, `submit` has just queued a call for this worker
                     self._idle -= 1
                     self._workers -= 1
                     return None
@@ -196,5 +196,5 @@ async def _awaited(function: Callable[..., Any], arguments: tuple[Any, ...]) -> 
         result = function(*arguments)
         return await result if inspect.isawaitable(result) else result
     except (SystemExit, KeyboardInterrupt) as wish:
-        # Passed on, it would end the plugin's event loop.
+        # Convert the exception, which would otherwise end the plugin's event loop.
         raise RuntimeError(f"{type(wish).__name__}: {wish}") from wish

@@ -24,7 +24,7 @@ class Outcome(NamedTuple):
     err: str
 
 
-#: `run("kv", "get", "a", stdin=b"")`
+#: Runs a command, as in `run("kv", "get", "a", stdin=b"")`.
 RunCommand = Callable[..., Outcome]
 
 
@@ -83,7 +83,7 @@ class Stub:
                 body = self.rfile.read(length := int(self.headers.get("Content-Length") or 0))
                 if len(body) < length:
                     return  # the sender was killed in the middle of its request
-                if self.headers.get("Transfer-Encoding") == "chunked":  # a file
+                if self.headers.get("Transfer-Encoding") == "chunked":  # the client streams a file
                     body = b"".join(iter(self.read_chunk, b""))
                 headers = {name.lower(): value for name, value in self.headers.items()}
                 request = StubRequest(self.command, self.path, body, headers)

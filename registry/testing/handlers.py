@@ -49,7 +49,7 @@ class Handlers:
         """Return the decoded body of a response. Raises AssertionError if its status is not 200."""
         response = await self.request(method, url, body, json=json)
         assert response.status == 200, response
-        # a slow response arrives in pieces, even if only the machine is busy
+        # A response that was slow to build comes in pieces. On a busy machine, any response can.
         pieces = response.pieces
         return msgspec.json.decode(response.body if pieces is None else b"".join(pieces))
 

@@ -31,9 +31,9 @@ APPEND_ENTRIES_MAX, APPEND_BYTES_MAX, READ_BYTES_MAX = 256, (11 << 20) // 10, 8 
 ITEM_BYTES_MAX = 1 << 20
 
 _LONG_S = 600.0  # a claim that outlasts the test
-_PATIENCE_S = 20.0  # for something that must happen, also on a busy machine
+_PATIENCE_S = 20.0  # time limit for an expected event, generous for busy machines
 
-#: Calls are cancelled after these times, so at each stage from connecting to the answer.
+#: Delays after which calls are cancelled, chosen to hit each stage from connecting to answering.
 _CANCEL_AFTER_S = (0, 0.0002, 0.001, 0.002, 0.004, 0.008, 0.016)
 
 #: Opens the test's log for one more server. The argument is a suffix for the name of another log.
@@ -96,7 +96,7 @@ def _now_s() -> float:
 class LogEngineContract:
     """Subclass this, and give it the fixture `open_log`."""
 
-    #: The time of claims that tests let expire. Raise it if the engine has a minimum.
+    #: The TTL of the claims that tests let expire. Raise it if the engine has a higher minimum.
     ttl_s: ClassVar[float] = 0.4
 
     @pytest.fixture
@@ -105,7 +105,9 @@ class LogEngineContract:
             yield connect
 
     async def _take_over(self, log: ExternalLog, holder: str) -> int:
-        """Ask for three times `ttl_s`. Counting attempts gives a slow machine more time."""
+        """Try to claim the log for about three times `ttl_s`. Returns the epoch, or 0
+        on failure.
+        """
         for _ in range(30):
             if epoch := await log.claim(holder, _LONG_S):
                 return epoch
@@ -119,7 +121,8 @@ class LogEngineContract:
         for _ in range(3):
             assert await log.claim("a", _LONG_S) == 1
             assert await rival.claim("b", _LONG_S) == 0
-            assert await log.claim("c", _LONG_S) == 0  # the name counts, not the connection
+            # a claim belongs to the holder's name, not to its connection
+            assert await log.claim("c", _LONG_S) == 0
 
     async def test_a_holder_continues_on_a_new_connection(self, connect: Connect) -> None:
         await _fill(connect(), [b"1"])
@@ -151,7 +154,7 @@ class LogEngineContract:
         for _ in range(5):
             await asyncio.sleep(self.ttl_s / 3)
             if await rival.claim("b", _LONG_S):
-                break  # this is right if the machine has stalled
+                break  # the machine has stalled, so the claim may rightly have expired
             renewed_s = _now_s()
             assert await log.claim("a", self.ttl_s)
         assert await self._take_over(rival, "b")
@@ -247,7 +250,7 @@ class LogEngineContract:
         large = noise(APPEND_BYTES_MAX)
         await _fill(connect(), many, [large])
         is_equal = await read_all(connect()) == [*many, large]
-        assert is_equal  # pytest would take minutes to show the difference
+        assert is_equal  # compared beforehand, because pytest would take minutes to show a diff
 
     # -- reads and trimming ------------------------------------------------------------------
 
@@ -427,7 +430,7 @@ class LogEngineContract:
 
     async def test_close_ends_tasks_and_keeps_claim_and_entries(self, connect: Connect) -> None:
         tasks = asyncio.all_tasks()
-        await connect().close()  # never used
+        await connect().close()  # closing a log that was never used must work
         log = await _fill(connect(), [b"1"])
         await _returns_within(self.ttl_s / 4, log.wait(1))
         await log.close()

@@ -1,4 +1,4 @@
-"""A log engine in memory: the shortest one that keeps the contract, for servers in one process."""
+"""The simplest log engine that meets the contract: in memory, for servers in one process."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class LogInMemory:
         return self.description
 
     async def close(self) -> None:
-        """There is no connection."""
+        """Do nothing, because there is no connection to close."""
 
 
 class MemoryEngine:

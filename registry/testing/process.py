@@ -17,7 +17,7 @@ from types import TracebackType
 from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.testing.ports import free_ports
 
-#: The message that the agent runs appears within this part of its log.
+#: How much of the log is searched for the line that says that the agent is running.
 LOG_BEGINNING_BYTES = 1 << 20
 
 #: How long an agent or a cluster may take to start. Parallel tests start many agents at once.

@@ -81,7 +81,7 @@ class NoDatacenters:
 
 
 async def _nothing(*ignored: object) -> None:
-    """Leave or sync without effect."""
+    """A no-op for the facade's `leave` and `sync_local`."""
 
 
 async def _nothing_changed() -> ReloadReport:
@@ -97,7 +97,7 @@ def builtin_plugins() -> Plugins:
     return plugins
 
 
-#: For tests that add no plugin. Registering the features takes milliseconds.
+#: One shared instance for tests that add no plugin, because registering the features is slow.
 shared_builtin_plugins = cache(builtin_plugins)
 
 

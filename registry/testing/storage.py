@@ -60,7 +60,7 @@ def put(store: Store, *pairs: tuple[bytes, bytes]) -> None:
 
 
 def own(pairs: Iterator[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-    """Return the pairs without the engine's own one (its format version)."""
+    """Return the pairs without the format version that the engine itself stores."""
     return [pair for pair in pairs if pair[0] != FORMAT_KEY]
 
 
@@ -308,7 +308,7 @@ class StoreContract:
         assert store.get(b"s0006") == b"new", "what was added is discarded"
 
     def test_replacing_a_range_repeatedly(self, store: Store) -> None:
-        """A follower that falls behind repeatedly does this."""
+        """A follower that often falls behind installs one snapshot after the other."""
         for round_ in range(5):
             pairs = [(b"s%04d" % number, b"%d" % round_) for number in range(round_, 1000, 7)]
             put(store, (b"log%d" % round_, b""))

@@ -15,7 +15,7 @@ from registry.app.reference.writing import blocks, code_block, comment_above, li
 
 _Function = ast.FunctionDef | ast.AsyncFunctionDef
 
-#: What hooks and the API take or return, and other modules define: the names in each module.
+#: Types from other modules that hooks and the API use, and that the reference includes, by module.
 _BORROWED = {
     "registry.storage.store": "Store Reader Snapshot Batch Staged prefix_stop",
     "registry.storage.format": "check_format",

@@ -41,7 +41,7 @@ _AREAS = {
     "openapi.json": "Other endpoints",
     "root": "Other endpoints",
 }
-#: A parameter or an error of more operations than this is described only once.
+#: A parameter or error that more operations than this share is described only once.
 _COMMON_FROM = 50
 #: Common parameters that would only be noise in the entry of each operation.
 _UNMENTIONED = {each.name for each in (PRETTY, *ABSENT)}
@@ -96,7 +96,7 @@ class _Page:
         yield "The web UI and the commands use these. They may change with any version."
         yield _overview(internal, linked=False)
         yield "## Objects"
-        for name in self._objects:  # grows while objects mention others
+        for name in self._objects:  # the list grows as objects refer to further objects
             schema = self._document["components"]["schemas"][name]
             yield f"#### `{name}`"
             yield self._fields(schema, "always there") or self._type(schema)
@@ -222,5 +222,6 @@ def _overview(operations: list[_Operation], *, linked: bool) -> str:
 def _error_table(errors: list[tuple[str, str]]) -> str:
     by_status = defaultdict[str, list[str]](list)
     for status, text in errors:
-        by_status[status].append(re.sub(r"^`(.*`.*)`$", r"`` \1 ``", text))  # backticks within
+        # Text that contains backticks needs double backticks around it.
+        by_status[status].append(re.sub(r"^`(.*`.*)`$", r"`` \1 ``", text))
     return table(("status", "error"), ((s, " · ".join(texts)) for s, texts in by_status.items()))
