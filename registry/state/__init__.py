@@ -1,9 +1,9 @@
-"""The replicated state: commands change it, queries read it, topics announce changes.
+"""The replicated state: the keys, sessions, catalog and tokens of which every server has a copy.
 
-It is a core without clock, random numbers or sockets: the same committed entries give the same
-bytes in the store of every server, also after a restart. Start at `machine.StateMachine.apply`;
-DESIGN.md gives the reasons.
+The copies must stay equal. So only *commands* from the Raft log change the state, and they use no
+clock, random numbers or sockets. *Queries* read the state. A command also *touches topics*, which
+name the things that it changed, and blocking reads wait for those topics.
 
-Each family (`kv`, `sessions`, `locks`, `txn`, …) defines its records, commands and queries in one
-module; the catalog has a package, `catalog`. All build on `base`, `tables` and `topics`.
+A *family* is one kind of data with its records, commands and queries, such as `kv`, `sessions` or
+`catalog`. Start at `machine.StateMachine.apply`; DESIGN.md gives the reasons.
 """

@@ -1,4 +1,4 @@
-"""The certificate authority with which the servers sign for client agents (`auto_encrypt`).
+"""The certificate authority that signs the certificates of client agents (`auto_encrypt`).
 
 Only its certificate can be queried: its key leaves the servers only in a snapshot.
 """
@@ -17,7 +17,7 @@ _TOPIC = ("authority",)
 
 
 class AgentAuthority(msgspec.Struct, frozen=True, kw_only=True):
-    """Both fields are PEM text."""
+    """The authority's certificate and private key, both as PEM text."""
 
     certificate: str
     key: str
@@ -59,6 +59,7 @@ class GetAuthorityCertificate(Query, frozen=True, kw_only=True, tag="authority-c
     visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, str | None]:
-        # No command replaces the authority, so its index only has to exceed that of "none", 1.
+        # The authority never changes, so a constant index will do. It must exceed 1, which clients
+        # see while there is no authority.
         authority = stored_authority(reader)
         return (2, authority.certificate) if authority else (0, None)

@@ -1,6 +1,6 @@
-"""Who has sent a command, for the records that name an author, and who may see that.
+"""Describes the sender of a command, for records that show an author.
 
-The constants here are a part of `apply`. A change of one needs a feature level.
+`apply` depends on the constants here, so changing them needs a new feature level.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from registry.state.base import Transaction
 from registry.state.catalog.records import get_node
 from registry.values.acl import ANONYMOUS_ACCESSOR
 
-#: Longer names and addresses are cut, and longer descriptions and names of nodes.
+#: Names and addresses are cut to `_NAME_MAX`, descriptions and node names to `_TEXT_MAX`.
 _NAME_MAX: Final = 128
 _TEXT_MAX: Final = 256
 
@@ -24,14 +24,14 @@ class Author(msgspec.Struct, frozen=True, gc=False, array_like=True):
     description: str = ""
     accessor_id: str = ""
     address: str = ""
-    node: str = ""  # whose agent has received the request
+    node: str = ""  # the node whose agent received the request
 
 
 def author_of(tx: Transaction) -> Author | None:
     """The sender of the current command; None for the leader itself.
 
-    The leader has checked only the accessor. The other fields are what an agent claims, so a name
-    never replaces the token's description.
+    Only the token's accessor is verified by the leader. An agent could forge the sender's name, so
+    the name is shown beside the token's description, never in its place.
     """
     if (origin := tx.origin) is None:
         return None
@@ -47,10 +47,13 @@ def author_of(tx: Transaction) -> Author | None:
 
 
 def shown_author(permissions: Permissions, author: Author | None) -> Author | None:
-    """The part of an author that a token may see: it needs acl read, except for its own writes."""
+    """Return the part of `author` that a token may see.
+
+    A token needs acl read to see the author of another token's write.
+    """
     if author is None:
         return None
-    # All callers without a token have the same accessor.
+    # All anonymous callers share one accessor, so it does not prove that a write is their own.
     own = permissions.accessor
     is_own = own not in ("", ANONYMOUS_ACCESSOR) and own == author.accessor_id
     if not is_own and not permissions.would_allow("acl", "", "read"):

@@ -29,11 +29,10 @@ PLAIN_ROWS: Final = PlainRows({_INDEX_PREFIX: index_row})
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
-    """A change that a command describes itself, for the listeners of other families.
+    """A command's own description of a change, for listeners such as the timeline.
 
     `kind` is a noun such as "acl", and `action` a participle such as "created". `is_routine` marks
-    changes that programs make in great numbers, such as logins. `prefix` covers the keys that it
-    is about.
+    frequent automatic changes, such as logins. `prefix` is the KV prefix that the event concerns.
     """
 
     kind: str
@@ -48,7 +47,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
 
 
 class Transaction(Overlay):
-    """The state as the commands of one batch read and change it, and the topics that they touch.
+    """Collects the changes of one batch of commands, and the topics that they touch.
 
     `begin` starts the next command. `index` and `now_ms` are that command's log index and the time
     that the leader put into it. Commands must use no other clock. `undo` reverts the current
@@ -74,8 +73,8 @@ class Transaction(Overlay):
         super().__init__(below)
         self.index = index
         self.now_ms = now_ms
-        #: Decoded rows that every command needs, by key. The machine passes them from batch to
-        #: batch, and may drop them at any time. Code that writes such a row must update it here.
+        #: A cache of decoded rows that every command needs. It outlives the batch, but may be
+        #: emptied at any time. Code that writes a cached row must also update it here.
         self.decoded: dict[bytes, Any] = {}
         #: Topics in the order in which the commands touched them, with duplicates.
         self.touched: list[Topic] = []
@@ -89,9 +88,10 @@ class Transaction(Overlay):
         #: The old and the new record of each node, service and check that the current command
         #: changed, for the listeners. None stands for a record that does not exist.
         self.catalog_changes: list[tuple[Any, Any]] = []
-        #: Likewise each key with its old and new entry. A deleted tree is its prefix and two None.
+        #: (key, old entry, new entry) for each key that the current command changed. A deleted tree
+        #: appears as (prefix, None, None).
         self.key_changes: list[tuple[bytes, Any, Any]] = []
-        #: Its other changes that people want to know of.
+        #: The current command's changes outside the catalog and the keys, for the listeners.
         self.events: list[Event] = []
         #: The ids of the sessions that the current command ended, for the listeners.
         self.ended_sessions: list[str] = []
@@ -121,7 +121,7 @@ class Transaction(Overlay):
         return self.touched[self._mark :]
 
     def mark_changed(self, name: str, *topics: Topic) -> None:
-        """Raise the named index ("kvs", "service.web", …) to this command's, and touch topics."""
+        """Set a named index ("kvs", "service.web") to this command's index, and touch topics."""
         self.put(_INDEX_PREFIX + name.encode("utf-8", "surrogateescape"), encode_u64(self.index))
         self.touched.extend(topics)
 
@@ -150,29 +150,30 @@ def max_index(reader: Reader, *names: str) -> int:
 
 
 class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """The sender of a write. It may be recorded, but the result of no command depends on it."""
+    """Who sent a write. It is only recorded, and never affects a command's result."""
 
     client: str = ""  # the IP address of the HTTP client
     reason: str = ""  # the reason that the client gave
     identity: str = ""  # "plugin:NAME" for the write of a plugin
-    accessor: str = ""  # of the token; the leader sets it, whatever the sender has put here
+    accessor: str = ""  # the token's accessor id; the leader overwrites what the sender claims
     is_dry_run: bool = False  # the leader checks the command and returns `WOULD_SUCCEED`
-    agent: str = ""  # the name of the node, if its agent syncs its own services and checks
+    # The node's name, if the write is an agent's sync of its own services and checks.
+    agent: str = ""
     via: str = ""  # the name of the node whose agent has received the request of `client`
 
 
 class Listener(NamedTuple):
-    """The decorator of a function with which a family follows the commands of others.
+    """Decorates a function that runs after each successful command, to react to its changes.
 
-    It is a part of every command that was not refused, so the rules of `Command.apply` hold for it.
-    Listeners run in the order of the schema, also those of a disabled feature.
+    The function shares the command's transaction, so it must be deterministic like `Command.apply`.
+    Listeners run in the order of the schema, even if their feature is disabled.
     """
 
     run: Callable[[Transaction], None]
 
 
 class CatalogListener(Listener):
-    """A `Listener` that runs only after a command with `Transaction.catalog_changes`."""
+    """A `Listener` that runs only if the command changed a node, service or check."""
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
@@ -189,29 +190,29 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     #: The feature level that introduced this command (`registry.state.level`).
     level: ClassVar[int] = 1
 
-    #: Seconds that the leader may need for this command, in addition to the time for any command.
+    #: Extra seconds that a caller waits for this command, on top of the usual timeout.
     takes_s: ClassVar[float] = 0.0
 
     #: Whether `apply` may take longer than a step of the event loop. It then runs in a thread, on a
     #: snapshot, while later entries wait (`StateMachine.preparation`).
     is_slow: ClassVar[bool] = False
 
-    #: Whether executing it twice does no harm. Then it is retried after an unknown outcome (R-66).
-    #: Never for a command whose sender chooses how much work it is: it may have stopped the leader.
+    #: Whether the command is safe to run twice, and so is retried after an unknown outcome (R-66).
+    #: Leave it False if a sender can make it expensive: a retry could stall the next leader too.
     repeatable: ClassVar[bool] = False
 
-    #: Whether its permissions depend on records that can get another owner. Then `apply` checks
-    #: them again (`registry.state.acl.rechecked`).
+    #: Whether a concurrent write can change which permissions the command needs. If so, `apply`
+    #: checks them again (`registry.state.acl.rechecked`).
     is_contested: ClassVar[bool] = False
 
     #: Consul's name for the request, in metrics and logs; "" = the name of the class.
     rpc_name: ClassVar[str] = ""
-    #: The metric that has the leader's time for this command; "" = none.
+    #: The name of the metric that times this command on the leader; "" = none.
     timer: ClassVar[str] = ""
     #: False for a command that a rate limit must never hold back, such as a step of a restore.
     is_rate_limited: ClassVar[bool] = True
-    #: Whether `registry.state.limits` applies. False for a command that only names what is stored,
-    #: which may have any size in a snapshot of Consul.
+    #: Whether `registry.state.limits` applies. False for commands such as deletes, which must also
+    #: work on oversized names that were imported from Consul.
     has_size_limits: ClassVar[bool] = True
     #: Whether a client may ask for a dry run (`WriteOrigin.is_dry_run`).
     has_dry_run: ClassVar[bool] = False
@@ -220,7 +221,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     now_ms: TimeMs = 0
     origin: WriteOrigin | None = None
 
-    #: Whether an unknown token counts as one without permissions, instead of being refused.
+    #: Whether an unknown token is treated as having no permissions, instead of being refused.
     ignores_token: ClassVar[bool] = False
 
     def __init_subclass__(cls) -> None:
@@ -245,12 +246,13 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
 
 
 class NeededStep(NamedTuple):
-    """A step of a feature that the leader must run (`registry.server.writing.steps`).
+    """Declares that the leader must run a feature's step before it proposes `commands`.
 
-    The feature's state declares it, so a leader on which the feature is off refuses these writes.
+    State modules are loaded even for a disabled feature. So a leader without the feature knows that
+    the step is missing, and refuses the commands (`registry.server.writing.steps`).
     """
 
-    name: str  # of the step
+    name: str  # the step's name
     feature: str
     commands: tuple[type[Command], ...]
 
@@ -266,29 +268,30 @@ class Refused(msgspec.Struct, frozen=True, tag=True):
     kind: str = "invalid"
 
 
-#: The result of a dry run that nothing has refused.
+#: The result of a successful dry run.
 WOULD_SUCCEED: Final = Refused("", "dry-run")
 
 
 class Kept(msgspec.Struct, frozen=True, kw_only=True):
-    """Declares that agents may keep the results of a query: `kept = Kept()`.
+    """Declares that agents may cache the results of a query: `kept = Kept()`.
 
-    The query then has views, shared waits and cached responses. Its `authorize` must not depend on
-    the state, and its topics must report every change of its result.
+    Agents then cache its responses, merge equal blocking reads, and may keep a *view*: a copy of
+    the result that the servers keep current. The query's `authorize` must not depend on the state,
+    and every change of its result must touch one of its topics.
     """
 
-    #: Whether a query with these arguments has a result that also changes without its topics, or
-    #: topics that cost as much as the read. Any write then drops its cached responses.
+    #: Returns true for a query whose topics miss some changes, or are too costly to compute. Any
+    #: write then invalidates that query's cached responses.
     is_untracked: Callable[[Any], object] = lambda query: False
     #: Whether blocking reads in the default mode wait on a view too. The leader still answers each
     #: of them, so this pays only if many clients of one agent watch the same result.
     has_many_watchers: bool = False
-    #: Whether a view answers without `?cached` too: stale and blocking reads always, and default
-    #: reads while the servers are away. `?consistent` and `?max_stale` need a server.
+    #: Whether a view also answers reads without `?cached`: stale and blocking reads always, and
+    #: default reads while no server is reachable. `?consistent` and `?max_stale` need a server.
     outlasts_servers: bool = False
     #: Whether a client agent writes its views to disk. Query and result must have no secret.
     is_stored: bool = False
-    #: Whether these arguments may have a secret, so that this one view is not stored.
+    #: Returns true for a query whose arguments may contain a secret. Its view stays off the disk.
     names_secret: Callable[[Any], object] = lambda query: False
 
 
@@ -311,23 +314,24 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     wakes_on_new_permissions: ClassVar[bool] = False
     #: Seconds that a server holds the query while there is no leader; None = as configured.
     hold_s: ClassVar[float | None] = None
-    #: Whether it computes much between its scans. It then always runs in a thread, on a snapshot.
+    #: Whether the query is CPU-heavy. If so, it always runs in a thread, on a snapshot.
     is_slow: ClassVar[bool] = False
-    #: For a scan that most changes wake. After a blocking read has run again without news, or a
-    #: server has updated a followed view, it does not run for this many times as long as that took.
+    #: Throttles a costly query that most writes wake. After a rerun that found nothing new or that
+    #: updated a view, the server pauses the query for this multiple of the rerun's duration.
     rest_factor: ClassVar[int] = 0
-    #: Whether the index of its topics (`registry.state.subjects`) replaces that of `run`.
+    #: Whether clients get the index of the last change to the query's topics, instead of the index
+    #: that `run` returns (`registry.state.subjects`).
     uses_subject_index: ClassVar[bool] = False
-    #: How its results may be kept; None = not at all. A subclass does not inherit this.
+    #: How agents may cache the results; None = not at all. Subclasses do not inherit this.
     kept: ClassVar[Kept | None] = None
 
     #: Consul's name for the request, in metrics and logs; "" = the name of the class.
     rpc_name: ClassVar[str] = ""
-    #: False for a query that a rate limit must never hold back. Without the permissions of a token,
-    #: for example, no reload could lift the limit.
+    #: False for a query that a rate limit must never hold back. For example, the reload that lifts
+    #: a limit needs a token lookup.
     is_rate_limited: ClassVar[bool] = True
 
-    #: Whether an unknown token counts as one without permissions, instead of being refused.
+    #: Whether an unknown token is treated as having no permissions, instead of being refused.
     ignores_token: ClassVar[bool] = False
     #: The resources whose rules can remove rows from the answer, for `may_hide`.
     filtered_by: ClassVar[tuple[str, ...]] = ()
@@ -345,10 +349,11 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
 
     @property
     def repeatable(self) -> bool:
-        """Whether it goes to the next server if its server vanishes before the answer (R-66).
+        """Whether the query is retried on another server if its server fails (R-66).
 
-        A slow query may be what has stopped that server, and would then stop them all. One that can
-        block mostly waits, and must outlast a leader. A class may set `repeatable = False`.
+        A slow query is not retried: it may have caused the failure, and would take down the next
+        server too. Queries that can block are always retried, because a watch must survive a change
+        of leader. A subclass may set `repeatable = False`.
         """
         return not self.is_slow or self._can_block()
 
@@ -362,8 +367,10 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         raise NotImplementedError
 
     def further_topics(self, value: Any) -> tuple[Topic, ...]:
-        """The topics that only the answer names. A reader that did not wait for them yet adds them
-        to `topics`, and reads again."""
+        """Return extra topics that are only known from the result `value`.
+
+        A blocking read that was not yet waiting for them adds them, and runs the query again.
+        """
         return ()
 
     def captured_token(self, reader: Reader) -> str:
@@ -375,7 +382,10 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         return ()
 
     def under_key_list_policy(self) -> Query:
-        """The query that runs with that setting. It may omit keys in order not to be denied."""
+        """Return the query to run when `acl.enable_key_list_policy` is on.
+
+        It may ask for fewer keys, to avoid being denied.
+        """
         return self
 
     def may_hide(self, permissions: Permissions) -> bool:
@@ -383,22 +393,25 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         return any(map(permissions.hides_some, self.filtered_by))
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        """Whether the arguments select by something that the token may not read.
+        """Whether the query's arguments name something that the token may not read.
 
-        The answer then counts as filtered even if no row was removed, so that a caller cannot guess
-        hidden names. `is_empty` describes the answer.
+        The answer is then marked as filtered even if no row was removed. Otherwise that mark would
+        reveal which hidden names exist. `is_empty` says whether the answer is empty.
         """
         return False
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Any]:
-        """`run` for a token. A query that counts or merges rows overrides it, and filters first."""
+        """Like `run`, but return only what the token may see.
+
+        A query that counts or merges rows overrides this method, to filter before it counts.
+        """
         index, value = self.run(reader)
         if value is None or type(value) is Refused:
             return index, value
         return index, self.visible(permissions, value)
 
     def run(self, reader: Reader) -> tuple[int, Any]:
-        """A query overrides this, or `run_as`, or both."""
+        """Return `(index, value)`, unfiltered. Subclasses override this, `run_as`, or both."""
         return self.run_as(ALL_PERMISSIONS, reader)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
@@ -438,7 +451,7 @@ class Listing(Query, frozen=True, kw_only=True):
         return rows.index, value
 
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Any, None, int]:
-        """`rows` for a token. A listing overrides at least one of the two."""
+        """Like `rows`, but filtered for a token. Subclasses override this, `rows`, or both."""
         rows = Rows(self.rows(reader))
         for row in rows:
             yield from self.visible(permissions, [row])
@@ -450,8 +463,8 @@ class Listing(Query, frozen=True, kw_only=True):
         return rows.index, value
 
 
-#: A view or a follower has this time to reach the index of a blocking read. Then it passes the read
-#: on, because only the leader can tell a lost index from a lag.
+#: How long a view or a follower waits to catch up with the index of a blocking read. After that it
+#: forwards the read, because only the leader knows whether that index exists.
 LAG_S = 0.2
 
 
@@ -465,8 +478,8 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     min_position: int = 0
     min_index: int = 0  # block until the index is greater than this; 0 = do not block
     wait_ms: int = 0  # default, maximum and jitter are already applied
-    #: Whether the caller accepts a long list as `registry.state.pages.Pages`. It must not change a
-    #: shorter list either, because other reads may share the rows.
+    #: Whether the caller accepts a long list as `registry.state.pages.Pages`. Such a caller must
+    #: not modify a plain list that it gets, because other reads may share the rows.
     takes_pages: bool = False
 
 

@@ -22,7 +22,8 @@ import msgspec
 from registry.values.annotations import struct_fields
 from registry.values.bounds import Bound
 
-#: The decoder needs stack for each level, and servers differ in how much stack is left.
+#: The deepest nesting of untyped data. Without a limit, decoding could overflow the stack on some
+#: servers but not on others.
 NESTING_MAX: Final = 100
 
 _INT64_MAX: Final = (1 << 63) - 1

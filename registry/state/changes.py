@@ -45,7 +45,7 @@ FOLLOWED: Final = (ENTRIES, NODES.prefix, SERVICES.prefix, CHECKS.prefix)
 #: The oldest rows beyond this number are dropped, so that a sink that stopped reading cannot fill
 #: the disk.
 ROWS_MAX: Final = 1_000_000
-#: Rows that are dropped at a time. This takes 5 ms.
+#: How many rows are dropped at a time. This takes 5 ms.
 _ROWS_DROPPED_AT_ONCE: Final = 5_000
 
 _PREFIX = AGENT + encode_parts("changes")
@@ -55,7 +55,7 @@ _SPAN = _PREFIX + encode_parts("span")
 _CURSORS = _PREFIX + encode_parts("cursor")
 
 
-#: Higher than the sequence of every change of an index.
+#: The sequence number that means "after all changes of this index".
 LAST: Final = (1 << 32) - 1
 
 
@@ -86,11 +86,10 @@ class ChangedRow(msgspec.Struct, frozen=True, array_like=True):
 
 RowPosition = tuple[Cursor, ChangedRow]
 
-#: Rows of a deleted tree that are written at a time. This takes 5 ms.
+#: How many rows of a deleted tree are written at a time. This takes 5 ms.
 _TREE_ROWS_PER_WRITE: Final = 1000
 
-#: Distance between the first sequences of two trees that one command deletes. It is larger than
-#: `ROWS_MAX`.
+#: The sequence numbers reserved for each tree that a command deletes. More than `ROWS_MAX`.
 _SEQUENCES_PER_TREE: Final = 1 << 24
 
 
@@ -138,8 +137,8 @@ class ChangeJournal:
         ranges = [each for each in tx.deleted_ranges() if each.start.startswith(FOLLOWED)]
         changed = tx.changed_keys(FOLLOWED)
         sequence = 0
-        # After a range deletion the order of the first changes depends on the other commands of the
-        # batch.
+        # Sort after a range deletion: otherwise the order would depend on how commands were
+        # batched.
         for key, before in sorted(changed) if ranges else changed:
             value = tx.get(key)
             if value is None and (before is None or any(each.holds(key) for each in ranges)):
@@ -172,8 +171,8 @@ class ChangeJournal:
     def _put_span(self, batch: Batch, span: Span) -> None:
         """Set the span, and add it to the batch.
 
-        A restart loses the trees whose keys are not all recorded, so the stored span starts behind
-        them.
+        The stored span starts after any deleted tree that is only partly recorded, because a
+        restart could not record the rest.
         """
         self.span = span
         if self._trees:
@@ -259,7 +258,7 @@ class ChangeJournal:
         self._store.write(batch)
 
     def _count_before(self, stop: bytes) -> int:
-        """The number of rows before `stop`. Counts on both sides until the shorter one ends."""
+        """Count the rows before `stop`. To save time, scan only as far as the shorter side."""
         before = self._store.scan(_ROWS, stop)
         others = self._store.scan(stop, _ROWS_STOP)
         count = 0

@@ -25,12 +25,12 @@ TOPIC: Final = table_topic("cluster")
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
-    """Each field is a UUID, or "" while there is none."""
+    """The ids of a cluster and of its data. Each is a UUID, or "" until it is set."""
 
     id: str = ""
     #: The cluster in which this data began.
     origin: str = ""
-    #: The `origin` of the primary datacenter whose tokens and policies count here.
+    #: The `origin` of the primary datacenter whose tokens and policies this datacenter accepts.
     primary_origin: str = ""
 
 
@@ -71,13 +71,13 @@ class CreateIdentity(Command, tag="cluster-create", frozen=True, kw_only=True):
 
 
 class RaiseIndexes(Command, tag="cluster-raise-indexes", frozen=True, kw_only=True):
-    """Give each answer a new index, once, when blank servers have replaced a former cluster.
+    """Raise the index of every answer after servers without data have replaced a cluster.
 
-    They may have repeated its indexes, and a watch could not tell their answer from the one that it
-    has. A restore has raised the indexes already.
+    The new servers count from 1 again, so a watch could see a known index with different data and
+    miss the change. Does nothing if it has run before, or if a restore has raised the indexes.
     """
 
-    is_slow = True  # so it is a batch of its own, and the next entry has the new offset
+    is_slow = True  # gets its own batch, so that the next entry sees the new offset
     authorize = servers_only
 
     def apply(self, tx: Transaction) -> None:
@@ -87,16 +87,17 @@ class RaiseIndexes(Command, tag="cluster-raise-indexes", frozen=True, kw_only=Tr
             _save_indexes(tx, replace(raised, rebuilt_index=raised.floor))
 
 
-#: A higher report is ignored. This leaves a billion writes until indexes outgrow signed 32 bits.
+#: The highest index of a former cluster that an agent may report. This leaves a billion writes
+#: until indexes outgrow signed 32 bits.
 FORMER_INDEX_MAX: Final = 1 << 30
 
 
 class PassFormerIndex(Command, tag="cluster-pass-former-index", frozen=True, kw_only=True):
-    """Give each answer a higher index than one that an agent has seen in a former cluster."""
+    """Raise the index of every answer above `index`, which an agent saw in a former cluster."""
 
     index: Annotated[int, Bound(ge=0, le=FORMER_INDEX_MAX)]
 
-    is_slow = True  # as for `RaiseIndexes`
+    is_slow = True  # gets its own batch, so that the next entry sees the new offset
     authorize = servers_only
 
     def apply(self, tx: Transaction) -> None:
@@ -109,7 +110,7 @@ def _save_indexes(tx: Transaction, indexes: Indexes) -> None:
 
 
 class TrustPrimary(Command, tag="cluster-trust-primary", frozen=True, kw_only=True):
-    """Record whose tokens and policies count in this datacenter."""
+    """Record the primary datacenter whose tokens and policies this datacenter accepts."""
 
     primary_origin: str
 
@@ -120,10 +121,9 @@ class TrustPrimary(Command, tag="cluster-trust-primary", frozen=True, kw_only=Tr
 
 
 class GetOrigin(Query, tag="cluster-origin", frozen=True, kw_only=True):
-    """The origin of the data, or "". Callers see the lowest index of any answer.
+    """Return `ClusterIdentity.origin`, or "". The answer's index is `Indexes.floor`.
 
-    It needs no permission: a primary that was started blank knows no token of the other
-    datacenters.
+    It needs no permission, because a primary that has lost its data would not know the token.
     """
 
     ignores_token: ClassVar[bool] = True

@@ -1,8 +1,8 @@
-"""The row that says that the servers have lost data, and whether the catalog is still *cold*.
+"""Records that the servers have lost data, so that they do not serve an incomplete catalog.
 
-A cold catalog may lack what the agents know, so its reads wait and views keep their results. A
-restore and `MarkCold` make it cold, and the leader ends that with `MarkWarm`
-(`registry.server.cluster.warm_up`). So all servers see both changes at the same index.
+After a loss the catalog is *cold*: it may lack services until the agents have synced again.
+Meanwhile catalog reads wait, and agents keep their cached results. A restore or `MarkCold` starts
+this period, and the leader ends it with `MarkWarm` (`registry.server.cluster.warm_up`).
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from registry.state.tables import Table
 from registry.state.topics import ALL
 from registry.storage.store import Reader
 
-#: In a "rebuild", blank servers have replaced a former cluster. A "recovery" is by `peers.json`.
+#: "rebuild": servers without data replaced a cluster. "recovery": an operator used `peers.json`.
 LossCause = Literal["", "restore", "rebuild", "recovery"]
 
 
 class DataLoss(msgspec.Struct, frozen=True, kw_only=True):
-    """The last loss. The default value stands for a cluster that has had none."""
+    """The cluster's most recent data loss. The defaults mean that it never lost data."""
 
     cause: LossCause = ""
     index: int = 0
     is_cold: bool = False
 
 
-#: A row whose key starts with "restore" is not taken from a backup.
+#: The name starts with "restore" on purpose: a restore ignores such rows in a backup.
 _TABLE: Table[DataLoss] = Table("restored-loss", DataLoss)
 LOSS_KEY: Final = _TABLE.key("last")
 
@@ -41,7 +41,10 @@ def last_loss(reader: Reader) -> DataLoss:
 
 
 class MarkCold(Command, tag="catalog-mark-cold", frozen=True, kw_only=True):
-    """Record a loss. Many agents report one rebuild, so it counts once."""
+    """Record a data loss, which makes catalog reads wait.
+
+    Repeated reports of a rebuild are ignored.
+    """
 
     cause: Literal["rebuild", "recovery"]
 
@@ -55,7 +58,7 @@ class MarkCold(Command, tag="catalog-mark-cold", frozen=True, kw_only=True):
 
 
 class MarkWarm(Command, tag="catalog-mark-warm", frozen=True, kw_only=True):
-    """End the wait after the loss with this index, unless another loss has followed."""
+    """Let catalog reads resume, unless there was another data loss after `loss_index`."""
 
     loss_index: int
 

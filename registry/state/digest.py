@@ -1,8 +1,7 @@
 """A digest of each table of the state, by which servers compare their copies.
 
-It covers every row of the replicated key range, the applied index and the pieces of a restore too:
-at one index they are equal on all servers. What belongs to one server lies outside that range.
-Servers of different versions compare their digests, so the computation must never change.
+The digests cover the whole replicated key range, which must be equal on all servers at the same
+index. Servers of different versions compare their digests, so the computation must never change.
 """
 
 from __future__ import annotations
@@ -17,17 +16,17 @@ from registry.state.backup.dump import STATE_STOP
 from registry.storage.keys import STATE
 from registry.storage.store import Reader
 
-#: Starts the data of a log entry that is no command, and at which each server computes a digest.
-#: The id of the comparison follows.
+#: The prefix of a *mark*: a log entry that tells each server to compute its digests. The id of the
+#: comparison follows the prefix.
 MARK: Final = b"digest:"
 
-#: Stands for rows outside any table, so that a report never shows a part of a damaged key.
+#: The name reported for rows outside any table, so that no part of a damaged key is shown.
 NO_TABLE: Final = "(no table)"
 
-#: Far more than any version has. Rows of further tables count as `NO_TABLE`.
+#: Limits the tables of a damaged state. Rows of further tables count as `NO_TABLE`.
 TABLES_MAX: Final = 500
 
-#: One call of `advance` reads about this much. A row counts with the cost of handling it.
+#: One call of `advance` reads about `_STEP_BYTES`. Each row counts `_ROW_COST_BYTES` extra.
 _STEP_BYTES, _ROW_COST_BYTES = 8 << 20, 400
 
 _TABLE = re.compile(re.escape(STATE) + rb"([a-z0-9._-]{1,64})\x00\x00")
@@ -35,7 +34,7 @@ _lengths = struct.Struct(">II").pack
 
 
 class StateDigest:
-    """Computes the digests of a snapshot step by step, in any thread but one at a time."""
+    """Computes the digests of a snapshot in steps. Use it from one thread at a time."""
 
     def __init__(self) -> None:
         #: The number of rows read so far.

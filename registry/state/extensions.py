@@ -1,4 +1,4 @@
-"""What a built-in feature can add to the replicated state."""
+"""The hook with which a built-in feature adds tables, commands and queries to the state."""
 
 from __future__ import annotations
 

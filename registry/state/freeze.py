@@ -4,9 +4,9 @@
     handed-over   the other cluster may take writes, so only stale reads are answered,
                   and after a restart not even those
 
-It is a row of the state, so it outlasts elections and restarts. A restore does not bring it.
-Clients get the error of a cluster without a leader, after which they retry. The leader's tasks
-pause, and start again as after an election: each session and lease then has a whole TTL.
+The stage is stored in the state, so it survives elections and restarts, but it is not restored from
+a backup. Refused clients get the "no leader" error, so they retry. The leader's tasks pause. When
+the freeze ends they restart as after an election, so sessions and leases get a full TTL.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Stage = Literal["none", "frozen", "handed-over"]
 
 FREEZE_TOPIC: Final = table_topic("freeze")
 
-#: The result of each other command meanwhile.
+#: The result of every command except `SetFreeze` while the state is frozen.
 FROZEN: Final = Refused("an operator has frozen these servers; see `registry status`")
 
 CHANGED: Final = Refused("the freeze has changed", "conflict")
@@ -50,12 +50,15 @@ def freeze_of(reader: Reader) -> Freeze:
 
 
 class SetFreeze(Command, tag="freeze-set", frozen=True, kw_only=True):
-    """Set the stage. The index rises even if the stage stays, which fences off other callers."""
+    """Set the stage of the freeze.
+
+    Its index rises even if the stage is unchanged, so that another caller's `cas_index` fails.
+    """
 
     stage: Stage
     cas_index: Unsigned | None = None
 
-    is_slow = True  # so it is a batch of its own, and the next entry sees `StateMachine.freeze`
+    is_slow = True  # gets its own batch, so that the next entry sees `StateMachine.freeze`
     is_rate_limited = False
     authorize = needs("operator", "write")
 

@@ -1,7 +1,7 @@
-"""The row that keeps indexes from falling at a restore, or when blank servers replace a cluster.
+"""Keeps the indexes that clients see from falling after a restore or a loss of all data.
 
-Log indexes cannot jump, so the state adds an offset to them. No index comes from a clock, because
-many clients read indexes into 32 bits.
+Clients remember indexes, but a new Raft log starts at 1 and cannot jump. So the state adds an
+offset to log indexes. A timestamp would not do, because many clients read indexes into 32 bits.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ class Indexes(msgspec.Struct, frozen=True, array_like=True):
 
     #: Added to each log index.
     offset: int = 0
-    #: No answer has a lower index.
+    #: The lowest index that any answer may have.
     floor: int = 1
     #: The index of the last restore, or 1.
     restore_index: int = 1
-    #: The index at which blank servers replaced a former cluster, or 0. A restore resets it.
+    #: The index at which servers without data replaced a cluster, or 0. A restore resets it.
     rebuilt_index: int = 0
 
     def raised(self, index: int, above: int) -> Indexes:
-        """The indexes after the command at `index` has given each answer a new, higher index."""
+        """Return a copy in which the current `index`, and every answer, exceeds `above`."""
         floor = max(index, above + 1)
         return replace(self, offset=self.offset + floor - index, floor=floor)
 

@@ -17,7 +17,8 @@ from registry.state.tables import rows_under
 from registry.state.topics import Topic, kv_prefix_topic
 from registry.storage.store import Reader, prefix_stop
 
-#: A listing skips the rest of a folder after this many of its keys. A new scan costs about as much.
+#: After this many keys in one folder, a listing starts a new scan behind the folder. A new scan
+#: costs about as much as reading that many keys.
 _SKIP_AFTER = 8
 
 
@@ -33,16 +34,17 @@ _decode_entry_index = msgspec.msgpack.Decoder(_EntryIndex).decode
 def _shown_index(
     permissions: Permissions, reader: Reader, prefix: bytes, highest: int, sees_any: bool
 ) -> int:
-    """The index of a listing. It is that of all keys if the prefix may have only hidden keys.
+    """Return the index of a listing, as a token may see it.
 
-    Otherwise a client could find hidden keys letter by letter.
+    If the token sees no key but some could be hidden, return the index of the whole KV store. The
+    prefix's own index would let a client guess hidden keys letter by letter.
     """
     may_hide_all = not sees_any and permissions.hides_some("key", prefix)
     return table_index(reader) if may_hide_all else prefix_index(reader, prefix, highest)
 
 
 def _rows_after(reader: Reader, prefix: bytes, folder: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """The keys with `prefix` after all those in `folder`, each with its encoded entry."""
+    """Yield (key, encoded entry) for the keys under `prefix` that sort after all of `folder`."""
     start = prefix_stop(ENTRIES + folder)
     assert start is not None
     for stored, raw in reader.scan(start, prefix_stop(ENTRIES + prefix)):
@@ -69,7 +71,7 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
         return is_empty and permissions.hides_all("key", self.prefix)
 
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[KvPair, None, int]:
-        # The time of a scan would tell hidden keys letter by letter.
+        # Do not scan a hidden prefix: the timing would let a client guess keys letter by letter.
         is_hidden = permissions.hides_all("key", self.prefix)
         pairs = () if is_hidden else list_entries(reader, self.prefix)
         return self._readable(permissions, reader, pairs)
@@ -89,7 +91,7 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
     def named_rows(
         self, reader: Reader, start: bytes, stop: bytes | None
     ) -> Iterator[tuple[bytes, KvPair]]:
-        """The rows with `start <= key < stop`, each after its key. `stop` must have the prefix."""
+        """Yield (key, row) for `start <= key < stop`. `stop` must begin with the prefix."""
         end = prefix_stop(ENTRIES + self.prefix) if stop is None else ENTRIES + stop
         cut = len(ENTRIES)
         for stored, raw in reader.scan(ENTRIES + max(start, self.prefix), end):
@@ -99,7 +101,7 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
     def select(
         self, permissions: Permissions, reader: Reader, rows: Iterable[KvPair]
     ) -> tuple[int, list[KvPair]]:
-        """Like `run_as`, if `rows` are all rows of `named_rows`."""
+        """Compute the result of `run_as` from all rows of `named_rows`."""
         if not permissions.allows_all("key", "read"):
             readable = Rows(self._readable(permissions, reader, rows))
             pairs = list(readable)
@@ -142,7 +144,8 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
         """`highest` is the index of the last change below the prefix, if the caller knows it."""
         if permissions.hides_all("key", self.prefix):
             return _shown_index(permissions, reader, self.prefix, 0, sees_any=False)
-        needs_entries = highest is None and bool(self.prefix)  # the root has the table's index
+        # With an empty prefix the table's index is used, so no entry has to be decoded.
+        needs_entries = highest is None and bool(self.prefix)
         last: bytes | None = None
         highest, repeats, reads_all = highest or 0, 0, permissions.allows_all("key", "read")
         rows = rows_under(reader, ENTRIES, self.prefix)

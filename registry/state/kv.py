@@ -48,10 +48,10 @@ from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, en
 from registry.storage.store import Reader, prefix_stop
 from registry.values.bounds import Unsigned
 
-#: How long a deletion counts for the index of a listing.
+#: How long a tombstone is kept, and so raises the index of listings.
 TOMBSTONE_TTL_MS: Final = 15 * 60 * 1000
 
-#: Rows that one `KvReap` removes at most. It limits how long other commands wait.
+#: The most rows that one `KvReap` removes, so that other commands do not wait long.
 REAP_MAX: Final = 1024
 
 #: A tree with more keys is deleted as one range, which takes the same time for any size. Smaller
@@ -59,10 +59,10 @@ REAP_MAX: Final = 1024
 #: lead to the same state. All trees of one transaction count together.
 TREE_KEYS_MAX: Final = 512
 
-#: Keys that one command releases at most because sessions end. This takes 5 ms.
+#: The most locks of ended sessions that one command releases. This takes 5 ms.
 RELEASED_MAX: Final = 128
 
-#: After this number of a session's locks outside the prefix, a search skips the rest of them.
+#: `_locks_under` starts a new scan after this many locks of one session outside the prefix.
 _SKIP_AFTER: Final = 16
 
 _INDEX = "kvs"
@@ -205,9 +205,10 @@ def _missing_index(reader: Reader, key: bytes) -> int:
 
 
 def _unknown_index(reader: Reader) -> int:
-    """The index where there is neither an entry nor a tombstone.
+    """The index to report for a key or prefix that has neither an entry nor a tombstone.
 
-    It is never too low for a client that saw entries there before.
+    It is the index of the newest expired tombstone, so it is at least as high as any forgotten
+    deletion.
     """
     return max_index(reader, _REAPED_INDEX)
 
@@ -223,7 +224,7 @@ def _trees_index(reader: Reader, key: bytes) -> int:
 
 
 def set_key(tx: Transaction, key: bytes, value: bytes, flags: int) -> KvEntry:
-    """Write unconditionally. The lock keeps its holder, but its lock index becomes 0 (observed)."""
+    """Write unconditionally. As in Consul, a lock keeps its holder but `lock_index` becomes 0."""
     existing = entry_to_change(tx, key)
     return put_entry(tx, key, existing, value, flags, 0, existing.session if existing else "")
 
@@ -266,7 +267,7 @@ def put_entry(
 
 
 def add_entry(tx: Transaction, key: bytes, entry: KvEntry) -> None:
-    """Write the entry of a new key with the indexes that it has."""
+    """Store the entry of a new key, keeping the entry's own indexes."""
     tx.put(ENTRIES + key, _encode(entry))
     _move_lock(tx, key, "", entry.session)
     tx.mark_changed(_INDEX, kv_topic(key))
@@ -438,10 +439,9 @@ def _pending_release(reader: Reader, session: bytes) -> LockRelease | None:
 
 
 def entry_to_change(tx: Transaction, key: bytes) -> KvEntry | None:
-    """The entry of a key for a command that depends on it.
+    """Return a key's entry to a command, first releasing a lock whose session has ended.
 
-    If the session of its lock has ended and `KvRelease` has not released it yet, this does so
-    first.
+    Such a lock remains only until `KvRelease` reaches it, and no command may see it.
     """
     if (raw := tx.get(ENTRIES + key)) is None:
         return None
@@ -479,20 +479,20 @@ def is_lock_delayed(reader: Reader, key: bytes, now_ms: int) -> bool:
 
 
 class KeyWrite(msgspec.Struct, frozen=True, gc=False):
-    """One write of a key, with the verb that it has in a transaction."""
+    """One write of a key. `verb` is named as in the transaction API, such as "set" or "cas"."""
 
     verb: str
     key: bytes  # for "delete-tree", the prefix
     value: bytes | None = None  # None deletes
     flags: int = 0
-    session: str = ""  # of "lock" and "unlock"
+    session: str = ""  # only for "lock" and "unlock"
 
 
 class KeyCommand(Command, frozen=True, kw_only=True):
-    """A command by which clients write keys. Validators and guards judge its `key_writes`."""
+    """Base class of clients' KV writes. Validators and guards inspect its `key_writes`."""
 
     def key_writes(self) -> Sequence[KeyWrite]:
-        """The writes in their order, as if all conditions held."""
+        """The writes that the command would make if all its conditions (CAS, locks) held."""
         raise NotImplementedError
 
 

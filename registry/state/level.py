@@ -6,10 +6,9 @@ states. So each new command, query, call and field declares the level that intro
 a command only if all servers have the level that it needs (`registry.server.writing.levels`). An
 agent sends a request only to a server that has its level (`registry.calls.base.Call.need`).
 
-The state has a level too, which the leader raises when all servers have a higher one, at the latest
-before the first command that needs it. So it covers all that the state contains. A function that
-many commands use can change its behaviour by `state_level`: all servers then change at the same
-entry of the log. A server stops if its state gets a level above its own.
+The state has a level too. The leader raises it once all servers support a higher level, and before
+any command needs it. Code in `apply` can check `state_level` to switch to a new behaviour, so that
+all servers switch at the same log entry. A server stops if the state's level exceeds its own.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ PLAIN_ROWS: Final = PlainRows({_TABLE: _level_row})
 
 
 def validate_state_level(reader: Reader, where: str) -> None:
-    """Raise `OtherFormat` if this version would apply commands differently from newer servers."""
+    """Raise `OtherFormat` if the state has a higher feature level than this version supports."""
     if error := _level_error(state_level(reader)):
         raise OtherFormat(f"{where}: {error}")
 
@@ -70,7 +69,7 @@ def validate_state_level(reader: Reader, where: str) -> None:
 class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
     """Raise the level of the state, which never falls. Returns True.
 
-    It stops a server that has gone back to a version below this level since the leader asked.
+    Applying it stops a server that was downgraded below this level after the leader's check.
     """
 
     to: Unsigned

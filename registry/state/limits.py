@@ -25,7 +25,7 @@ USUAL_ENTRY_BYTES: Final = USUAL.entry_bytes
 
 def validate_command(command: Command) -> None:
     """Raise `TooLarge` if the command would store a name, key or list above its limit."""
-    if isinstance(command, (KvSet, KvCas)):  # the most frequent commands have no other name
+    if isinstance(command, (KvSet, KvCas)):  # fast path: only the key has to be checked
         KEY.validate(len(command.key))
     elif isinstance(command, Txn):
         validate_sizes([each for each in command.operations if each.verb in _STORING_VERBS])
@@ -36,7 +36,7 @@ def validate_command(command: Command) -> None:
 
 
 def validate_size_without_values(command: Command, size: int) -> None:
-    """Raise `TooLarge` unless only KV values make this entry of `size` bytes larger than usual."""
+    """Raise `TooLarge` if an entry of `size` bytes, minus its KV values, exceeds the limit."""
     rest = size - sum(len(msgspec.msgpack.encode(each.value)) for each in value_writes(command))
     if rest > USUAL_ENTRY_BYTES:
         raise TooLarge(f"a command of {rest} bytes is over the limit of {USUAL_ENTRY_BYTES}")

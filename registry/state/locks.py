@@ -36,7 +36,7 @@ KEYS_NAMED_MAX: Final = 100
 def lock_key(
     tx: Transaction, key: bytes, existing: KvEntry | None, value: bytes, flags: int, session_id: str
 ) -> KvEntry | Refused | None:
-    """Write the value and make the session the holder. `existing` is `kv.entry_to_change`.
+    """Write the value and lock the key. `existing` must come from `kv.entry_to_change`.
 
     Returns None if another session holds the lock. The current holder may lock again: this writes
     the value and keeps the lock index.

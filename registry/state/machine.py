@@ -109,7 +109,8 @@ def _command_bounds(kind: type) -> msgspec.msgpack.Decoder[Any]:
     Each is created at its first use, because all together take 70 ms.
     """
     known = [each for each in SCHEMA.commands if issubclass(each, kind)]
-    return bounds_decoder(known or SCHEMA.commands)  # that of all types rejects an unknown one
+    # For an unknown type, fall back to the decoder of all commands, which rejects it.
+    return bounds_decoder(known or SCHEMA.commands)
 
 
 def encode_command(command: Command) -> bytes:
@@ -225,14 +226,15 @@ class StateMachine:
         self._skipped = frozenset(skipped)
         self._report = report
         self.topics = TopicHub()
-        #: The id of each mark (`registry.state.digest`), while the store is at exactly its index.
+        #: Publishes the id of each digest request in the log, while the store is at exactly that
+        #: entry's index (`registry.state.digest`).
         self.marks = Publisher[str]()
         #: The number of times that the whole state was replaced.
         self.generation = 0
         self.restores = Restores(store)
         #: The sender of the last restore that this object has applied.
         self.restored_by: WriteOrigin | None = None
-        self._switch_index = 0  # of the last restore that had to be prepared
+        self._switch_index = 0  # log index of the last restore that had to be prepared
         self._prepared: _Prepared | None = None
         self._applied_index = _applied_index(store)
         self._indexes = last_indexes(store)
@@ -281,10 +283,10 @@ class StateMachine:
     def apply(self, entries: Sequence[LogEntry]) -> list[Any]:
         """Apply committed entries in index order.
 
-        Returns the result of each command, and None for other entries. All changes up to a slow
-        command or a mark are one store write; the topics are published after it. Entries that are
-        already applied change nothing and return None (after a restart, the log is read again).
-        The changes are durable after the next `sync` of the store.
+        Returns the result of each command, and None for other entries and for entries that were
+        applied before. The changes go to the store in one write, which only a slow command or a
+        digest request splits. Topics are published after the write. The changes are durable after
+        the store's next `sync`.
 
         Raises `CannotApply` for a command that this version does not know, and `StorageError` if
         the store fails. Then nothing of the batch is applied, and the server must stop.
@@ -346,7 +348,7 @@ class StateMachine:
                 for listener in listeners:
                     listener(tx)
         except (StorageError, OSError, ComputationCancelled):
-            raise  # this server has failed or stops, not the command
+            raise  # a problem of this server, so it must not become the command's result
         except (MemoryError, RecursionError) as error:
             # Another server may have more memory or stack, and succeed.
             raise CannotApply(
@@ -364,14 +366,14 @@ class StateMachine:
     def _failed(self, entry: LogEntry, error: Exception) -> Refused:
         tag = _known_tag(entry.data)
         if tag is None:
-            # Servers whose version knows the command do apply it.
+            # Stop the server: newer servers apply this command, so refusing it would diverge.
             reason = f"not a command that this version knows ({error})"
             raise CannotApply(entry.index, entry.term, reason) from error
         self._report(ApplyFailure(entry.index, entry.term, tag, error))
         return Refused(f"{tag} failed and changed nothing: see the log of the servers")
 
     def _write(self, tx: Transaction, applied_index: int, batch: Batch | None = None) -> None:
-        """`batch` is that of `tx`, if a thread has built it."""
+        """Write `tx` to the store and publish its topics. `batch` is a prebuilt `tx.batch()`."""
         batch = tx.batch() if batch is None else batch
         batch.put(APPLIED, encode_u64(applied_index))
         if self.journal is not None:
@@ -397,7 +399,7 @@ class StateMachine:
     # Slow commands
 
     def first_slow_entry(self, entries: Sequence[LogEntry]) -> int:
-        """The position of the first entry that takes long unless prepared, or `len(entries)`."""
+        """The position of the first unapplied command that `is_slow`, or `len(entries)`."""
         prefixes = SCHEMA.slow_prefixes
         for at, entry in enumerate(entries):
             if not entry.data.startswith(prefixes, 1) or entry.index <= self._applied_index:
@@ -409,17 +411,17 @@ class StateMachine:
     def preparation(self, entry: LogEntry) -> Callable[[Throttle], object] | None:
         """A function that prepares `entry` in the background. None if nothing needs to be prepared.
 
-        Applying a prepared entry only writes its changes. All entries before it must be applied
-        first, and no other until then.
+        Applying a prepared entry only writes its changes. Apply all earlier entries before calling
+        this, and apply nothing else until `entry` is applied.
         """
         if entry.index <= self._applied_index:
-            return None  # an installed snapshot has overtaken it
+            return None  # an installed snapshot already includes the entry
         if (command := parse_switch(entry.data)) is not None:
             return self._switch_preparation(entry, command)
         snapshot = self._store.snapshot()
 
         def prepare(throttle: Throttle) -> None:
-            # `apply` runs the command again after such an error, and stops the server.
+            # These errors can be ignored here: `apply` then reruns the command and raises them.
             with closing(snapshot), suppress(CannotApply, StorageError):
                 tx = Transaction(ThrottledReader(snapshot, throttle))
                 result = self._run_command(tx, entry)
@@ -440,7 +442,7 @@ class StateMachine:
         self._note_changes(tx, result)
         self._write(tx, entry.index, batch)
         if last_indexes(self._store) != self._indexes:
-            self._replaced()  # each answer has a new index
+            self._replaced()  # the index of every answer has changed
         before, self.freeze = self.freeze, freeze.freeze_of(self._store)
         if self.freeze != before and self.freeze.stage == "handed-over":
             self.topics.publish(frozenset({LEADERSHIP}))  # ends the reads that need a leader
@@ -465,7 +467,7 @@ class StateMachine:
 
     @property
     def is_restoring(self) -> bool:
-        """Whether a committed restore has replaced this state, and is still being prepared here."""
+        """Whether a restore is committed but not yet applied here, so this state is outdated."""
         return self._applied_index < self._switch_index
 
     def _switch(self, entry: LogEntry, command: SwitchState) -> Refused | None:

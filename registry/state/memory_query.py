@@ -13,7 +13,7 @@ from registry.storage.store import Reader
 
 
 class StateMemory(Protocol):
-    """The attributes of `StateMachine` that these queries read."""
+    """The attributes of `StateMachine` that a `MemoryQuery` may read."""
 
     recent: RecentChanges
     topics: TopicHub
@@ -37,6 +37,6 @@ class MemoryQuery(Query, frozen=True, kw_only=True):
     def find_as(
         self, permissions: Permissions, memory: StateMemory, cluster_id: str
     ) -> tuple[int, Any]:
-        """`find` for a token."""
+        """Like `find`, but return only what the token may see."""
         index, value = self.find(memory, cluster_id)
         return index, self.visible(permissions, value)

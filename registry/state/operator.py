@@ -16,13 +16,13 @@ from registry.values.bounds import Unsigned
 
 _KEY = "autopilot"
 
-#: The `min_quorum` of an operator who has chosen 0. A stored 0 means that none was chosen: earlier
-#: versions stored it along with every other setting. They treat -1 like 0.
+#: Stored when an operator explicitly sets `min_quorum` to 0. A stored 0 means "not set", because
+#: earlier versions stored 0 by default. Those versions treat -1 like 0.
 NO_MIN_QUORUM = -1
 
 
 class AutopilotSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Times are in nanoseconds."""
+    """The settings of autopilot, which promotes stable servers and removes dead servers."""
 
     cleanup_dead_servers: bool = False
     last_contact_threshold_ns: int = 0
@@ -45,7 +45,7 @@ class AutopilotRecord(msgspec.Struct, frozen=True, kw_only=True):
 def settings_in_force(
     configured: AutopilotSettings, record: AutopilotRecord | None
 ) -> AutopilotSettings:
-    """The stored settings, or else those of the configuration files."""
+    """The stored settings if there are any, otherwise the settings from the config files."""
     if record is None:
         return configured
     min_quorum = record.settings.min_quorum or configured.min_quorum

@@ -28,9 +28,9 @@ _INSERT_MAX = 16
 
 
 class Overlay:
-    """Reads fall through the changes to the store `below`.
+    """A writable layer over a store.
 
-    Writes stay here until `batch` returns them.
+    Reads see the pending changes first, then the store `below`.
     """
 
     __slots__ = ("_below", "_changes", "_keys", "_ranges", "_undo_log", "_unsorted")
@@ -235,7 +235,7 @@ def _merged(
     changes: dict[bytes, bytes | None],
     reverse: bool,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """The pairs of the store within the gaps, with the changes. Both are given in key order."""
+    """Merge the store's pairs inside `gaps` with `changes`. Both arguments must be sorted."""
     step = -1 if reverse else 1
     stored = (pair for gap in gaps[::step] for pair in store.scan(*gap, reverse=reverse))
     kept = (pair for pair in stored if pair[0] not in changes)

@@ -21,8 +21,8 @@ from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 from registry.values.quote import quote
 
-#: What one plugin may store, so that a listing is one short read. The bytes include the keys.
-#: `apply` depends on these: other numbers need another command.
+#: Limits on each plugin's keys and bytes (keys plus values), which keep a listing short. `apply`
+#: depends on them, so changing them needs a new command.
 KEYS_MAX: Final = 1024
 BYTES_MAX: Final = 1 << 20
 
@@ -36,7 +36,7 @@ class StoreEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Usage(msgspec.Struct, frozen=True, gc=False):
-    """The totals of one plugin. The row outlives its keys, so that the index never falls."""
+    """How much one plugin stores. The row is never deleted, so that its index never falls."""
 
     keys: int = 0
     size: int = 0
@@ -48,7 +48,7 @@ _USAGE: Table[_Usage] = Table("plugin-usage", _Usage)
 
 
 def rule_prefix(plugin: str) -> str:
-    """The name by which `key_prefix` rules cover the keys of a plugin."""
+    """The prefix that an ACL `key_prefix` rule must cover to give access to a plugin's store."""
     return f"_plugins/{plugin}/"
 
 

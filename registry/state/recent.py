@@ -33,9 +33,9 @@ from registry.state.kv import session_locks_topic
 from registry.state.sessions import node_sessions_topic
 from registry.state.topics import ALL, Topic, feed_topic, kv_topic, kv_tree_topic
 
-#: Rows for each kind of topic. A row takes about 200 bytes.
+#: The most rows kept for each kind of topic. A row takes about 200 bytes.
 ROWS_MAX: Final = 20_000
-#: The length of their names together. Long names leave room for fewer rows.
+#: The limit on the total length of the names in one table.
 NAMES_LENGTH_MAX: Final = 4 << 20
 
 #: The parts that a client can follow: one item (a key, a service, a node), or all items of a kind.
@@ -54,7 +54,7 @@ def _topic_kinds(*topics: Topic) -> tuple[str, ...]:
     return tuple(str(topic[0]) for topic in topics)
 
 
-#: For each part, the kinds of topics that name its changed items.
+#: For each part of the state that a client can follow, the kinds of topics that report its changes.
 TOPIC_KINDS: Final[dict[RecentKind, tuple[str, ...]]] = {
     "key": (_KEY,),
     "prefix": (_KEY,),
@@ -69,7 +69,8 @@ TOPIC_KINDS: Final[dict[RecentKind, tuple[str, ...]]] = {
     "feed": _topic_kinds(feed_topic("")),
 }
 
-#: The kinds of topics that have a table. Caches ask for the instances, by `names_after`.
+#: The kinds of topics whose changes are remembered. Instances are included for the caches, which
+#: call `names_after`.
 _KEPT_KINDS: Final = {
     _TREE,
     *_topic_kinds(instances_topic(""), removal_topic("node", ""), removal_topic("service", "")),
@@ -78,7 +79,10 @@ _KEPT_KINDS: Final = {
 
 
 class Followed(msgspec.Struct, frozen=True, array_like=True):
-    """A part of the state. `name` is a key, a prefix, or the name of a service, node or feed."""
+    """A part of the state that a client watches.
+
+    `name` is a key, a prefix, or the name of a service, node or feed.
+    """
 
     kind: RecentKind
     name: bytes = b""
@@ -155,7 +159,7 @@ class RecentChanges:
         return tuple(dict.fromkeys(name.encode() for last in tables for name in last.after(index)))
 
     def names_after(self, index: int, kinds: tuple[Topic, ...], count_max: int) -> set[str] | None:
-        """The names in the topics that were touched after `index`. `kinds` has one of each kind.
+        """The names that changed after `index`. `kinds` has a sample topic of each wanted kind.
 
         None if the table does not go back to `index`, or if there are over `count_max` names.
         """
@@ -174,7 +178,7 @@ class RecentChanges:
         return self._last[_KEY].latest()
 
     def has_more_after(self, index: int, part: Followed, count: int) -> bool:
-        """Whether over `count` items of the part's kind changed after `index`, in any part."""
+        """Whether over `count` items of `part.kind` changed after `index`, under any name."""
         tables = (self._last[kind] for kind in TOPIC_KINDS[part.kind])
         return any(True for last in tables for _ in islice(last.after(index), count, None))
 

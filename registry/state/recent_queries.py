@@ -33,7 +33,7 @@ class Changed(msgspec.Struct, frozen=True, array_like=True):
     """The changed items of each part up to `index`, as returned by `RecentChanges.after`."""
 
     index: int
-    #: The cluster of the index. Another cluster may use the same indexes.
+    #: The cluster that `index` belongs to. Another cluster may use the same indexes.
     cluster_id: str
     parts: tuple[tuple[bytes, ...] | None, ...]
 
@@ -49,8 +49,8 @@ class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
     cluster_id: str = ""  # the cluster of `index`; "" if unknown
     parts: tuple[Followed, ...]
 
-    wakes_on_new_permissions = True  # other permissions show another state
-    hold_s = 3.0  # the client shows the state to a user, and should soon say that it may be old
+    wakes_on_new_permissions = True  # new permissions change what the client may see
+    hold_s = 3.0  # fail fast without a leader, so that the client can warn its user of stale data
 
     authorize = any_token
     visible = unfiltered
@@ -77,7 +77,7 @@ class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
         return (LEADERSHIP, *(topic for part in self.parts for topic in _topics_of(part)))
 
 
-#: The resource whose rules decide about the items of each part.
+#: The ACL resource that guards the items of each part.
 _RESOURCES: Final = {
     "prefix": "key",
     "locks": "key",
@@ -87,7 +87,7 @@ _RESOURCES: Final = {
     "sessions": "session",
 }
 
-#: The most names that are checked one by one. Each takes some microseconds of the event loop.
+#: The most names whose permissions are checked one by one, at some microseconds each.
 _CHECKED_MAX: Final = 1000
 
 
@@ -97,13 +97,13 @@ def _readable(
     """The changed items that the token may read; None if the client must read the part again."""
     resource, names = _RESOURCES.get(part.kind, part.kind), memory.recent.after(index, part)
     if not names or part.kind == "feed" or _reads_all(permissions, resource):
-        return names  # a feed filters itself
+        return names  # a feed's items are filtered when the feed is read
     if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
         return None
     verdicts = [_may_read_item(permissions, memory.reader, resource, name) for name in names]
     if None not in verdicts:
         return tuple(compress(names, verdicts))
-    if part.name:  # the client has sent this name
+    if part.name:  # the client sent this name, so returning it reveals no new name
         return names if _may_read_name(permissions, resource, part.name) else ()
     kind = removal_topic("service" if resource == "service" else "node", "")
     if (removed := memory.recent.names_after(index, (kind,), _CHECKED_MAX)) is None:
@@ -127,7 +127,10 @@ def _may_read_name(permissions: Permissions, resource: str, name: str | bytes) -
 def _may_read_item(
     permissions: Permissions, reader: Reader, resource: str, name: bytes
 ) -> bool | None:
-    """None for a deleted node or service: rules go by its spelling, which the store has lost."""
+    """Whether the token may read the item; None for a deleted node or service.
+
+    ACL rules need the name's original letter case, which was deleted with the record.
+    """
     if resource == "key" or _reads_all(permissions, resource):
         return permissions.allows(resource, name, "read")
     if resource == "service":

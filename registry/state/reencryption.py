@@ -1,6 +1,6 @@
 """Replaces the ciphertexts of secrets, after their key was rotated.
 
-The values stay the same, so this makes no release and wakes no reader.
+The plaintexts stay the same, so this creates no config release and wakes no blocking read.
 """
 
 from __future__ import annotations
@@ -21,18 +21,20 @@ class NewCiphertext(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Reencrypt(Command, tag="secrets-reencrypt", frozen=True, kw_only=True):
-    """Encrypt a few secrets from the row `start` on with the present key. Returns `next_start`.
+    """Re-encrypt a few secrets with the current key, from the row `start` on.
 
-    The leader fills in the other fields. A secret that has changed since then is skipped.
+    The caller sets only `start`, and the leader fills in the other fields. A secret that changes
+    before the command is applied is skipped. Returns `next_start`.
     """
 
     start: bytes = b""
     ciphertexts: tuple[NewCiphertext, ...] = ()
-    next_start: bytes = b""  # empty at the end
+    next_start: bytes = b""  # empty when no rows are left
 
     repeatable = True
     has_size_limits = False
-    # Its result and its errors name keys. `acl` write can make a token that reads them.
+    # The result and errors reveal key names. That is safe: with acl write, the caller could create
+    # a token that reads those keys.
     authorize = needs("acl", "write")
 
     def apply(self, tx: Transaction) -> bytes:

@@ -24,11 +24,12 @@ class PatternError(ValueError):
 
 
 def _library() -> Any:
-    """Import RE2 for the first pattern. That takes 3 ms and up to 2.6 MiB."""
+    """Import RE2 on first use, because the import takes 3 ms and up to 2.6 MiB."""
     try:
         import re2
     except (ImportError, OSError) as error:
-        # Commands compile patterns. Any other error would refuse a command on this server only.
+        # `StorageError` stops the server. Inside `apply`, an ordinary error would refuse the
+        # command on this server only, and the replicas would diverge.
         raise StorageError(f"cannot load the package google-re2: {error}") from error
     return re2
 
@@ -52,7 +53,7 @@ class Pattern:
         except (re2.error, UnicodeEncodeError) as error:
             raise PatternError(_reason(error)) from error
         finally:
-            re2.purge()  # its own cache would keep 128 patterns of any size
+            re2.purge()  # RE2's own cache would keep 128 patterns of any size
         self.instructions: int = self._compiled.programsize
 
     def found_in(self, text: str) -> bool:

@@ -34,9 +34,10 @@ class Schema:
         self.queries: tuple[type[Query], ...] = ()
         #: The function of each `Listener`. They run inside `apply`, in this order.
         self.listeners: tuple[Callable[[Transaction], None], ...] = ()
-        #: The same without each `CatalogListener`.
+        #: `listeners` without the `CatalogListener`s, for commands that leave the catalog alone.
         self.general_listeners: tuple[Callable[[Transaction], None], ...] = ()
-        #: What each encoded slow command, and no other, has after its first byte.
+        #: The encoded tags of slow commands, to recognize them without decoding. A tag starts at
+        #: the second byte of an entry.
         self.slow_prefixes: tuple[bytes, ...] = ()
         self.needed_steps: tuple[NeededStep, ...] = ()
         self.add(*modules)
@@ -75,7 +76,7 @@ class Schema:
 
 
 def declared_in(modules: Iterable[ModuleType], kind: type[T]) -> list[T]:
-    """Return the values of this type in the modules, in order. An imported one counts once."""
+    """Return the modules' variables of type `kind`, in order and without duplicates."""
     values = (value for module in modules for value in vars(module).values())
     return list({id(value): value for value in values if isinstance(value, kind)}.values())
 
@@ -91,7 +92,7 @@ def _subclasses(base: type[Any], modules: tuple[ModuleType, ...]) -> list[type[A
 
 
 def _tagged(base: type[Any], modules: tuple[ModuleType, ...]) -> list[type[Any]]:
-    # A base class has no tag of its own.
+    # Skip base classes, whose tag defaults to the class name.
     return [kind for kind in _subclasses(base, modules) if _tag(kind) != kind.__name__]
 
 

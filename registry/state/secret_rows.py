@@ -1,4 +1,4 @@
-"""What the state knows of secrets: which rows have ciphertexts, and how a feature reads them."""
+"""Types with which a feature declares the rows that hold its encrypted secrets, and reads them."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ class SecretsQuery(Query, frozen=True, kw_only=True):
 
 
 class SecretRows(NamedTuple):
-    """Rows that may hold a secret. A command that stores a new one must mark `SECRETS_INDEX`."""
+    """Declares a table whose rows may hold encrypted secrets.
+
+    A command that stores a new secret must call `mark_changed(SECRETS_INDEX)`.
+    """
 
     name: str  # what operators call these rows, in the plural
     prefix: bytes
@@ -48,5 +51,5 @@ class SecretRows(NamedTuple):
     reseal: Callable[[Transaction, bytes, bytes, bytes], None]
 
 
-#: Those of all modules of the state, in the order of the store. `Schema.add` fills it.
+#: The `SecretRows` of all state modules, in key order. `Schema.add` fills the list.
 SECRET_TABLES: list[SecretRows] = []

@@ -5,9 +5,9 @@ are released or deleted. They cannot be locked again during the lock delay, so t
 that does not know yet has time to stop. The delay is measured by the leader's clock, from the
 command that ended the session.
 
-The leader runs the timers, and keeps most renewals in its memory (`registry.server.expiry`). A
-renewal in the log changes nothing that clients see, but stores its time. So an expiry that follows
-it closely does not end the session.
+The leader runs the TTL timers, and handles most renewals in memory (`registry.server.expiry`). A
+renewal that does go through the log stores its time, so that an expiry committed just after it is
+ignored.
 
     sessions          id              -> Session
     session-nodes     node, id        -> nothing
@@ -110,7 +110,7 @@ def _sessions_under(reader: Reader, rows: bytes) -> Iterator[Session]:
 
 
 def store_session(tx: Transaction, session: Session) -> None:
-    """Write a new session that has its indexes, without validating it."""
+    """Store a new session without validation. The caller has set its indexes."""
     key = _normalized_id(session.id)
     SESSIONS.put(tx, session, key)
     for row in _index_rows(key, session):
@@ -120,7 +120,7 @@ def store_session(tx: Transaction, session: Session) -> None:
 
 
 def invalidate_sessions_of_node(tx: Transaction, node: str, *, spares_ttl: bool) -> None:
-    """End the sessions of a node that is being removed; with `spares_ttl`, not `outlives_node`."""
+    """End the sessions of a removed node. `spares_ttl` keeps a session that `outlives_node`."""
     for session in list(sessions_of_node(tx, node)):
         if not (spares_ttl and session.outlives_node()):
             end_session(tx, session)

@@ -1,14 +1,14 @@
-"""The index of a read's subject: the last command that touched one of its topics.
+"""Gives each read a narrow index: that of the last command that touched the read's topics.
 
-The index of a table rises with every write to it. A client that blocks on one node, session or
-absent service would then return for changes of all others. So each command stores its index for
-the topics that it touches, and queries with `uses_subject_index` answer with that of theirs.
+A table's index rises with every write to it, so a client that blocks on one node would return
+whenever any node changes. To avoid that, each command stores its index under the topics that it
+touches. A query with `uses_subject_index` answers with the highest index of its topics.
 
-Topics are hashed to a fixed number of rows, so rows of deleted things need no removal, and no index
-ever falls. If two topics share a row, a read may return early, but it never misses a change. These
-rows are replicated: a command must go on touching the same topics, or depend on a new level.
+Topics are hashed to a fixed number of rows, so nothing needs cleaning up and no index falls. If two
+topics share a row, a read may return early, but it never misses a change. The rows are replicated,
+so changing the topics that a command touches needs a new feature level.
 
-Keys need no rows, because entries and tombstones have indexes (`kv`).
+KV keys need no rows, because entries and tombstones have their own indexes.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from registry.state.base import Query, Transaction, max_index
 from registry.state.topics import ALL, Topic
 from registry.storage.store import Reader
 
-#: All of them together take about 7 MB.
+#: The number of rows that topics are hashed to. Together they take about 7 MB.
 ROWS_MAX: Final = 1 << 18
 
 _WITHOUT_ROWS: Final = (
@@ -42,19 +42,19 @@ def _row(topic: Topic) -> str:
 
 
 def note_subjects(tx: Transaction) -> None:
-    """Store the index of the command that `tx` has just run for its topics."""
+    """Store the current command's index under each topic that it touched."""
     for topic in dict.fromkeys(tx.command_topics()):
         if topic[0] not in _WITHOUT_ROWS:
             tx.mark_changed(_row(topic))
 
 
 def topic_index(reader: Reader, topic: Topic) -> int:
-    """Return an index that no command which touched the topic exceeds."""
+    """The index of the last command that touched the topic, or higher after a hash collision."""
     return max_index(reader, _row(topic))
 
 
 def subject_index(reader: Reader, query: Query) -> int | None:
-    """Return the index for the answer of `query`, or None if the one from its `run` applies."""
+    """The index of the last change to the query's topics; None without `uses_subject_index`."""
     if not query.uses_subject_index:
         return None
     return max_index(reader, *map(_row, query.topics(reader)))

@@ -41,7 +41,7 @@ class Table(Generic[T]):
 
     @cached_property
     def decode(self) -> Callable[[bytes], T]:
-        """The function that decodes a row. Client agents never need it."""
+        """The decoder of rows. It is built lazily, because client agents never need it."""
         return msgspec.msgpack.Decoder(self._record).decode
 
     def key(self, *parts: str) -> bytes:
@@ -117,23 +117,25 @@ ReadRow = Callable[[bytes, bytes], int]
 
 
 class PlainRows(NamedTuple):
-    """The rows of a module that are in no `Table`. A restore refuses rows that are in neither."""
+    """Declares rows that are stored without a `Table`, so that a restore can validate them.
+
+    A restore refuses undeclared rows.
+    """
 
     readers: Mapping[bytes, ReadRow]  # by prefix
 
 
-#: JavaScript clients cannot represent higher numbers exactly.
+#: The highest valid index. JavaScript clients cannot represent higher numbers exactly.
 INDEX_MAX = 1 << 53
 
 
 def validate_index(index: int) -> None:
-    """Raises `ValueError`."""
     if not 0 <= index <= INDEX_MAX:
         raise ValueError(f"{index} is not a valid index")
 
 
 def u64_row(key: bytes, value: bytes) -> int:
-    """A row whose value is a number but not an index."""
+    """Validate a row whose value is a number other than an index."""
     index_row(key, value)
     return 0
 
@@ -145,11 +147,11 @@ def index_row(key: bytes, value: bytes) -> int:
 
 
 def text_key(key: bytes, value: bytes) -> int:
-    """A row whose key is text. The value is not checked."""
+    """Validate that a row's key is UTF-8. The value is not checked."""
     key.decode()
     return 0
 
 
 def any_row(key: bytes, value: bytes) -> int:
-    """A row that is not checked."""
+    """Accept any row."""
     return 0

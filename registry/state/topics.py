@@ -28,7 +28,7 @@ ANY_TREE: Topic = ("kv-trees",)
 #: Published when the whole state was replaced. Wakes all waiters.
 ALL: Topic = ("*",)
 
-#: Removing this number of items one by one takes about 5 ms.
+#: Above this many touched items, `touch_all` is called. This many single calls take about 5 ms.
 _TOUCHED_MAX = 2000
 
 
@@ -77,9 +77,10 @@ class Waiter:
 
 
 class TopicIndex(Generic[T]):
-    """Items by topic. `touch` is called for each item of a published topic, perhaps repeatedly.
+    """Maps topics to items, such as waiters or cache entries, and notifies them of changes.
 
-    `touch_all` replaces these calls when the whole state was replaced, or if they are too many.
+    `touch` is called for each item of a published topic, perhaps repeatedly. `touch_all` is called
+    instead if the whole state was replaced, or if too many items are affected.
     """
 
     def __init__(
@@ -124,7 +125,7 @@ class TopicIndex(Generic[T]):
                 self._touch(item)
 
     def _touched(self, topics: frozenset[Topic]) -> dict[Topic, None]:
-        """The stored topics that these published ones touch, each once.
+        """The stored topics that the published `topics` affect, without duplicates.
 
         The order is independent of the hash seed, so that a simulated run can be replayed.
         """
@@ -142,7 +143,7 @@ class TopicIndex(Generic[T]):
                 trees.append(topic[1])
         if len(found) > 1:
             found = dict.fromkeys(sorted(found))
-        if trees:  # their topics may be too many to sort, and come in the stored order
+        if trees:  # a tree may cover too many topics to sort, so they keep their insertion order
             for tree in sorted(trees):
                 found.update(dict.fromkeys(self._in_tree(tree)))
         return found
@@ -166,7 +167,7 @@ class TopicHub:
 
     def __init__(self) -> None:
         self._waiters = TopicIndex[Waiter](lambda waiter: waiter.event.set())
-        #: All of them see a change before any waiter runs. A cache adds its own.
+        #: Every index here is notified of a change before any waiter runs. Caches append theirs.
         self.indexes: list[TopicIndex[Any]] = [self._waiters]
         self._listeners: list[Callable[[frozenset[Topic]], None]] = []
 

@@ -47,7 +47,7 @@ OPERATIONS_MAX: Final = limits.TRANSACTION.maximum
 #: the command.
 READ_KEYS_MAX: Final = 4096
 READ_BYTES_MAX: Final = 4 << 20
-#: The values that all get operations may return. Only values above the usual size can exceed it.
+#: The most bytes that a transaction's gets may return. Values of the default size cannot exceed it.
 GET_BYTES_MAX: Final = 144 << 20
 
 TOO_MANY: Final = "Transaction contains too many operations"
@@ -69,9 +69,10 @@ _KV_ACCESS: Final = {
 class KvOperation(
     msgspec.Struct, frozen=True, gc=False, kw_only=True, tag="kv", omit_defaults=True
 ):
-    """`index` is the expected modify index for cas, delete-cas and check-index.
+    """One operation on a key in a transaction.
 
-    `or_empty` only applies to `get`: a missing key is returned with an empty value.
+    `index` is the expected modify index for cas, delete-cas and check-index. With `or_empty`, a
+    `get` of a missing key returns an empty value.
     """
 
     verb: str
@@ -84,10 +85,7 @@ class KvOperation(
 
 
 class NodeOperation(msgspec.Struct, frozen=True, kw_only=True, tag="node", omit_defaults=True):
-    """cas and delete-cas compare with `node.modify_index`.
-
-    The same applies to services and checks.
-    """
+    """One operation on a node. The verbs cas and delete-cas compare `node.modify_index`."""
 
     verb: str
     node: Node
@@ -140,7 +138,7 @@ class TxnOutcome(msgspec.Struct, frozen=True):
 def is_write(operation: TxnOperation) -> bool:
     """Whether a transaction with this operation must go through the log.
 
-    An unknown KV verb need not, other unknown verbs must; both only fail (observed).
+    As in Consul, an unknown verb counts as a read for keys, and as a write for the catalog.
     """
     if isinstance(operation, KvOperation):
         return operation.verb in _KV_WRITES
@@ -148,7 +146,10 @@ def is_write(operation: TxnOperation) -> bool:
 
 
 def _authorize_each(self: Txn | TxnRead, permissions: Permissions, reader: Reader) -> None:
-    """Raise `OperationsDenied`. Reads need no permission, because their results are filtered."""
+    """Raise `OperationsDenied` if any operation is denied.
+
+    Gets need no permission, because their results are filtered.
+    """
     if len(self.operations) > OPERATIONS_MAX:
         raise Rejected(TOO_MANY)
     denials = {}
@@ -174,7 +175,7 @@ def _validate_catalog_write(
         validate_service_write(permissions, reader, op.node, op.service)
     else:
         check = op.check
-        if check.service_id:  # Consul goes by the name that was sent, even if it is empty
+        if check.service_id:  # Consul checks the service name as sent, even if it is empty
             permissions.validate("service", check.service_name, "write")
         beside = [
             fold(each.service.id or each.service.name)
@@ -227,7 +228,8 @@ class Txn(KeyCommand, tag="txn", frozen=True, kw_only=True):
         ]
 
     def apply(self, tx: Transaction) -> TxnOutcome:
-        if kv.is_release_due(tx):  # an ended session must hold no lock on these keys
+        # First release any locks that ended sessions still have on these keys.
+        if kv.is_release_due(tx):
             for operation in self.operations:
                 if isinstance(operation, KvOperation):
                     kv.entry_to_change(tx, operation.key)
@@ -241,7 +243,7 @@ _ValueWrite = kv.KvSet | kv.KvCas | locks.KvLock | locks.KvUnlock | KvOperation
 
 
 def value_writes(given: Command | TxnOperation) -> Sequence[_ValueWrite]:
-    """The command itself, or those of its operations, that carry a value for a key."""
+    """Return the parts of `given` that carry a KV value: itself, or its KV operations."""
     if isinstance(given, _ValueWrite):
         return (given,)
     if isinstance(given, Txn):
@@ -417,7 +419,10 @@ def _compare_entry(op: KvOperation, entry: KvEntry | None) -> _Outcome:
 
 
 class _Target(NamedTuple):
-    """The record of an operation. `key` are the arguments of `get` and `delete`: node, then id."""
+    """The node, service or check of an operation, with the functions that access it.
+
+    `key` holds the arguments of `get` and `delete`: the node, then the id.
+    """
 
     record: Node | Service | Check
     key: tuple[str, ...]
@@ -463,7 +468,7 @@ def _run_in_catalog(tx: Transaction, op: _CatalogOperation) -> _Outcome:
 
 
 def _stored(tx: Transaction, target: _Target) -> _Outcome:
-    """The stored record as a result. A node that has an id is found by it."""
+    """Return the stored record as the operation's result. A node is looked up by id if given."""
     node_id = target.record.id if isinstance(target.record, Node) else ""
     if node_id and (error := strict_uuid_error(node_id)):
         return Refused(f"node lookup by ID failed, wrong UUID: {error} for '{node_id}'")

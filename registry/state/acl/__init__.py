@@ -1,9 +1,8 @@
-"""What enforcement needs in the state: tokens, policies and roles, and the permissions that they
-give.
+"""Stores ACL tokens, policies and roles, and finds the permissions that they give.
 
-Each command, query and call says which permissions it needs (`declarations`), and `rechecked`
-repeats that check in `apply`.
+Each command, query and call declares the permissions that it needs (`declarations`). Where a
+concurrent write could change which permissions are needed, `rechecked` checks again in `apply`.
 
-Here only the leader's own commands change the tables: `setup` and `replicas`. Those of clients
-belong to the administration of access control, which is a feature.
+This package has only the commands that the leader proposes by itself (`setup`, `replicas`). The
+commands with which clients manage tokens are in `registry.features`.
 """

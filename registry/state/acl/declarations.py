@@ -28,20 +28,23 @@ def validate_declared(kind: type, base: type, *methods: str) -> None:
 
 
 def any_token(self: Any, permissions: Permissions, reader: Reader) -> None:
-    """Each known token may ask, also the anonymous one."""
+    """Allow every known token, including the anonymous token."""
 
 
 def servers_only(self: Any, permissions: Permissions, reader: Reader) -> None:
-    """No token may ask. A server's own tasks do not pass the authorizer."""
+    """Deny every token. A server's own tasks still work, because they skip `authorize`."""
     raise PermissionDenied
 
 
 def needs(resource: str, access: str, field: str = "") -> Callable[..., None]:
-    """One permission is needed. `field` is the field with the name, if the resource has names."""
+    """Return an `authorize` method that requires `access` to `resource`.
+
+    `field` names the request's attribute that holds the resource's name, such as "key".
+    """
 
     def authorize(self: Any, permissions: Permissions, reader: Reader) -> None:
         name = getattr(self, field) if field else ""
-        # Not `validate`, to save a call in each read.
+        # Equivalent to `permissions.validate`, inlined to save a function call in each read.
         if not permissions.allows(resource, name, access):
             text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
             raise PermissionDenied(decision=permissions.explain(Permission(resource, text, access)))
@@ -50,7 +53,10 @@ def needs(resource: str, access: str, field: str = "") -> Callable[..., None]:
 
 
 def hides_name(permissions: Permissions, resource: str, name: str) -> bool:
-    """Rules respect letter case and the catalog ignores it, so `DB` also asks for `db`."""
+    """Whether the token is denied read on `name`, as written or in lower case.
+
+    ACL rules are case-sensitive but the catalog is not: a request for `DB` also finds `db`.
+    """
     return not all(permissions.would_allow(resource, it, "read") for it in (name, name.lower()))
 
 
@@ -75,7 +81,7 @@ def unfiltered(self: Any, permissions: Permissions, value: Any) -> Any:
 
 
 def rows_where(may_read: Callable[[Permissions, Any], bool]) -> Callable[..., Any]:
-    """The value is a list, of which only the readable rows remain."""
+    """Return a `visible` method that keeps only the rows for which `may_read` is true."""
 
     def visible(self: Any, permissions: Permissions, value: list[Any]) -> list[Any]:
         return [row for row in value if may_read(permissions, row)]

@@ -28,7 +28,7 @@ from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, AclRole, Token
 
-#: The most grants that one `OutdatedGrants` asks about.
+#: The maximum number of tokens in one `OutdatedGrants` query.
 PROOFS_MAX: Final = 8192
 
 
@@ -37,12 +37,12 @@ class RuleText(msgspec.Struct, frozen=True, omit_defaults=True):
 
     name: str
     rules: str
-    datacenters: tuple[str, ...] = ()  # where the rules count; empty = everywhere
+    datacenters: tuple[str, ...] = ()  # where the rules apply; empty = everywhere
     legacy: bool = False
 
 
 class Grant(msgspec.Struct, frozen=True, omit_defaults=True):
-    """All that decides the permissions of a token. It has no secret."""
+    """Everything needed to compute a token's permissions, without the token's secret."""
 
     accessor: str
     expires_ms: int = 0  # 0 = never
@@ -84,7 +84,8 @@ def permissions_of(grant: Grant, default_policy: str, datacenter: str) -> Permis
             if not text.datacenters or datacenter in map(str.lower, text.datacenters):
                 rules += parse_rules(text.rules, text.name, legacy=text.legacy)
     except InvalidRules:
-        # Another version has stored the text. It may deny something, so nothing is allowed.
+        # Another version stored rules that we cannot parse. They may deny something, so deny
+        # everything.
         return Permissions(accessor=grant.accessor)
     return Permissions(rules, grant.down_policy or default_policy, grant.accessor)
 
@@ -97,7 +98,7 @@ def _texts_of(reader: Reader, holder: Token | AclRole) -> Iterator[RuleText]:
 
 
 class ResolveToken(AclQuery, tag="acl-resolve", frozen=True):
-    """The grant of a secret, or None."""
+    """Look up a token by its secret. Returns its `Grant`, or None if the secret is unknown."""
 
     is_rate_limited = False
     ignores_token = True
@@ -105,42 +106,45 @@ class ResolveToken(AclQuery, tag="acl-resolve", frozen=True):
     secret: str
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        """The secret in the query is the proof."""
+        """Allow every caller: knowing a token's secret is enough to look it up."""
 
     def run(self, reader: Reader) -> tuple[int, Grant | None]:
         return acl_index(reader), grant_of(reader, self.secret)
 
 
 def token_digest(token: str) -> bytes:
-    """The name of a token in a file that must not have its secret."""
+    """Hash a token, so that a file can refer to it without containing its secret."""
     return hashlib.sha256(b"views 1\n" + token.encode(errors="replace")).digest()
 
 
 def proof_of(digest: bytes, grant: Grant) -> bytes:
-    """Shows that an agent has had this grant for the token with that digest."""
+    """Return a hash with which an agent proves that it knew a token's digest and grant."""
     encoded = msgspec.msgpack.encode(replace(grant, denies_by_default=False))
     return hashlib.sha256(digest + encoded).digest()
 
 
 class OutdatedGrants(AclQuery, tag="acl-outdated", frozen=True):
-    """The positions in `proofs` of the tokens that are gone, or have another grant now."""
+    """Find which of an agent's stored tokens were deleted or have other permissions now.
+
+    Returns their positions in `proofs`.
+    """
 
     is_rate_limited = False
     ignores_token = True
     reads_tokens = True
     is_slow = True
 
-    #: Each is an accessor with its `proof_of`.
+    #: For each token, its accessor id and the result of `proof_of`.
     proofs: Annotated[tuple[tuple[str, bytes], ...], msgspec.Meta(max_length=PROOFS_MAX)]
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        """Without a valid proof, every token is outdated."""
+        """Allow every caller: a wrong proof only yields "outdated", which reveals nothing."""
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (POLICIES.topic, ROLES.topic, *(accessor_topic(each) for each, _ in self.proofs))
 
     def run(self, reader: Reader) -> tuple[int, list[int]]:
-        current = cache(partial(_proofs_now, reader))  # a caller may repeat a large grant
+        current = cache(partial(_proofs_now, reader))  # the query may name a token many times
         outdated = [at for at, (it, proof) in enumerate(self.proofs) if proof not in current(it)]
         return acl_index(reader), outdated
 

@@ -1,11 +1,12 @@
-"""Closes the gap between the leader's check of a command and its `apply`.
+"""Checks a command's permissions again when it is applied, in case the state changed meanwhile.
 
-A contested command needs permissions that depend on the state: replacing a service id needs write
-on its current service. Another command may be applied after the check and give that id to a foreign
-service. So the leader puts the permissions that it has checked into the log, and `apply` refuses
-the command if it needs other permissions by then. The leader then checks it again.
+Some commands (`is_contested`) need permissions that depend on the state. For example, replacing an
+instance needs write on the service that has its id now. Between the leader's check and `apply`,
+another command may give that id to a different service.
 
-Therefore `authorize` of these commands is part of `apply`: a change of it needs a new tag.
+So the leader writes the permissions that it checked into the log entry. If the command needs any
+others by the time it is applied, `apply` refuses it and the leader checks it again. This makes
+`authorize` part of `apply`: changing it needs a new command tag.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ OVERTAKEN: Final = Refused("another write changed the same record meanwhile; ret
 
 
 class CheckedPermissions(Permissions):
-    """Passes each question on to `permissions`, and collects the names that may be written."""
+    """Wraps `permissions`, and records in `writes` each resource and name that it allowed."""
 
     __slots__ = ("_permissions", "writes")
 
@@ -67,8 +68,7 @@ class _LoggedPermissions(Permissions):
 
 
 class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
-    """Apply `command` if it needs no permissions but `writes`. Returns its result, or
-    `OVERTAKEN`."""
+    """Apply `command` and return its result, or `OVERTAKEN` if it needs more than `writes`."""
 
     command: Command
     writes: tuple[str, ...]  # such as "service:web"
@@ -86,7 +86,7 @@ class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
 
     @classmethod
     def for_decoding(cls, commands: Iterable[type[Command]]) -> type[Command]:
-        """This type with the contested ones of `commands` as the type of `command`."""
+        """Build a subclass whose field `command` can decode each type that `is_contested`."""
         contested = tuple(kind for kind in commands if kind.is_contested)
         field = ("command", Union[contested])  # noqa: UP007 - built from a tuple
         tag = cls.__struct_config__.tag

@@ -1,5 +1,8 @@
-"""Copies of policies, roles and global tokens: what `registry.server.acl.replication` reads in the
-primary datacenter, and what it writes in its own."""
+"""Queries and commands that copy policies, roles and global tokens between datacenters.
+
+`registry.server.acl.replication` runs the queries in the primary datacenter, and the commands in
+its own.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,10 @@ class ListAclVersions(AclQuery, Listing, tag="acl-versions", frozen=True, kw_onl
 
 
 class GetReplicas(AclQuery, tag="acl-replicas", frozen=True, kw_only=True):
-    """The records with these ids that exist. Tokens have their secrets and need acl write."""
+    """Fetch records by id, skipping unknown ids.
+
+    Tokens include their secrets, so reading them needs acl write.
+    """
 
     kind: ReplicaKind
     ids: tuple[str, ...]
@@ -100,7 +106,9 @@ class StoreReplicas(InternalAclCommand, tag="acl-replicas-store", frozen=True, k
     has_size_limits = False
 
     def apply(self, tx: Transaction) -> None:
-        close_bootstrap(tx)  # a server that lacks `primary_datacenter` acts as the primary
+        # A server started without `primary_datacenter` would act as the primary and allow a
+        # bootstrap.
+        close_bootstrap(tx)
         for policy in self.replicas.policies:
             POLICIES.save(tx, policy)
         for role in self.replicas.roles:

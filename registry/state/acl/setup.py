@@ -69,14 +69,15 @@ _ANONYMOUS: Final = Token(
 def bootstrap_index(reader: Reader) -> int:
     """The index of the last bootstrap, or 0 if a bootstrap is still allowed.
 
-    A restore counts as one. Otherwise a snapshot without tokens would open the cluster.
+    A restore counts as a bootstrap. Otherwise anybody could get a management token after the
+    restore of a snapshot without tokens.
     """
     restored = last_indexes(reader).restore_index
     return max_index(reader, BOOTSTRAP_INDEX) or (restored if restored > 1 else 0)
 
 
 def close_bootstrap(tx: Transaction) -> None:
-    """From now on, a bootstrap needs the reset file."""
+    """Mark the cluster as bootstrapped, so that another bootstrap needs the reset file."""
     if not max_index(tx, BOOTSTRAP_INDEX):
         tx.mark_changed(BOOTSTRAP_INDEX)
 

@@ -7,8 +7,8 @@
     acl-policies   id -> Policy       acl-policies-names   name -> id
     acl-roles      id -> AclRole      acl-roles-names      name -> id
 
-Ids and names are in lower case in keys. No key contains a secret, so neither an error about a row
-nor the time of a lookup can show one. The change journal follows none of these tables.
+Row keys have ids and names in lower case. They never contain a secret, so error messages and the
+timing of lookups cannot leak secrets. The change journal does not record these tables.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from registry.values.acl import AclLink, AclRole, Policy, Token
 #: Touched by each change of a token, policy or role.
 PERMISSIONS_TOPIC: Final = table_topic("acl")
 
-#: Touched when links to a policy or role may show another name, or none.
+#: Touched when a policy or role is created, renamed or deleted, which changes how links are shown.
 LINKS_TOPIC: Final = table_topic("acl-links")
 TOKENS_TOPIC: Final = table_topic("acl-tokens")
 
@@ -50,11 +50,14 @@ class AclCommand(Command, frozen=True, kw_only=True):
         permissions.validate("acl", "", "write")
 
     def is_global(self, reader: Reader) -> bool:
-        """Whether another datacenter must send the command to the primary datacenter."""
+        """Whether a secondary datacenter must forward the command to the primary."""
         return False
 
     def creates_local_token(self) -> bool:
-        """Whether another datacenter must refuse the command unless it replicates tokens."""
+        """Whether the command creates a local token.
+
+        A secondary datacenter allows that only with token replication.
+        """
         return False
 
 
@@ -95,8 +98,8 @@ class AclQuery(Query, frozen=True, kw_only=True):
     waits_for: ClassVar[tuple[Topic, ...]] = (PERMISSIONS_TOPIC,)
     #: Whether a datacenter without token replication must ask the primary datacenter.
     reads_tokens: ClassVar[bool] = False
-    #: Whether the answer is one replicated object, or None. Another datacenter then asks the
-    #: primary for an object that it lacks.
+    #: Whether the query looks up a single replicated object. If a secondary datacenter does not
+    #: have the object, it asks the primary.
     finds_replica: ClassVar[bool] = False
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
@@ -142,7 +145,7 @@ class NamedTable(Table[_Named], Generic[_Named]):
         )
 
     def link_topics(self, links: tuple[AclLink, ...]) -> tuple[Topic, ...]:
-        """The topics of changes of what `current` returns for the links."""
+        """The topics that are touched when the result of `current(links)` changes."""
         return tuple(
             (self.noun, "link", link.id.lower()) if link.id else self.topic_of(link)
             for link in links
@@ -162,7 +165,7 @@ class NamedTable(Table[_Named], Generic[_Named]):
         return list({each.id: each for each in found if each is not None}.values())
 
     def current(self, reader: Reader, links: tuple[AclLink, ...]) -> tuple[AclLink, ...]:
-        """The links with ids and current names, without those to deleted records."""
+        """Return the links with ids and current names, omitting links to deleted records."""
         return tuple(AclLink(each.id, each.name) for each in self.linked(reader, links))
 
     def save(self, tx: Transaction, record: _Named) -> _Named:
@@ -204,7 +207,7 @@ TOKENS: Final = Table("acl-tokens", Token, snapshot_type="ACLToken")
 _SECRETS: Final = Table("acl-secrets", _Pointer)
 _EXPIRY: Final = Table("acl-expiry", _Pointer)
 LOGINS: Final = Table("acl-logins", _Pointer)
-# A restore finds the tables among the names of this module.
+# A restore finds tables by scanning module variables, so each table needs a variable.
 _POLICY_NAMES, _ROLE_NAMES = POLICIES.names, ROLES.names
 
 
@@ -281,7 +284,7 @@ def secret_topic(secret: str) -> Topic:
 
 
 def link_topics(token: Token | None) -> tuple[Topic, ...]:
-    """The topics of changes of the links that `with_current_links` shows."""
+    """The topics that are touched when a policy or role of the token is renamed or deleted."""
     return (
         ()
         if token is None
@@ -295,7 +298,10 @@ def with_current_links(reader: Reader, token: Token) -> Token:
 
 
 def canonical_bytes(record: Token | Policy | AclRole) -> bytes:
-    """The same bytes in each version. A struct with over 15 fields would get a longer header."""
+    """Encode a record so that every version produces the same bytes.
+
+    It is converted to a dict first, because a struct's header grows once it has over 15 fields.
+    """
     return msgspec.msgpack.encode(msgspec.to_builtins(record))
 
 

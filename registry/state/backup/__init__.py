@@ -1,1 +1,1 @@
-"""The whole state at once: its dump, the validation of a backup, and an operator's restore."""
+"""Backups: writes the whole state as a dump, validates a dump, and restores from it."""

@@ -16,8 +16,8 @@ Until they are done, the leader answers their stale reads.
 row `_SWITCHING` is written together with the deletion of the old state. A restart finds this row
 and repeats the switch.
 
-**The cluster keeps its id** (`registry.state.cluster`). **The catalog is cold** until the agents
-have synced (`registry.state.data_loss`).
+**The cluster keeps its id** (`registry.state.cluster`). Catalog reads wait until the agents have
+registered their services again (`registry.state.data_loss`).
 
 **Indexes never fall.** Clients remember indexes, perhaps from another cluster from which the backup
 was taken. So the index of the switch, and all later ones, are higher than the index of the backup
@@ -62,8 +62,8 @@ PIECE_BYTES: Final = 256 << 10
 #: Touched by every step of a restore.
 TOPIC: Final[Topic] = table_topic("restore")
 
-# Rows of the state machine itself, like `APPLIED`. The switch keeps them, and does not restore
-# those in a backup.
+# The key range of the restore's own bookkeeping. These rows survive the switch, and a backup's rows
+# in this range are ignored.
 _RESTORE_ROWS, _RESTORE_ROWS_STOP = STATE + b"restore", STATE + b"restorf"
 _PIECES = STATE + encode_parts("restore-pieces")
 _PROGRESS = STATE + encode_parts("restore-progress")
@@ -99,7 +99,7 @@ _decode_switching = msgspec.msgpack.Decoder(_Switching).decode
 
 
 def chained(digest: bytes, piece: bytes) -> bytes:
-    """The digest of some pieces (b"" for no pieces) and one more."""
+    """Extend the running digest of a restore by one piece. Start with b""."""
     return hashlib.sha256(digest + piece).digest()
 
 
@@ -173,7 +173,8 @@ class SwitchState(Command, frozen=True, kw_only=True, tag="restore-switch"):
     is_rate_limited = False
     authorize = needs("acl", "write")
 
-    def apply(self, tx: Transaction) -> Refused | None:  # `Restores.switch` returns None
+    # None is in the annotation because the real result comes from `Restores.switch`.
+    def apply(self, tx: Transaction) -> Refused | None:
         return Refused("a restore cannot be part of another command")
 
 
@@ -189,7 +190,7 @@ def parse_switch(command: bytes) -> SwitchState | None:
 
 
 class Restores:
-    """Switches the state of one server.
+    """Carries out a restore on one server: prepares the new state, then switches to it.
 
     All methods belong to the thread that writes the store. Only the function that `preparation`
     returns may run in another thread.
@@ -231,7 +232,7 @@ class Restores:
         rows: RowReader | None = None,
         throttle: Throttle | None = None,
     ) -> None:
-        """`throttle` is None if no other work waits for this thread."""
+        """Stage the new state in the store. Without a `throttle` this never pauses."""
         pairs = read_dump(_pieces(reader, progress.count))
         if throttle is not None:
             pairs = throttle.through(pairs)

@@ -64,7 +64,10 @@ class RowReader:
             yield key, value
 
     def _state_index(self, key: bytes, value: bytes) -> int:
-        """The index of the whole state, as far as this row tells. `APPLIED` is the earlier row."""
+        """Return the backup's applied index, plus the offset if this row holds it.
+
+        Rows come in key order, so `APPLIED` is read before the offset.
+        """
         if key == APPLIED:
             self._applied_index = decode_u64(value)
         offset = decode_indexes(value).offset if key == INDEXES_KEY else 0
@@ -73,7 +76,8 @@ class RowReader:
     def _read_record(self, table: Table[Any], key: bytes, value: bytes) -> int:
         key.decode()
         record = table.decode(value)
-        if (need := need_of(record)) is not NO_NEED:  # a converted snapshot has no level of its own
+        # A snapshot converted from Consul stores no feature level, so derive it from the records.
+        if (need := need_of(record)) is not NO_NEED:
             self.need = max(self.need, need)
         validate_index(getattr(record, "create_index", 0))
         return getattr(record, "modify_index", 0)

@@ -12,12 +12,13 @@ The indexes (sent as `X-Consul-Index`):
     service_last_extinction    a service lost its last instance. Reads of an unknown service return
                                it; if it was never raised, the highest index of the tables
 
-Most reads send the index of their subject instead (`registry.state.subjects`).
+Most reads send a narrower index: the last change to their topics (`registry.state.subjects`).
 
 Writing a record that is already there changes no index and touches no topic.
 
-Only `adjust_service` changes the adjustment of an instance. A registration keeps it, and a write or
-a removal of the check of a drain does nothing: agents of Consul try that in each full sync.
+An *adjustment* is an operator's override of an instance, such as a drain. Only `adjust_service`
+changes it, and it survives a new registration. Writing or removing a drain's check is ignored,
+because Consul's agents try that in each full sync.
 """
 
 from __future__ import annotations
@@ -135,7 +136,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
     rpc_name, timer = "Catalog.Register", "catalog.register"
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        if refused := node_refusal(self.node, self.id):  # Consul reports this first
+        if refused := node_refusal(self.node, self.id):  # as in Consul, before the ACL check
             raise Rejected(refused.reason)
         if self._changed_node(reader) is not None:
             validate_node_write(permissions, reader, self.node, self.id)
@@ -203,10 +204,11 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
 
 
 class FailCheck(Command, tag="catalog-fail-check", frozen=True, kw_only=True):
-    """Make a check critical, or add it as critical. An agent reports bad news with its own token.
+    """Make a check critical, or add it as critical.
 
-    Write on the node is enough, because that could also remove the check's service. The checks of
-    gossip, of drains and of the servers' own service stay as they are.
+    Write permission on the node is enough, since that could also remove the check's service. So an
+    agent can report a failure with its own token. The checks of gossip, of drains and of the
+    servers' own service are never changed.
     """
 
     node: str
@@ -250,7 +252,7 @@ class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):
     has_size_limits = False
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        """Write on the node is enough to remove anything on it."""
+        """Require write permission on the node, or else on the service concerned."""
         owner = ""
         if not permissions.enforced.would_allow("node", self.node, "write"):
             check = get_check(reader, self.node, self.check_id)
@@ -285,7 +287,7 @@ class DeregisterMember(Deregister, tag="catalog-deregister-member", frozen=True,
     """
 
     is_contested = False
-    timer = ""  # the metric is about the requests of clients
+    timer = ""  # not timed: the metric covers only requests of clients
 
     def apply(self, tx: Transaction) -> bool | Refused:
         delete_node(tx, self.node, spares_ttl=True)
@@ -446,7 +448,7 @@ def _service_meta_error(meta: dict[str, str]) -> str | None:
 
 
 def set_service(tx: Transaction, service: Service, *, has_node: bool = False) -> Refused | None:
-    """Create or replace an instance on a registered node. `has_node` saves the node's lookup."""
+    """Create or replace an instance. Pass `has_node` if the node is known to exist."""
     node = service.node
     existing = get_service(tx, node, service.id)
     if service.meta and (error := _service_meta_error(service.meta)):
@@ -465,13 +467,13 @@ def set_service(tx: Transaction, service: Service, *, has_node: bool = False) ->
 
 
 def adjust_service(tx: Transaction, stored: Service, by: Adjustment | None) -> None:
-    """Replace the adjustment of an instance. None restores what was registered."""
+    """Replace an instance's adjustment, such as a drain. None restores the registered values."""
     if by != adjustment_of(stored):
         store_service(tx, tx.with_indexes(adjusted(stored, by), stored), stored)
 
 
 def store_service(tx: Transaction, service: Service, existing: Service | None) -> None:
-    """Write an instance that has its indexes, without validating it."""
+    """Store an instance without validation. The caller has set its indexes."""
     if existing is not None:
         _unlink_destination(tx, existing)
         if fold(existing.name) != fold(service.name):
@@ -491,7 +493,8 @@ def store_service(tx: Transaction, service: Service, existing: Service | None) -
             set_check(tx, check, has_node=True)  # copies the name and tags
     if service.adjusted or adjustment_of(existing):
         _store_drain(tx, service)
-    # The agent may remember the adjustment of an earlier instance with this id.
+    # Also wake the node's agent for a new instance: it may still hold the adjustment of an earlier
+    # instance with this id.
     may_return = existing is None and max_index(tx, adjusted_index(service.node))
     if may_return or adjustment_of(service) != adjustment_of(existing):
         tx.mark_changed(adjusted_index(service.node), adjusted_topic(service.node))
@@ -544,7 +547,7 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> None:
 
 
 def _unlink_instance(tx: Transaction, service: Service) -> None:
-    """Remove an instance from its service. The service's index is deleted with the last one."""
+    """Remove an instance from its service. With the last instance, drop the service's index."""
     name = fold(service.name)
     start, row = INSTANCES.key(name), INSTANCES.key(name, fold(service.node), fold(service.id))
     tx.delete(row)
@@ -563,7 +566,7 @@ def _unlink_instance(tx: Transaction, service: Service) -> None:
 
 
 def set_check(tx: Transaction, check: Check, *, has_node: bool = False) -> Refused | None:
-    """Create or replace a check of a registered node. `has_node` saves the node's lookup.
+    """Create or replace a check. Pass `has_node` if the node is known to exist.
 
     A critical check ends the sessions that depend on it.
     """

@@ -50,7 +50,7 @@ def coordinate_topic(node: str) -> Topic:
 
 
 class UpdateCoordinates(Command, tag="coordinate-update", frozen=True, kw_only=True):
-    """Store coordinates. Those of nodes that are not in the catalog are ignored."""
+    """Store coordinates, ignoring nodes that are not in the catalog."""
 
     updates: tuple[NodeCoordinate, ...]
 

@@ -37,7 +37,7 @@ def with_credentials(reader: Reader, check: Check) -> Check:
 
 
 def may_be_esm(permissions: Permissions, reader: Reader) -> bool:
-    """Whether consul-esm is registered, and could have this token."""
+    """Whether the caller may be consul-esm: that service exists, and the token may write it."""
     may_register = permissions.enforced.would_allow("service", ESM_SERVICE, "write")
     return may_register and any(instances_of(reader, ESM_SERVICE))
 
@@ -56,10 +56,10 @@ def as_esm_reads(permissions: Permissions, reader: Reader, check: Check) -> Chec
 
 
 def store_credentials(tx: Transaction, check: Check, existing: Check | None) -> tuple[Check, bool]:
-    """Return the check for the catalog, and whether its credentials have changed.
+    """Store credentials separately. Returns the check without them, and whether they are new.
 
-    A definition that is written back as it was read keeps its credentials. Any other loses them,
-    so that they cannot be sent to another target.
+    A client may read a check and write it back unchanged, which keeps the stored credentials. Any
+    change to the definition drops them, so that they cannot be redirected to another target.
     """
     key = fold(check.node), fold(check.check_id)
     before = FULL_DEFINITIONS.get(tx, *key)

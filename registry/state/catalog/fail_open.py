@@ -1,12 +1,13 @@
 """Fail open: discovery keeps the last good instances of a service while too few are healthy.
 
-If most instances fail together, the cause is usually something that they all check, and an empty
-answer makes the outage complete. An instance asks for this rule with `FAIL_OPEN_KEY` in its
-metadata. The rule depends only on the state, so all servers and front ends agree on it.
+If most instances fail together, the cause is usually a dependency that they all check, and an empty
+answer would make the outage total. An instance opts in with `FAIL_OPEN_KEY` in its metadata, which
+gives the percentage of instances that must be healthy. The rule depends only on the state, so all
+servers agree on it.
 
-Only instances that have worked count: not one that never passed, is in maintenance, or whose node
-or lease has failed. But the catalog forgets what has passed when it loses a record. So if no
-instance is known to have worked, those count whose checks have run.
+An instance is not kept if it never passed, is in maintenance, or its node or lease has failed. But
+a check's history is lost with its record. So if no instance is known to have passed, any instance
+whose checks have run may be kept.
 """
 
 from __future__ import annotations
@@ -32,8 +33,8 @@ from registry.values.catalog import (
 )
 from registry.values.leases import LEASE_TYPE
 
-#: Checks run at different times. So a failure up to this long before the one that broke the share
-#: has the same cause. An earlier one means what it says.
+#: Checks run at different times. An instance that failed up to this long before the service fell
+#: below its threshold is assumed to share the cause. Instances that failed earlier stay excluded.
 SAME_CAUSE_MS: Final = 60_000
 
 
@@ -44,7 +45,7 @@ def may_fail_open(services: Iterable[Service]) -> bool:
 def mark_failing_open(reader: Reader, rows: list[InstanceHealth]) -> list[InstanceHealth]:
     """Set `fails_open` where it applies. `rows` must be all instances of one service.
 
-    If instances ask for different shares, the lowest counts. Other rows stay the same objects.
+    If instances ask for different percentages, the lowest applies. Unmarked rows are not copied.
     """
     asking = {
         at: percent
@@ -84,24 +85,24 @@ def _last_good(reader: Reader, rows: list[InstanceHealth], percent: int) -> set[
 
 
 def _is_final(check: Check) -> bool:
-    """Whether the failure of this check always takes an instance out."""
+    """Whether a failure of this check excludes the instance even when the service fails open."""
     is_liveness = check.check_id == SERF_CHECK_ID or check.type == LEASE_TYPE
     return is_liveness or is_maintenance_id(check.check_id)
 
 
 def _is_counted(row: InstanceHealth) -> bool:
-    """Whether an instance is part of its service's share, and so may fail open."""
+    """Whether an instance counts toward the healthy percentage, and so may fail open."""
     failing = (each for each in row.checks if each.status == CRITICAL)
     return not any(map(_is_final, failing))
 
 
 def _may_have_worked(row: InstanceHealth) -> bool:
-    """A check has no output before its first result."""
+    """Whether the instance may fail open and its critical checks have run (they have output)."""
     return _is_counted(row) and all(each.output for each in row.checks if each.status == CRITICAL)
 
 
 def _failed_ms(reader: Reader, row: InstanceHealth) -> int | None:
-    """When a critical instance stopped working, in ms since 1970. None if it does not count."""
+    """When a critical instance began to fail, in ms since 1970. None if it never worked."""
     times = []
     for check in row.checks:
         if check.status != CRITICAL:

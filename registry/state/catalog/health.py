@@ -71,7 +71,7 @@ from registry.values.catalog import PASSING, Check, InstanceHealth, Node, Servic
 #: The tables (and indexes) of queries over the whole catalog.
 _TABLES = ("nodes", "services", "checks")
 
-#: Nodes that a read of many services caches, a few kilobytes each.
+#: How many nodes a read of many services caches. Each takes a few kilobytes.
 _CACHED_NODES_MAX = 10_000
 
 #: Selects checks in all states.
@@ -87,7 +87,10 @@ def is_passing(instance: InstanceHealth) -> bool:
 
 
 class InstanceSelection(msgspec.Struct, frozen=True):
-    """The base of a feature's result with instances, so that agents can store it."""
+    """Base class for a feature's query result that contains service instances.
+
+    Its methods let an agent store the result on disk.
+    """
 
     def selected(self) -> list[InstanceHealth]:
         raise NotImplementedError
@@ -168,14 +171,14 @@ class ChecksInState(DiscoveryQuery, tag="health-state", frozen=True, kw_only=Tru
         return index, checks
 
     def is_for_esm(self, permissions: Permissions, reader: Reader) -> bool:
-        """consul-esm takes the definitions that it runs from the list of all checks."""
+        """Whether this may be consul-esm, which lists all checks to get their definitions."""
         return self.state == ANY_STATE and may_be_esm(permissions, reader)
 
     def index(self, reader: Reader) -> int:
         return _checks_index(reader, self)
 
     def stored_rows(self, reader: Reader, node: str | None) -> Iterator[tuple[str, bytes]]:
-        """The encoded checks on one node or on all, each after the lower-case name of its node."""
+        """Yield (lower-case node name, encoded check) for one node, or for all if None."""
         if self.state == ANY_STATE:
             for name, _, raw in rows_by_node(reader, CHECKS.prefix, node):
                 yield name, raw
@@ -186,7 +189,7 @@ class ChecksInState(DiscoveryQuery, tag="health-state", frozen=True, kw_only=Tru
                 yield name, stored
 
     def select(self, reader: Reader, rows: Iterable[Check]) -> list[Check]:
-        """Apply `node_meta` and `near`."""
+        """Filter the checks by `node_meta` and sort them by `near`."""
         return _selected(reader, rows, self)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
@@ -234,8 +237,8 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
     def named_rows(
         self, reader: Reader, start: bytes, stop: bytes | None
     ) -> Iterator[tuple[bytes, InstanceHealth]]:
-        """All instances on a range of nodes, each after the lower-case name of its node."""
-        # Both tables have the same order, and the key of a check starts with that of its instance.
+        """Yield (lower-case node name, instance) for the nodes from `start` up to `stop`."""
+        # Walk instances and checks side by side: a check's key starts with its instance's key.
         own = rows_on_nodes(reader, INSTANCE_CHECKS, self.name, start, stop)
         check, last = next(own, None), None
         for key, name, node, service in instances_with_nodes(reader, self.name, start, stop):
@@ -251,7 +254,7 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
     def select(
         self, permissions: Permissions, reader: Reader, rows: Iterable[InstanceHealth]
     ) -> tuple[int, list[Any]]:
-        """Like `run_as` without `connect`, if `rows` are all rows of `named_rows`."""
+        """Compute the result of `run_as` from all rows of `named_rows`. Ignores `connect`."""
         marked = mark_failing_open(reader, list(rows))
         tagged = [each for each in marked if has_tags(each.service.tags, self.tags)]
         first = first_instance(reader, self.name, tagged)
@@ -274,7 +277,7 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
 class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
     """Every instance of every service with its checks: `list[InstanceHealth]`, by service name.
 
-    With `names`, only of these services. `tags` and `passing_only` are those of `ServiceHealth`.
+    `names` limits the services. `tags` and `passing_only` work as in `ServiceHealth`.
     """
 
     names: tuple[str, ...] = ()
@@ -294,7 +297,11 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
         return self.index(reader)
 
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Any, None, int]:
-        """The index must not show whether a hidden service exists."""
+        """Yield the readable rows.
+
+        If a requested service is hidden from the token, return the whole catalog's index, which
+        does not reveal whether the service exists.
+        """
         index = yield from super().rows_as(permissions, reader)
         shows_all = permissions.allows("service", "", READ_ALL) or all(
             may_read_name(permissions, reader, name) for name in self.names
@@ -334,7 +341,10 @@ def health_where(
     *,
     connect: bool,
 ) -> list[InstanceHealth]:
-    """Those of a service's instances that fit, with their nodes and checks. `found` has all."""
+    """Return the instances for which `fits` is true, with their nodes and checks.
+
+    `found` must have all instances of the service, because failing open depends on all of them.
+    """
     if not may_fail_open(found):
         return with_checks(reader, name, list(filter(fits, found)), together=not connect)
     rows = mark_failing_open(reader, with_checks(reader, name, found, together=not connect))

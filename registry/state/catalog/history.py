@@ -2,8 +2,8 @@
 
     catalog.check-history   node, check id -> CheckHistory
 
-A history has a bounded size and is deleted with its check. A check from a snapshot of Consul
-gets one when its status changes.
+A history has a bounded size and is deleted with its check. A check imported from Consul has no
+history until its status changes.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ _HOURS: Final = 24
 FLAPPING_CHANGES_MIN: Final = 4
 FLAPPING_WINDOW_MS: Final = 10 * 60 * 1000
 
-#: The times of this many changes are kept.
+#: How many times of status changes a history keeps.
 CHANGES_MAX: Final = 50
 
-#: A new check is critical until its first result. Up to this long, that is no downtime.
+#: A new check is critical until its first result. Up to this long, that is not counted as downtime.
 START_MS_MAX: Final = 5 * 60 * 1000
 
 
@@ -43,12 +43,12 @@ def day_start_ms(now_ms: int) -> int:
 
 
 class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
-    """Times are in ms since 1970."""
+    """When a check's status changed, and how long it was critical. Times are ms since 1970."""
 
     first_ms: int  # when the history began
     since_ms: int  # when the check got its status
     changes_ms: tuple[int, ...] = ()  # the last changes of the status, oldest first
-    #: The time in the status critical before `since_ms`, by the number of the hour since 1970.
+    #: Hour since 1970 -> milliseconds spent critical in that hour, up to `since_ms`.
     down_ms: dict[int, int] = {}
 
     def changes_within(self, window_ms: int, now_ms: int) -> list[int]:
@@ -59,7 +59,7 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
         return len(last) == FLAPPING_CHANGES_MIN and last[0] > now_ms - FLAPPING_WINDOW_MS
 
     def past(self, status: str, now_ms: int) -> CheckPast:
-        """The past of a check that has `status` at `now_ms`."""
+        """Summarize availability and downtime up to `now_ms`. `status` is the current status."""
         known_ms = now_ms - max(self.first_ms, day_start_ms(now_ms))
         down_ms = sum(self._downtime(status, now_ms).values())
         # A new check is critical until its first result. That change is no recovery.
@@ -75,10 +75,10 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def critical_shares(self, now_ms: int) -> list[tuple[int, float]]:
-        """The start of each period before `since_ms`, and the share of it that was critical.
+        """Return (start time, fraction spent critical) for each period before `since_ms`.
 
-        Former statuses are not stored, but the downtime of an hour mostly tells them. Where it does
-        not, it is spread over the periods that may have been critical.
+        Past statuses are not stored, so they are inferred from each hour's downtime. If that is
+        ambiguous, the downtime is spread over the periods that may have been critical.
         """
         shares: list[tuple[int, float]] = []
         known_ms = self.changes_ms[0] if len(self.changes_ms) == CHANGES_MAX else 0
@@ -138,7 +138,10 @@ def update_histories(tx: Transaction, changes: list[tuple[Any, Any]]) -> None:
 
 
 def _forget_former_agent(tx: Transaction, node: Node) -> None:
-    """The leader fails a node to free its name. That is no failure of the node that takes it."""
+    """Reset the history of the gossip check when a new agent takes over a node's name.
+
+    The leader marked the old node as failed to free the name, which must not count as downtime.
+    """
     key = fold(node.node), fold(SERF_CHECK_ID)
     if _HISTORIES.get(tx, *key):
         _HISTORIES.put(tx, CheckHistory(tx.now_ms, tx.now_ms), *key)

@@ -1,6 +1,6 @@
 """Finds service instances for catalog listings, health reads and prepared queries.
 
-The lookup has functions for its index and for its topics.
+It also computes the index and the topics of such a read.
 """
 
 from __future__ import annotations
@@ -29,9 +29,10 @@ from registry.storage.keys import SEPARATOR, decode_part, encode_part
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Node, Service
 
-#: The order of `near` follows coordinates, which wake no readers.
+#: Reads with `near` are untracked: a changed coordinate reorders them without touching their
+#: topics.
 KEPT_BY_NODE = Kept(is_untracked=lambda query: query.near, is_stored=True)
-#: Finding the topics of mesh proxies costs as much as the read.
+#: Reads with `connect` are untracked too: finding their topics costs as much as the read.
 KEPT_INSTANCES = Kept(
     is_untracked=lambda query: query.near or query.connect, has_many_watchers=True, is_stored=True
 )
@@ -61,7 +62,7 @@ def rows_on_nodes(
 def rows_by_node(
     reader: Reader, prefix: bytes, node: str | None
 ) -> Iterator[tuple[str, bytes, bytes]]:
-    """The lower-case node name, the key and the encoded record of each row of one node, or of all.
+    """Yield (lower-case node name, key, encoded record) for one node, or for all if None.
 
     The keys must continue with the node after `prefix`, and are returned without `prefix`.
     """
@@ -90,7 +91,7 @@ def instances_with_nodes(
 def first_instance(reader: Reader, name: str, rows: list[Any]) -> Iterable[Service]:
     """At most one instance of a service, which is enough for `instances_index`.
 
-    `rows` save a scan if there are any. They have an instance as `service`.
+    It is taken from `rows` if there are any, which saves a scan.
     """
     return [rows[0].service] if rows else islice(instances_of(reader, name), 1)
 
@@ -140,7 +141,11 @@ def has_tags(tags: tuple[str, ...] | None, wanted: tuple[str, ...] | None) -> bo
 def visible_instances(
     query: Query, name: str, permissions: Permissions, reader: Reader, answer: tuple[int, list[Any]]
 ) -> tuple[int, list[Any]]:
-    """A token's part of a read of one service. The index does not show if a hidden one exists."""
+    """Filter a read of one service for a token.
+
+    If the service is hidden, return the whole catalog's index, which does not reveal whether the
+    service exists.
+    """
     if permissions is ALL_PERMISSIONS:
         return answer
     index, value = answer[0], query.visible(permissions, answer[1])

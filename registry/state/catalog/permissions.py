@@ -30,7 +30,11 @@ def reads_whole_catalog(permissions: Permissions) -> bool:
 
 
 def may_read_node_name(permissions: Permissions, name: str) -> bool:
-    """The node of leases is named after their service, so it needs read on that service too."""
+    """Whether the token may read the node.
+
+    A node that holds leased instances is named after their service, so it also needs read
+    permission on that service.
+    """
     if not permissions.allows("node", name, "read"):
         return False
     service = leased_service(name)
@@ -38,7 +42,7 @@ def may_read_node_name(permissions: Permissions, name: str) -> bool:
 
 
 def may_read_node(permissions: Permissions, row: Any) -> bool:
-    """`row.node` is the name of a node."""
+    """Whether the token may read the node whose name is `row.node`."""
     return may_read_node_name(permissions, row.node)
 
 
@@ -47,7 +51,7 @@ def may_read_service(permissions: Permissions, service: Service) -> bool:
 
 
 def may_read_instance(permissions: Permissions, row: Any) -> bool:
-    """`row` has the records `service` and `node`."""
+    """Whether the token may read both `row.service` and `row.node`."""
     return may_read_service(permissions, row.service) and may_read_node(permissions, row.node)
 
 
@@ -61,8 +65,7 @@ def may_read_check(permissions: Permissions, check: Any) -> bool:
 def validate_on_node(
     permissions: Permissions, reader: Reader, resource: str, name: str, access: str
 ) -> None:
-    """Validate a permission that goes by the name of a node, in the sent and the stored
-    spelling."""
+    """Require a permission on a node's name, both as sent and as stored (the case may differ)."""
     permissions.validate(resource, name, access)
     if (stored := get_node(reader, name)) is not None and stored.node != name:
         validate_stored(permissions, resource, stored.node, access)
@@ -80,7 +83,8 @@ def validate_service_write(
     permissions: Permissions, reader: Reader, node: str, service: Service
 ) -> None:
     permissions.validate("service", service.name, "write")
-    destinations = aliases_of(service.name, service.meta)  # it receives their traffic
+    # The instance receives the traffic of its aliases, so it needs write on them too.
+    destinations = aliases_of(service.name, service.meta)
     if service.kind == "connect-proxy":
         destinations.append(str((service.proxy or {}).get("DestinationServiceName", "")))
     for destination in destinations:
@@ -106,13 +110,19 @@ def validate_owner_write(
 def validate_check_write(
     permissions: Permissions, reader: Reader, node: str, check: Check, beside: Container[str]
 ) -> None:
-    """`beside` has the lower-case ids of the services that the command writes on the node."""
+    """Raise `PermissionDenied` unless the token may write the check.
+
+    `beside` has the lower-case ids of the services that the same command writes on this node. Their
+    permissions are checked separately.
+    """
     if not check.service_id or fold(check.service_id) not in beside:
         validate_owner_write(permissions, reader, node, check.service_id)
-    if check.service_name and not check.service_id:  # it is listed with that service's checks
+    # The check will be listed under that service, so it needs write on the service.
+    if check.service_name and not check.service_id:
         permissions.validate("service", check.service_name, "write")
     check_id = check.check_id or check.name
-    if fold(check_id) == fold(SERF_CHECK_ID):  # the leader deletes such a node if it has no agent
+    # Adding this check to a node without an agent makes the leader delete the node.
+    if fold(check_id) == fold(SERF_CHECK_ID):
         validate_node_write(permissions, reader, node)
     replaced = get_check(reader, node, check_id)
     if replaced is not None and replaced.service_id != check.service_id:

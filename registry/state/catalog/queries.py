@@ -67,7 +67,7 @@ T = TypeVar("T", Node, Service)
 #: The servers' own service. It does not count as billable.
 _OWN_SERVICE = "consul"
 
-#: A text for which `find_node` may find an id.
+#: Matches text that could be the start of a node id.
 _ID_PREFIX = re.compile(r"[0-9a-f-]{2,}")
 
 _TOPICS = (table_topic("services"), table_topic("nodes"))
@@ -107,11 +107,11 @@ class ListNodes(DiscoveryQuery, tag="catalog-nodes", frozen=True, kw_only=True):
         return max_index(reader, "nodes")
 
     def stored_rows(self, reader: Reader, node: str | None) -> Iterator[tuple[str, bytes]]:
-        """One encoded node or all of them, each after its lower-case name."""
+        """Yield (lower-case name, encoded node) for one node, or for all if None."""
         return ((name, raw) for name, _, raw in rows_by_node(reader, NODES.prefix, node))
 
     def select(self, reader: Reader, rows: Iterable[Node]) -> list[Node]:
-        """Apply `node_meta` and `near`."""
+        """Filter the nodes by `node_meta` and sort them by `near`."""
         nodes = [node for node in rows if has_meta(node.meta, self.node_meta)]
         coordinates.sort_by_distance(reader, self.near, nodes, lambda node: node.node)
         return nodes
@@ -181,7 +181,7 @@ class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=
     def _services(self, permissions: Permissions, reader: Reader) -> Iterable[Service | _Tagged]:
         if not self.node_meta:
             return tagged_instances(reader)
-        # A match would tell the metadata of a hidden node.
+        # Skip nodes that the token may not read: a match would reveal their metadata.
         found = _instances_on_nodes(reader, self.node_meta)
         return (each.service for each in found if may_read_node(permissions, each.node))
 
@@ -230,14 +230,14 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
     def named_rows(
         self, reader: Reader, start: bytes, stop: bytes | None
     ) -> Iterator[tuple[bytes, ServiceInstance]]:
-        """All instances on a range of nodes, each after the lower-case name of its node."""
+        """Yield (lower-case node name, instance) for the nodes from `start` up to `stop`."""
         for _, name, node, service in instances_with_nodes(reader, self.name, start, stop):
             yield name, ServiceInstance(node, service)
 
     def select(
         self, permissions: Permissions, reader: Reader, rows: Iterable[ServiceInstance]
     ) -> tuple[int, list[Any]]:
-        """Like `run_as` without `connect`, if `rows` are all rows of `named_rows`."""
+        """Compute the result of `run_as` from all rows of `named_rows`. Ignores `connect`."""
         result = [
             each
             for each in rows
@@ -274,7 +274,7 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         if is_empty and _ID_PREFIX.fullmatch(fold(self.node)) and permissions.hides_some("node"):
-            return True  # it may be the id of any node
+            return True  # the text may be the id of a hidden node
         return is_empty and self.node != "" and hides_name(permissions, "node", self.node)
 
     def run(self, reader: Reader) -> tuple[int, NodeServicesResult | None]:
@@ -445,7 +445,7 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
         text = b"" if ":" in self.address else self.address.encode("utf-8", "replace")
         for _, raw in rows_under(reader, table.prefix):
             if text not in raw and b"ffff:" not in raw.lower():
-                continue  # IPv4 has no other spellings
+                continue  # no need to decode: an IPv4 address is stored literally or IPv6-mapped
             address = _decode_addressed(raw).address
             if address and (ip_of(address) or address) == wanted:
                 yield table.decode(raw)
@@ -457,8 +457,8 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
 class FindHolder(Query, tag="holder", frozen=True, kw_only=True):
     """The name of a node that has a service or check with this id; "" if there is none.
 
-    It also is "" if the node `asked_at` has it. The query looks at each node: it only serves to
-    explain a failed request, and an index of ids would slow down every registration.
+    The result is also "" if the node `asked_at` has the id. The query scans all nodes. It only
+    serves to explain a failed request, and an index of ids would slow down every registration.
     """
 
     asked_at: str

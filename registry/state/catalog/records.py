@@ -111,7 +111,7 @@ def service_index(name: str) -> str:
 
 
 def adjusted_index(node: str) -> str:
-    """The name of the index that rises when an instance on the node gets another adjustment."""
+    """The name of the index that rises when an adjustment (such as a drain) on a node changes."""
     return f"adjusted.{fold(node)}"
 
 
@@ -145,7 +145,10 @@ def service_topic(name: str) -> Topic:
 
 
 def removal_topic(resource: str, name: str) -> Topic:
-    """Keeps the spelling of a removed "node" or instance of a "service": rules depend on it."""
+    """Touched when a "node" or an instance of a "service" is removed.
+
+    The name keeps its letter case, which ACL rules need and the store no longer has.
+    """
     return (f"removed-{resource}", name)
 
 
@@ -186,13 +189,16 @@ def address_topic(address: str) -> Topic:
 
 
 def dotted_nodes_topic(name: str) -> Topic:
-    """Touched when a node comes or goes whose name has a dot and the same last label."""
+    """Touched when a node with a dotted name is added or removed.
+
+    Names that are equal after their last dot share one topic.
+    """
     return ("names", "node " + fold(name).rpartition(".")[2])
 
 
 #: Touched together with each `address_topic`.
 ADDRESSES_TOPIC: Topic = ("names", "addresses")
-#: Touched when an instance comes or goes whose service has a dot in its name.
+#: Touched when an instance is added or removed, if its service's name contains a dot.
 DOTTED_SERVICES_TOPIC: Topic = ("names", "services")
 
 
@@ -222,11 +228,11 @@ def shows_checks(topics: tuple[Topic, ...]) -> bool:
 
 
 def renewal_topic(name: str, service_id: str) -> Topic:
-    """Published on the leader, by no command, when a leased instance renews."""
+    """Published when a leased instance renews: only on the leader, without a log entry."""
     return ("renewal", fold(name), fold(service_id))
 
 
-#: Published when the catalog may no longer be cold (`registry.state.data_loss`).
+#: Published when catalog reads may resume after a data loss (`registry.state.data_loss`).
 WARM_TOPIC: Topic = ("catalog-warm",)
 
 

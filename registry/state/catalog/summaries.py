@@ -26,7 +26,7 @@ _EXTERNAL_SOURCE = "external-source"
 
 
 class ServiceSummary(msgspec.Struct, frozen=True, gc=False):
-    """A summary of one service, with the name of its first instance. The lists are sorted."""
+    """A summary of one service. `name` is spelled as in its first instance; lists are sorted."""
 
     name: str
     kind: str

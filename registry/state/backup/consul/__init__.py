@@ -1,13 +1,14 @@
-"""The tools with which a feature converts its records in a Consul snapshot (1.4 and later).
+"""Converts records between our state and a snapshot of Consul (1.4 and later).
 
-It declares a `ConsulRecords` in a module of the schema. The feature `from_consul` calls them.
+Each feature converts its own records. It declares its converters as a `ConsulRecords` in one of its
+state modules, and the feature `from_consul` calls them.
 
-A record is taken, skipped or refused. One refused record refuses the whole snapshot. What gives or
-limits rights is never skipped, and neither is any of its fields.
+A record is imported, skipped or refused, and one refused record fails the whole snapshot. Records
+and fields that grant or limit permissions are never skipped.
 
-    importer     what the function that converts a record works with; start here
+    importer     converts records of Consul into our state; start here
     fields       reads the fields of a record into our types
     stream       splits a file into records
-    exporter     the reverse: what the function that writes records for Consul works with
+    exporter     writes our state as records of Consul
     versions     the fields that each version of Consul lacks
 """

@@ -1,4 +1,4 @@
-"""What the function that writes records for Consul works with.
+"""`Exporter`, with which each feature writes its records into a snapshot for Consul.
 
 Consul restores a snapshot in one transaction, so one record that it rejects fails all of it. It
 ignores a field that it does not know, even one that differs only in case.
@@ -29,10 +29,10 @@ _Record = TypeVar("_Record", bound=msgspec.Struct)
 
 _INDEX_RECORD: Final = 16
 
-#: The fields whose names in Go do not follow from ours.
+#: Consul's Go field names that cannot be derived from our names.
 _GO_NAMES: Final = {"h2ping": "H2PING"}
 
-#: Fields without which a record works as before.
+#: Descriptive fields: a record works the same in a Consul version that lacks them.
 _LABELS: Final = ("Token.Name", "AclAuthMethod.DisplayName")
 
 
@@ -40,8 +40,8 @@ class Target(NamedTuple):
     """The Consul for which a snapshot is written."""
 
     version: Version
-    #: Consul's leader removes a node with this check that is not in its pool, and ends its
-    #: sessions. It writes the check again when the node joins.
+    #: Whether to leave out the `serfHealth` checks. Consul removes a node that has this check but
+    #: is not in its gossip pool, and ends its sessions. It adds the check when the node joins.
     omits_serf_health: bool = False
 
 
@@ -53,7 +53,7 @@ class Exporter:
     ) -> None:
         self.reader, self.index, self.target, self.throttle = reader, index, target, throttle
         self.report = ConsulReport()
-        # `default` gets the integers beyond 64 bits, which JSON settings may have.
+        # JSON settings may have integers beyond 64 bits; `default` writes them as floats.
         self.pack = msgpack.Packer(use_bin_type=False, default=float).pack
         self._file = file
         self._lacking = lacking_fields(target.version)
@@ -65,7 +65,7 @@ class Exporter:
 
     @property
     def is_secondary(self) -> bool:
-        """Whether the state is of a secondary datacenter. It shows that only with ACLs."""
+        """Whether the state is from a secondary datacenter. Always False without ACLs."""
         return bool(cluster_identity(self.reader).primary_origin)
 
     def scan(self, table: Table[_Record], *parts: str) -> Iterator[_Record]:
@@ -77,13 +77,16 @@ class Exporter:
     def write_index(self, name: str, index: int = 0) -> None:
         """Set the index of one of Consul's tables, by default to that of the snapshot.
 
-        Call it after the table's records, which would set a lower one.
+        Call it after writing the table's records, because restoring them would lower the index.
         """
         self.write(_INDEX_RECORD, {"Key": name, "Value": index or self.index})
 
     @contextmanager
     def record(self, kind: str, name: str) -> Iterator[None]:
-        """Count the record that the block writes. `kind` is a plural, and `name` is no secret."""
+        """Count the record that the `with` block writes.
+
+        `kind` (a plural noun) and `name` may appear in the report, so `name` must not be a secret.
+        """
         self._subject = kind, name
         yield
         self.count(kind)
@@ -104,7 +107,10 @@ class Exporter:
         add_finding(self.report.skipped, kind, reason, name)
 
     def fields(self, record: msgspec.Struct, *without: str) -> dict[str, Any]:
-        """The fields of a record under Go's names. Reports those that the version lacks."""
+        """Return a record's fields under Consul's Go names.
+
+        Fields that the target version lacks are left out and reported.
+        """
         owner, found = type(record).__name__, {}
         for name in record.__struct_fields__:
             value = getattr(record, name)

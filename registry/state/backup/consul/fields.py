@@ -1,7 +1,7 @@
 """Reads the fields of Consul's records into our types.
 
-Consul's fields mostly have the names of ours, in another spelling, so the annotations of our
-records say how to read them. An empty value may be nil or missing.
+Most fields have the same name as ours in another spelling (`CreateIndex`, `create_index`), so the
+type annotations of our records drive the reading. An empty value may be nil or missing.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from registry.values.times import pack_go_time, unpack_go_time
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
-#: In seconds since the year 1.
+#: The Unix epoch in Go's time, which counts seconds since the year 1.
 _YEAR_1970_S: Final = 62_135_596_800
 _YEAR_9999_S: Final = 315_506_361_600
 
@@ -32,7 +32,7 @@ _SCOPES: Final = ("Namespace", "Partition")
 
 class GoTime(NamedTuple):
     ms: int = 0  # since 1970; 0 only if the time is not set
-    rest_ns: int = 0  # of the millisecond
+    rest_ns: int = 0  # nanoseconds beyond `ms`
     zone_s: int = 0
 
     def packed(self) -> bytes | None:
@@ -43,9 +43,10 @@ class GoTime(NamedTuple):
 
 
 class Fields:
-    """The fields of one object that were not read yet. All methods raise `BadRecord`.
+    """Reads one object of a Consul snapshot field by field, and tracks the unread fields.
 
-    Names are those of our records, or Consul's. Objects within this one share its sets.
+    Names may be spelled our way or Consul's. Nested objects share `unknown` and `scopes` with the
+    outer object. Methods raise `BadRecord` for invalid data.
     """
 
     __slots__ = ("_given", "_left", "scopes", "unknown")
@@ -63,7 +64,7 @@ class Fields:
         return self._left.get(_spelling(name))
 
     def pop(self, name: str) -> Any:
-        """Like `peek`, and the field counts as read."""
+        """Like `peek`, but also mark the field as read."""
         return self._left.pop(_spelling(name), None)
 
     def ignore(self, *names: str) -> None:
@@ -71,11 +72,11 @@ class Fields:
             self.pop(name)
 
     def take(self, name: str, hint: Any) -> Any:
-        """The value of a field as this type."""
+        """Read a field and convert it to the type `hint`."""
         return _reader(hint)(self.pop(name), name, self)
 
     def unsigned(self, name: str) -> int:
-        """Like `take` with `Unsigned`, whose lookup takes longer than the reading."""
+        """A faster `take(name, Unsigned)`, which skips looking up the reader for the type."""
         return _read_unsigned(self.pop(name), name, self)
 
     def inner(self, name: str) -> Fields:
@@ -100,14 +101,15 @@ class Fields:
         return GoTime(max(1, time_ms), nanoseconds % 10**6, zone_s)
 
     def build(self, kind: type[_Struct], /, **stated: Any) -> _Struct:
-        """Read all remaining fields into a record. `stated` are values that it gets as they are."""
+        """Build a `kind` from the unread fields. `stated` sets fields directly instead."""
         for name, spelling, read, default in _readers(kind):
             if name in stated:
                 continue
             raw = self._left.pop(spelling, None)
             if (raw is None and default is not msgspec.NODEFAULT) or (raw == b"" and default == ""):
                 continue
-            if (value := read(raw, name, self)) != default:  # only the default itself is not stored
+            # `omit_defaults` omits only the default object itself, not an equal copy.
+            if (value := read(raw, name, self)) != default:
                 stated[name] = value
         self.finish()
         return kind(**stated)
@@ -137,7 +139,7 @@ class Fields:
         return one(value)
 
     def finish(self) -> None:
-        """Note the fields that were not read."""
+        """Add the unread fields that have a value to `unknown` or `scopes`."""
         left, self._left = self._left, {}
         if not any(left.values()):
             return
@@ -165,7 +167,7 @@ def _typed(value: Any, kind: type, name: str) -> Any:
 
 
 def _text(raw: bytes) -> str:
-    """Go's strings may have any bytes. Consul's API shows them with the same replacement."""
+    """Decode a Go string. Invalid UTF-8 becomes U+FFFD, as in Consul's API."""
     return raw.decode("utf-8", "replace")
 
 
@@ -192,7 +194,7 @@ def plain(value: Any, levels: int = NESTING_MAX) -> Any:
     raise BadRecord("a value is not JSON data")
 
 
-#: Takes a value, the name of its field, and the object that has it.
+#: Converts one field. The arguments are its raw value, its name and the enclosing object.
 _Read = Callable[[Any, str, Fields], Any]
 
 

@@ -1,4 +1,4 @@
-"""What the function that converts a record of Consul works with."""
+"""`Importer`, with which each feature converts its records from a Consul snapshot."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _Record = TypeVar("_Record", bound=msgspec.Struct)
 class Destination(msgspec.Struct, frozen=True):
     """The cluster for which a snapshot is converted."""
 
-    #: For nodes without one: old versions of Consul do not save it.
+    #: Used for nodes without a datacenter, which old versions of Consul do not save.
     datacenter: str
     login_types: Callable[[], Sequence[LoginType]]
     #: Runs a coroutine from the converting thread, and returns its result.
@@ -36,11 +36,11 @@ class Destination(msgspec.Struct, frozen=True):
 
 
 class RecordSkipped(Rejected):
-    """Raised within `Importer.record`, with the reason: the snapshot is restored without it."""
+    """Raise this inside `Importer.record` to leave the record out. Its text is the reason."""
 
 
 class RecordRefused(Rejected):
-    """Raised within `Importer.record`, with the reason: the snapshot cannot be restored."""
+    """Raise this inside `Importer.record` to refuse the whole snapshot. Its text is the reason."""
 
 
 def refuse_on(error: object) -> None:
@@ -67,7 +67,7 @@ class ImportTransaction(Transaction):
 
 @dataclass(slots=True)
 class Importer:
-    """One conversion. `tx` is replaced between records."""
+    """The state of one snapshot's conversion. Do not keep `tx`: it is replaced between records."""
 
     tx: ImportTransaction
     destination: Destination
@@ -77,10 +77,11 @@ class Importer:
     def record(
         self, kind: str, name: str, fields: Fields, *, exact: bool = False
     ) -> Iterator[None]:
-        """Convert one record in the block, which reads all `fields`, and add it to the report.
+        """Wrap the conversion of one record, and add the outcome to the report.
 
-        `kind` is a plural, and `name` must not be a secret. A record with a field that our records
-        lack is refused if it must be `exact`, and otherwise taken with a warning.
+        The `with` block reads `fields`. An unknown field causes a warning, or with `exact` a
+        refusal. `kind` (a plural noun) and `name` may appear in the report, so `name` must not be a
+        secret.
         """
         report = self.report
         self.tx.record_indexes = self.indexes(
@@ -89,7 +90,8 @@ class Importer:
         try:
             try:
                 yield
-            finally:  # this is the better reason: a name may be a duplicate in another namespace
+            # Report an Enterprise namespace first: it may be the cause of a duplicate name.
+            finally:
                 _validate_scopes(fields)
             if exact and fields.unknown:
                 raise RecordRefused(f"the field {min(fields.unknown)} is not supported")
@@ -103,7 +105,10 @@ class Importer:
                 self.warn(kind, name, f"taken without the field {field}")
 
     def indexes(self, created: int, modified: int) -> tuple[int, int]:
-        """The indexes for a record with these. Old versions of Consul save nodes without any."""
+        """Validate a record's two indexes, and replace 0 by the transaction's index.
+
+        Old versions of Consul save nodes without indexes.
+        """
         if created > INDEX_MAX or modified > INDEX_MAX:
             raise BadRecord("its index is too high")
         return created or self.tx.index, modified or self.tx.index
@@ -124,11 +129,11 @@ def _validate_scopes(fields: Fields) -> None:
 
 
 class ConsulRecords(msgspec.Struct, frozen=True):
-    """The types of Consul's records that a module of the schema converts."""
+    """Declares how a state module converts its records from and to a Consul snapshot."""
 
     #: Type of a record -> the function that converts its decoded value. It may raise `BadRecord`.
     converters: Mapping[int, Callable[[Importer, Any], None]]
-    #: The reverse: writes these records from our state.
+    #: Writes the module's records into a snapshot for Consul.
     write: Callable[[Exporter], None]
     #: Runs after the last record of the snapshot.
     finish: Callable[[Importer, Throttle], None] = lambda importer, throttle: None

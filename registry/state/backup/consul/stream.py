@@ -25,7 +25,7 @@ _PIECE_BYTES: Final = 64 << 10
 
 
 class BadRecord(Corrupt):
-    """A record cannot be decoded, or a value has the wrong type. The text shows no values."""
+    """A record is undecodable or has a wrong type. The message never quotes stored values."""
 
 
 class RecordStream:
@@ -70,7 +70,7 @@ class RecordStream:
             raise _undecodable(error) from None
 
     def read(self, size: int) -> bytes:
-        """For the unpacker."""
+        """Feed the unpacker from the file, and stop it if a record exceeds the size limit."""
         if self._bytes_left < 0:
             raise msgpack.BufferFull
         piece = self._file.read(size)

@@ -12,8 +12,8 @@ Version = tuple[int, ...]
 OLDEST: Final = (1, 7)
 _NEVER: Final = (1000,)
 
-#: The owner of a field is our record, or an object of the mesh settings. Each is listed under the
-#: version since which all have it, so a late patch of an older version may have it too.
+#: Consul version -> the fields that it added, as `Owner.Field`. The owner is one of our record
+#: types or an object of the mesh settings. Backports to older versions are ignored.
 _ADDED: Final = {
     (1, 8): "AclAuthMethod.DisplayName",
     (1, 8, 1): "AclAuthMethod.TokenLocality",
