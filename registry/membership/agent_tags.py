@@ -21,19 +21,20 @@ _BUILD = re.compile(r"[0-9]{1,9}\.[0-9]{1,9}\.[0-9]{1,9}")
 
 _PORT_MAX = 65535
 
-#: A feature flag that only this product sets. Agents without it have level 0.
+#: The agent's feature level. Consul does not set this tag, so its agents have level 0.
 _LEVEL_TAG = "ft_level"
 
-#: The number of the format, beside the level. Consul accepts only numbers in its flags.
+#: The version of the agent's data and wire format. Consul requires `ft_` tags to be numbers.
 _FORMAT_TAG = "ft_format"
 
-#: Present while the catalog may show failed checks of the agent as healthy.
+#: Set while the catalog may still show the agent's failed checks as healthy.
 OUTDATED_TAG = "outdated"
 
-#: The hash of a secret that the agent chooses at its start, and shows only to servers.
+#: The hash of a secret that the agent picks at startup. It reveals the secret only to servers, to
+#: prove that it is this member.
 PROOF_TAG = "proof"
 
-#: Set by an agent that stops: the seconds for which the leader waits for its return.
+#: Set by a stopping agent: how many seconds the leader should wait for it to come back.
 RESTART_TAG = "restart"
 RESTART_GRACE_S_MAX = 600
 
@@ -61,7 +62,7 @@ class AgentTags(msgspec.Struct, frozen=True, kw_only=True):
     acls: int = 0  # 0 off, 1 on, 2 legacy
     #: The highest level of replicated commands that the agent understands; 0: no tag.
     feature_level: int = 0
-    #: How long the others remember this agent after it is gone; 0: as they are configured.
+    #: How long other members remember this agent after it is gone; 0 = their own setting.
     reconnect_timeout_ns: int = 0
     is_server: bool = False
     #: The fields below apply to servers only.
@@ -168,13 +169,16 @@ def read_any_server(tags: Mapping[str, str]) -> ServerTags | None:
 
 
 def restart_grace_s(tags: Mapping[str, str]) -> int:
-    """The grace that a stopping agent has asked for, or 0."""
+    """How many seconds a stopping agent has asked the leader to wait for its restart, or 0."""
     text = tags.get(RESTART_TAG, "")
     return min(int(text), RESTART_GRACE_S_MAX) if text.isdecimal() else 0
 
 
 def reconnect_timeout_ms(tags: Mapping[str, str], default_ms: int) -> int:
-    """How long to remember a member that is gone. An announced restart keeps its grace."""
+    """How long to remember a failed or left member: as its tag asks, or else `default_ms`.
+
+    The tag cannot cut the time of an announced restart short.
+    """
     try:
         timeout_ms = parse_duration(tags[_RECONNECT_TIMEOUT_TAG]) // MILLISECOND
     except (KeyError, ValueError):
@@ -183,7 +187,7 @@ def reconnect_timeout_ms(tags: Mapping[str, str], default_ms: int) -> int:
 
 
 def proof_tag(secret: str) -> str:
-    """The value of `PROOF_TAG`. It has 120 bits, because all tags share 512 bytes."""
+    """Hash a secret for `PROOF_TAG`. Only 120 bits are kept, as all tags must fit in 512 bytes."""
     return base64.urlsafe_b64encode(hashlib.sha256(secret.encode()).digest()[:15]).decode()
 
 
@@ -208,7 +212,7 @@ def is_consul_server(tags: Mapping[str, str]) -> bool:
 
 
 def format_of(tags: Mapping[str, str]) -> int:
-    """The format that an agent announces; 0 for one of Consul or of an earlier build."""
+    """The format version that an agent announces; 0 for Consul and for builds without the tag."""
     try:
         return _parse_count(tags.get(_FORMAT_TAG, "0"))
     except ValueError:
@@ -241,7 +245,7 @@ def build_of(tags: Mapping[str, str]) -> tuple[int, int, int]:
 
 
 def _parse_count(text: str) -> int:
-    """Parse a decimal number. Raises `ValueError`, also for signs and underscores, unlike `int`."""
+    """Parse a number of digits only, or raise `ValueError`. `int` would accept "+1" and "1_0"."""
     if not (text.isascii() and text.isdigit()) or len(text) > 9:
         raise ValueError(f"not a number: {text!r}")
     return int(text)

@@ -30,7 +30,7 @@ from registry.errors import RemoteProtocolError
 #: The limit for every message. The largest kind is push/pull, and its reader enforces this limit.
 MESSAGE_BYTES_MAX = 10 << 20
 
-#: How many bytes the decoder gets at a time, as it copies whatever it gets.
+#: The decoder copies its input, so it is fed this many bytes at a time.
 _PIECE_BYTES = 64 << 10
 
 _T = TypeVar("_T", bound=msgspec.Struct)
@@ -58,7 +58,7 @@ class ValueReader:
         self._unpacker = msgpack.Unpacker(
             raw=True,
             strict_map_key=False,
-            read_size=min(bound + 1, 4096),  # the first size of its buffer
+            read_size=min(bound + 1, 4096),  # the initial size of the buffer
             max_buffer_size=bound + 1,
             max_str_len=bound,
             max_bin_len=bound,
@@ -66,7 +66,7 @@ class ValueReader:
             max_map_len=bound,
             max_ext_len=0,
         )
-        # The data that is there from the start; `_read` feeds it piece by piece.
+        # The initial data that `_read` has not yet fed to the unpacker.
         self._rest = memoryview(data)[: bound + 1]
         self._ends: list[int] = []
 
@@ -131,7 +131,7 @@ def unpack_prefix(data: bytes) -> tuple[Any, int]:
 class WireType(msgspec.Struct, frozen=True):
     """How one field is received and sent."""
 
-    #: Validates and converts a received value, which is None if missing. Gets the key first.
+    #: `read(key, value)` validates and converts a received value. A missing value is None.
     read: Callable[..., Any]
     write: Callable[[Any], Any] | None = None
     #: For an address: the key of its port. `read` gets the port as third argument.
@@ -166,7 +166,7 @@ class MapCodec(Generic[_T]):
         return self._kind(*values)
 
     def write(self, struct: _T) -> dict[bytes, Any]:
-        """Return the map with its keys in byte order, as the real agents send it."""
+        """Return the struct as a map, with the keys sorted as Consul sends them."""
         entries = self._sorted.copy()
         for attribute, _, key, wire in self._fields:
             value = getattr(struct, attribute)
@@ -264,7 +264,8 @@ def struct_list(kind: type[msgspec.Struct], most: int, *, skips_nil: bool = Fals
     return WireType(read, lambda structs: [to_map(struct) for struct in structs])
 
 
-# A map may have an entry for each member of the pool, so these functions have no loop in Python.
+# These maps may have an entry for each member of the pool, so for speed the functions below avoid
+# Python loops.
 
 
 def read_texts_by_name(name: str, value: Any, most: int) -> dict[str, str]:
@@ -274,7 +275,8 @@ def read_texts_by_name(name: str, value: Any, most: int) -> dict[str, str]:
 
 def read_times_by_name(name: str, value: Any, most: int) -> dict[str, int]:
     names, times = _read_by_name(name, value, most)
-    if times and (set(map(type, times)) != {int} or min(times) < 0):  # msgpack ends at 2^64
+    # No upper bound is needed: msgpack integers are below 2^64.
+    if times and (set(map(type, times)) != {int} or min(times) < 0):
         raise _type_error(name, "a map of times")
     return dict(zip(names, times, strict=True))
 

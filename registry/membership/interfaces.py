@@ -33,14 +33,15 @@ import msgspec
 from registry.membership.addresses import Address
 from registry.membership.swim.wire import SwimNode
 
-#: Streams that a node serves at a time. More wait for their turn; pings never do.
+#: How many streams a node serves at a time. Further streams wait, except pings.
 STREAMS_MAX = 128
 
 
 class Recipient(msgspec.Struct, frozen=True):
-    """The receiver of a packet. In a small pool, `hearers` has all nodes that gossip goes to.
+    """The receiver of a packet, which determines the gossip that is added to the packet.
 
-    It is empty in a large pool, where a node does not send its news to every other node.
+    In a small pool each message must reach every node, and `hearers` lists those nodes. In a large
+    pool `hearers` is empty.
     """
 
     address: Address = ("", 0)
@@ -54,7 +55,7 @@ class Delegate(Protocol):
     """The layer above the SWIM core, which asks it for data and reports events to it."""
 
     def meta(self) -> bytes:
-        """Return this node's meta. Called once at the start; `update_meta` changes it later."""
+        """Return this node's metadata (its encoded tags). Called once, at the start."""
         ...
 
     def message_received(self, data: bytes) -> None:
@@ -78,7 +79,7 @@ class Delegate(Protocol):
         ...
 
     def node_joined(self, node: SwimNode) -> None:
-        """A node is alive that was unknown, dead or left. Called for this node at the start."""
+        """Called when a new, dead or left node becomes alive, and at the start for this node."""
         ...
 
     def node_left(self, node: SwimNode) -> None:
@@ -86,7 +87,7 @@ class Delegate(Protocol):
         ...
 
     def node_updated(self, node: SwimNode) -> None:
-        """The meta of a live node has changed."""
+        """Called when the metadata of a live node has changed."""
         ...
 
     def conflict(self, existing: SwimNode, other: SwimNode) -> None:
@@ -100,18 +101,18 @@ class Delegate(Protocol):
     def merge_error(self, nodes: Sequence[SwimNode]) -> str | None:
         """Return why a push/pull with Join must be refused, or None.
 
-        `nodes` may lack those that are known exactly so, except the sender and this node.
+        `nodes` may omit nodes that we know unchanged, but never omits the sender or this node.
         """
         ...
 
     def reply_error(self, nodes: Sequence[SwimNode]) -> str | None:
-        """Return why a joiner that lists these nodes must not even learn our nodes, or None."""
+        """Return why a joiner that lists these nodes must not get our node list, or None."""
         ...
 
     def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
         """Return why a push/pull with these nodes is from another cluster, or None.
 
-        Without Join, `nodes` are only this node and those with a meta that is new here.
+        Unless `join` is set, `nodes` has only this node and the nodes with new metadata.
         """
         ...
 
@@ -124,7 +125,7 @@ class Delegate(Protocol):
         ...
 
     def ping_completed(self, name: str, rtt_ms: float, payload: bytes) -> None:
-        """A probe was answered in time, by the node itself."""
+        """Called when a node has answered a probe directly, with the round-trip time."""
         ...
 
 
@@ -136,7 +137,10 @@ class SendPacket(msgspec.Struct, frozen=True):
 
 
 class StreamContent(msgspec.Struct, frozen=True):
-    """A message for a stream. It may have megabytes, which exist only once `encode` is called."""
+    """A message for a stream.
+
+    It may take megabytes, so it is only built when `encode` is called.
+    """
 
     encode: Callable[[], bytes]
 
@@ -157,7 +161,7 @@ StreamSteps: TypeAlias = Generator[None, None, StreamContent | None]
 class JoinFinished(msgspec.Struct, frozen=True):
     """The join with this `token` has ended: both states are merged, or `error` says why not.
 
-    A pool that refuses this node does not say so (7). `JoinUnconfirmed` may then follow.
+    A pool that refuses this node sends no error, so `JoinUnconfirmed` may still follow.
     """
 
     token: int
@@ -177,7 +181,7 @@ class LeaveSent(msgspec.Struct, frozen=True):
 
 
 class LogNotice(msgspec.Struct, frozen=True):
-    """A message for the log. `is_warning` means that something is not as it should be."""
+    """A message for the shell to log, since the cores have no logger."""
 
     text: str
     is_warning: bool = True

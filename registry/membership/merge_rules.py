@@ -37,7 +37,7 @@ class LanRules(msgspec.Struct, frozen=True, kw_only=True):
     node_id: str
     datacenter: str
     segment: str = ""
-    #: Ends the error about a member that has this agent's id.
+    #: Advice that is appended to the error when another member has this agent's node id.
     same_id_remedy: str = ""
 
     def __call__(self, members: Sequence[Member]) -> str | None:
@@ -92,17 +92,20 @@ def has_server(members: Iterable[Member]) -> bool:
 
 
 class ForeignServers(msgspec.Struct, frozen=True, kw_only=True):
-    """The rule about the servers of another program, which gossip like ours but speak neither our
-    RPC nor our Raft. The two kinds of servers must stay out of each other's pool."""
+    """Recognizes *foreign servers*, such as Consul's, and has the messages about them.
 
-    #: Whether a member with these tags is one.
+    They gossip like our servers but speak neither our RPC nor our Raft, so the two kinds must not
+    share a pool.
+    """
+
+    #: Whether a member with these tags is a foreign server.
     has_tags: Callable[[Mapping[str, str]], bool]
-    #: Whether the leader of that program has registered this service of a server.
+    #: Whether a server's service in the catalog was registered by a foreign leader.
     has_service: Callable[[Service], bool]
-    #: Why a join is refused, with `{names}`.
+    #: The error text for a refused join, with the placeholder `{names}`.
     refusal: str
-    #: For the log, with `{name}` and `{address}`: one has entered a pool with our servers, or
-    #: without any.
+    #: Two log messages about a foreign server that entered the pool: if the pool has servers of
+    #: ours, and if it has none. The placeholders are `{name}` and `{address}`.
     beside_ours: str
     instead_of_ours: str
 
@@ -110,14 +113,15 @@ class ForeignServers(msgspec.Struct, frozen=True, kw_only=True):
         return [m for m in members if m.status is MemberStatus.ALIVE and self.has_tags(m.tags)]
 
     def was_one(self, own_tags: Mapping[str, str], pool: Iterable[Member]) -> bool:
-        """Whether the pool still lists this agent as a foreign server: it has moved in place."""
+        """Whether the pool lists our node id as a foreign server, which this agent replaced."""
         own_id = own_tags.get("id", "")
         return any(self.has_tags(m.tags) and m.tags.get("id") == own_id for m in pool)
 
     def pool_error(self, pool: Sequence[Member]) -> str | None:
         """Return why the servers of this program must stay out of a pool, or None.
 
-        A foreign server that comes back into our pool must not keep our own servers out.
+        A pool that already has one of our servers is accepted. Otherwise a foreign server that
+        returns could lock our servers out.
         """
         names = sorted(server.name for server in self.alive_in(pool))
         if not names or has_server(pool):

@@ -1,4 +1,4 @@
-"""Both cores as one object: a member of a gossip pool without sockets, clock or disk.
+"""Combines the SWIM and Serf cores into one pool member, without sockets, clock or disk.
 
 Each input first sets the time of both cores, and the outputs of both come in one list. `shell`
 performs them on a real network, `tests/support` on a simulated one.

@@ -9,15 +9,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-#: Times have 64 bits, and no later message could follow one with the highest time. So beyond this
-#: value a clock only accepts small steps, and a forged message cannot bring it to the end.
+#: A forged message with the highest 64-bit time could never be superseded. To prevent that, a clock
+#: accepts only small steps beyond this value.
 TIME_MAX = 2**63
 
 #: The largest step that is accepted beyond `TIME_MAX`.
 STEP_MAX = 2**16
 
 
-#: Messages with one Lamport time: usually a few, sent at once by several members. More are dropped.
+#: The most messages accepted with the same Lamport time. Usually there are only a few.
 MESSAGES_PER_SLOT_MAX = 256
 
 _T = TypeVar("_T")
@@ -39,7 +39,7 @@ class LamportClock:
     def witness(self, time: int) -> bool:
         """Advance the clock past `time`, which another member has sent.
 
-        Returns False if no member can have reached that time. The message must then be ignored.
+        Returns False if the time is implausibly far ahead. The message must then be ignored.
         """
         if time >= max(TIME_MAX, self.time + STEP_MAX):
             return False
@@ -47,15 +47,15 @@ class LamportClock:
         return True
 
     def catch_up(self, time: int) -> None:
-        """Advance the clock to that of the pool that this member joins. Forged times are capped."""
+        """Advance the clock to the pool's time, but cap a time that is implausibly far ahead."""
         self.witness(min(time, max(TIME_MAX - 1, self.time + STEP_MAX // 2)))
 
 
 class SeenMessages(Generic[_T]):
     """Detects which events or queries are new, as gossip and push/pull bring each several times.
 
-    It is a ring: a message of time t is in slot t mod `size`. If a message is more than one ring
-    behind the clock, it may be a repeat and is dropped (gossip.md, 8.4 to 8.6).
+    It is a ring buffer that remembers the last `size` Lamport times. An older message may be a
+    repeat, so it is dropped (gossip.md, 8.4 to 8.6).
     """
 
     def __init__(self, size: int) -> None:
@@ -65,7 +65,7 @@ class SeenMessages(Generic[_T]):
         self.clock = LamportClock()
 
     def ignore_before(self, l_time: int) -> None:
-        """Ignore earlier messages: this member joined after them, or its last run had them."""
+        """Ignore messages older than `l_time`, such as those from before a join or restart."""
         self._least_time = max(self._least_time, l_time)
 
     def admit(self, l_time: int, message: _T) -> bool:

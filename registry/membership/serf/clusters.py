@@ -1,12 +1,12 @@
 """Keeps the members of another cluster out of the pool.
 
-A member names its cluster in a tag. Members without that tag are always accepted. The expected
-cluster of a datacenter is this member's own, or else that of the datacenter's live servers. So the
-WAN pool and a server without data also hold only one cluster of each name.
+Two clusters may share a datacenter name, and a reused address or a wrong join could merge their
+pools. So each member has its cluster's id in a tag, and members with another id are refused.
+Members without the tag are always accepted. For another datacenter, or while this member has no id,
+the expected id is taken from that datacenter's live servers.
 
-A server takes its cluster from its state. A client agent enters the first cluster that it meets,
-before it handles anything else, so it never connects two. It changes its cluster only when no
-server of its own is alive (`_follows`).
+A server gets its id from its state. A client agent adopts the first id that it meets, so it never
+links two clusters. It switches only when no server of its cluster is alive (`_follows`).
 
 Source: gossip.md, section 12.3.
 """
@@ -29,11 +29,11 @@ from registry.membership.serf.messages import encode_tags
 from registry.runtime.log_limiter import LogLimiter
 from registry.values.members import Member, MemberStatus
 
-#: A server that has exchanged states counts as alive for this time. If this member had taken it for
-#: dead, the server needs a moment to refute that.
+#: A server counts as alive for this long after a push/pull with it. If we had marked it as dead,
+#: this gives it time to refute.
 REFUTATION_MS = 5000
 
-#: Each refused member is logged once a minute, and no more than this many members.
+#: The most refused members that are logged per minute. Each is logged once in that minute.
 LOGGED_MAX = 32
 
 _REMEDY = "to move a client agent, stop it and delete the file cluster-id in its data directory"
@@ -43,7 +43,7 @@ class ClusterFilter:
     def __init__(self, context: SerfContext, gone: GoneMembers) -> None:
         self._context, self._gone = context, gone
         self._log_limiter = LogLimiter(LOGGED_MAX, clock=lambda: context.now_ms / 1000)
-        #: By datacenter, the name of a server that was alive last time. This saves a search.
+        #: Datacenter -> a server that was alive at the last lookup, cached to save a search.
         self._witnesses: dict[str, str] = {}
         #: Whether this member has joined a pool, or a pool has shown that it lists this member.
         self._is_invited = False
@@ -73,7 +73,7 @@ class ClusterFilter:
         context = self._context
         self._is_invited |= join or any(member.name == context.name for member in members)
         alive = [each for each in members if each.status is MemberStatus.ALIVE]
-        # The sender comes first. Only its word about itself is certain to be current.
+        # The sender lists itself first, and only that entry is certain to be current.
         if self._own and is_client(context.tags) and members and _is_live_server(members[0]):
             self._server_met(members[0], alive)
         return self._members_error(alive)
@@ -86,7 +86,8 @@ class ClusterFilter:
         context = self._context
         named = [each for each in members if cluster_of(each.tags) and each.name != context.name]
         if named and not (self._own or self._is_invited or len(context.members) > 1):
-            # Gossip for the former owner of this address must not choose this member's cluster.
+            # We have joined no pool yet, so this gossip was meant for a previous owner of our
+            # address. Do not adopt its cluster.
             return f"Member '{named[0].name}' is part of a cluster that this agent has not joined"
         if is_client(context.tags) and not self._own:
             self._enter_first([each for each in named if self._is_local(each)])
@@ -94,7 +95,7 @@ class ClusterFilter:
         expected: dict[str, str] = {}
         for member in named:
             if member.name in changed and member is not members[0]:
-                continue  # the sender comes first; its view of other members may be old
+                continue  # second-hand and possibly outdated: only `members[0]` is the sender
             if (datacenter := _datacenter(member)) not in expected:
                 expected[datacenter] = self._expected(datacenter, ignored=changed)
             if expected[datacenter] not in ("", cluster_of(member.tags)):
@@ -128,7 +129,10 @@ class ClusterFilter:
             self.enter(cluster_of((servers or members)[0].tags))
 
     def _server_met(self, server: Member, members: Sequence[Member]) -> None:
-        """A server has sent its state, in which `members` are alive."""
+        """Handle a push/pull from `server`, and switch to its cluster if ours is gone.
+
+        `members` are the members that it lists as alive.
+        """
         context, new = self._context, cluster_of(server.tags)
         if new == self._own:
             self._has_live_server_until_ms = context.now_ms + REFUTATION_MS
@@ -140,11 +144,11 @@ class ClusterFilter:
             self.enter(new)
 
     def _follows(self, members: Sequence[Member]) -> bool:
-        """Whether this agent leaves its cluster for the cluster of these members.
+        """Whether this client agent should switch to the cluster of `members`.
 
-        None of its own servers may be alive. And either this agent has joined the members, or
-        one of them has the name and address of an old server: then the agent need not wait until
-        gossip has missed that server.
+        No server of its current cluster may be alive. In addition, either the agent is searching
+        for new servers, or a server in `members` has taken over the name and address of an old
+        server.
         """
         context = self._context
         known = context.settings.known_servers
@@ -164,7 +168,7 @@ class ClusterFilter:
         return _datacenter(member) == self._context.tags.get("dc")
 
     def _has_changed_cluster(self, member: Member) -> bool:
-        """Whether a member is known with this name and address, and another cluster."""
+        """Whether we know a member with this name and address, but with another cluster id."""
         known = self._context.members.get(member.name)
         if known is None or (known.address, known.port) != (member.address, member.port):
             return False

@@ -9,7 +9,7 @@ import msgspec
 
 from registry.values.durations import HOUR_MS, MINUTE_MS, SECOND_MS
 
-#: No configuration may allow larger user events: a packet must have room for other messages too.
+#: The hard limit for user events, whatever is configured. A packet needs room for other messages.
 USER_EVENT_BYTES_CEILING = 9 * 1024
 
 

@@ -21,13 +21,13 @@ from registry.membership.swim.wire import SwimNode
 
 QUERY = "_serf_conflict"
 
-#: Conflicts that are counted separately. Forged addresses must not fill the memory either.
+#: The most conflicts that are counted separately, so that forged addresses cannot fill the memory.
 _CONFLICTS_MAX = 256
 
 
 @dataclass(slots=True)
 class Vote:
-    """Counts the answers that have this node's `address` and `port`."""
+    """A vote on who keeps a name. An answer with our `address` and `port` is a vote for us."""
 
     address: bytes
     port: int

@@ -30,7 +30,7 @@ class SwimLayer(Protocol):
         ...
 
     def reconnect(self, name: str, address: Address) -> None:
-        """Start a push/pull with Join set, if a node with this name answers at the address."""
+        """Rejoin through `address`, if the node that answers there still has this name."""
         ...
 
     def leave(self) -> None:
@@ -51,7 +51,7 @@ class SwimLayer(Protocol):
 
     @property
     def has_hearers(self) -> bool:
-        """Whether gossip goes to any node. Recently dead nodes count, as they may be alive."""
+        """Whether there is any node to gossip to. Recently dead nodes count: they may be alive."""
         ...
 
 
@@ -88,7 +88,7 @@ class SerfContext:
         self.outputs.append(Deliver(event))
 
     def publish(self, event: MemberEvent | None) -> None:
-        """Deliver a change of a member, if there is one, and record it for the next run."""
+        """Deliver a member event, if there is one, and record it in the snapshot file."""
         if event is None:
             return
         self.deliver(event)

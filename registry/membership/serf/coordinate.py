@@ -103,7 +103,7 @@ class CoordinateClient:
         return msgspec.structs.replace(own, adjustment=adjustment)
 
     def _moved_by_gravity(self, own: Coordinate) -> Coordinate:
-        # Not `share**2`: a power that is too large raises, a product becomes infinite.
+        # Multiply instead of `share**2`, which would raise `OverflowError` for a huge value.
         share = _ORIGIN.distance(own) / _GRAVITY_RHO
         return _pushed(own, -share * share, _ORIGIN, self._rng)
 

@@ -1,9 +1,8 @@
-"""The Serf layer: members and why they are gone, user events and queries, on top of a SWIM layer.
+"""The Serf layer: adds graceful leaves, user events and queries to SWIM.
 
-The SWIM layer carries its messages without reading them, and its state at the end of push/pull. The
-Serf layer orders facts by Lamport time, the SWIM layer by incarnation. `SerfCore` is a plain
-object: messages and time come in through methods, effects are returned by `take_output`, and calls
-to the SWIM layer go through `SwimLayer`. It implements the SWIM layer's `Delegate`.
+SWIM carries Serf's messages and state as opaque bytes. Serf orders facts by Lamport time, and SWIM
+by incarnation. `SerfCore` does no I/O: messages and time come in through methods, and `take_output`
+returns the effects. It calls SWIM through `SwimLayer`, and SWIM calls it as its `Delegate`.
 
 Each part has its file: `member_table` holds the members, `intents` handles their joins and leaves,
 `events` user events, and `queries` queries. `leaving` and `gone_members` do the work that takes
@@ -189,7 +188,7 @@ class SerfCore:
             self.queries.start_name_vote()
 
     def is_same_agent(self, existing: SwimNode, other: SwimNode) -> bool:
-        """Compare the node ids, which agents keep in their data directory."""
+        """Whether both nodes have the same node id, which an agent keeps across restarts."""
         node_id = member_of(existing).tags.get("id", "")
         return bool(node_id) and node_id == member_of(other).tags.get("id")
 
@@ -249,7 +248,7 @@ class SerfCore:
             self._context.refuse(error)
 
     def _handle(self, message: SerfMessage, data: bytes) -> None:
-        """Pass the message to its part. If it is news, its bytes are gossiped on."""
+        """Dispatch a message to its handler, and gossip it on if it was new."""
         match message:
             case JoinIntent(l_time, node):
                 if self.intents.receive_join(node, l_time):
@@ -286,7 +285,7 @@ class SerfCore:
         return encode(state)
 
     def merge_remote_state(self, data: bytes, *, join: bool) -> None:
-        """Merge another member's part of a push/pull. Nothing of it is gossiped on."""
+        """Merge the Serf state from another member's push/pull, without gossiping it on."""
         try:
             state = decode(data)
             if not isinstance(state, State):

@@ -48,7 +48,7 @@ class EventHandling:
         return self._accept(message.l_time, event, coalesce=message.coalesce)
 
     def merge(self, slots: Iterable[EventSlot], their_time: int, *, join: bool) -> None:
-        """Deliver the new ones among the events of a push/pull."""
+        """Deliver the events of a push/pull that this member has not seen yet."""
         if join and self.ignores_old:
             self.seen.ignore_before(min(their_time, self.seen.clock.time))
         for slot in slots:

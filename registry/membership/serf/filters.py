@@ -19,12 +19,12 @@ from registry.membership.fields import from_map, pack, text_list, to_map, unpack
 
 _NODES, _TAG = 0, 1
 
-#: Names in one filter. A query has at most 1024 bytes.
+#: The most names in one filter. More could not fit in a query of 1024 bytes.
 _NAMES_MAX = 1024
 
 
 class FilterPattern(Protocol):
-    """A compiled regular expression that matches in linear time, as any member can send one."""
+    """A compiled regular expression. It must match in linear time: any member can send one."""
 
     def found_in(self, text: str) -> bool: ...
 
@@ -53,7 +53,7 @@ def encode_filter(filter_: Filter) -> bytes:
 
 
 def decode_filter(data: bytes) -> Filter:
-    """Raises `RemoteProtocolError`."""
+    """Decode a node or tag filter. Raises `RemoteProtocolError` if it is invalid."""
     value, _ = unpack_prefix(data[1:])
     if data[0] == _NODES:
         return NodeFilter(text_list(_NAMES_MAX).read("names", value))

@@ -1,7 +1,7 @@
-"""Members that are gone: contacts the failed ones again, and forgets all of them in the end.
+"""Tries to reconnect to failed members, and eventually forgets failed and left members.
 
-The contacts let the halves of a partitioned pool find each other. A member is forgotten when it has
-been gone for too long, or was removed by force with `prune`.
+Reconnecting lets the halves of a partitioned pool find each other. A member is forgotten when it
+has been gone for too long, or was removed by force with `prune`.
 
 Source: gossip.md, section 8.8.
 """
@@ -19,8 +19,8 @@ class GoneMembers:
         self._coordinates = coordinates
         self._reap_at_ms = context.now_ms + context.config.reap_interval_ms
         self._prunes: list[tuple[int, str]] = []  # (time, name)
-        # A random point of the interval: if all members that started together, or saw the same
-        # failure, tried at one moment, a partition that ends just after it would last longer.
+        # Start at a random point of the interval. If all members tried at the same moment, a
+        # partition that ends just after it would last a whole interval longer.
         delay_ms = int(context.rng.random() * context.config.reconnect_interval_ms)
         self._reconnect_at_ms = context.now_ms + delay_ms
 
@@ -41,7 +41,10 @@ class GoneMembers:
             self._reconnect()
 
     def _reconnect(self) -> None:
-        """Perhaps try a failed member. The whole pool tries each about once per interval."""
+        """Maybe reconnect to a random failed member.
+
+        The odds are set so that the whole pool tries each failed member about once per interval.
+        """
         context = self._context
         failed = context.members.having(MemberStatus.FAILED)
         if not failed or context.phase is not MemberPhase.ALIVE:
@@ -61,12 +64,10 @@ class GoneMembers:
             self._erase(name)
 
     def prune(self, name: str) -> None:
-        """Erase a member. One that is leaving is erased only when it is gone.
+        """Erase a member. If it is still leaving, wait and erase it only once it is gone.
 
-        A leaving member still runs. Either it will soon be gone, or it was forced to leave and has
-        refuted that, but the refutation did not arrive here. If it was erased now, it would be
-        missing here for good: the SWIM layer never saw it go, and so does not report it again. (The
-        real agent erases it after this delay in any case.)
+        A member that was forced to leave may have refuted that without us hearing it. If we erased
+        it, it would be missing for good: SWIM never saw it go, and so would not report it again.
         """
         member = self._context.members.get(name)
         if member is not None and member.status is MemberStatus.LEAVING:

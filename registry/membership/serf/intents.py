@@ -68,7 +68,7 @@ class IntentHandling:
 
     def announce_leave(self) -> Broadcast | None:
         """Tell all members that this member leaves. Returns None if gossip has no receiver."""
-        # This time is later than every status time that we published, as the clock witnessed each.
+        # The clock has witnessed every earlier intent, so this leave supersedes them all.
         name, l_time = self._context.name, self.clock.take()
         self.receive_leave(name, l_time)
         if not self._context.lower.has_hearers:
@@ -86,7 +86,7 @@ class IntentHandling:
     # The intents in a push/pull.
 
     def merge(self, state: State) -> None:
-        """Apply the status times and the leaves that are new here."""
+        """Apply the joins and leaves in another member's state that are newer than ours."""
         members, left = self._context.members, frozenset(state.left_members)
         ours = members.status_times()
         for name in state.left_members:
@@ -98,12 +98,11 @@ class IntentHandling:
                 self._merge_join(name, l_time)
 
     def _merge_leave(self, name: str, status_time: int) -> None:
-        """The sender believes that a member has left.
+        """Handle a member that a push/pull lists as left.
 
-        The state does not have the time of the leave, which must be later than the status time. If
-        the member is alive here, it was forced to leave, and perhaps the intent did not reach it.
-        Merged states are not gossiped on, so we send it the intent and it refutes. Otherwise it
-        would stay "leaving" here. (Section 8.6 does not have this; others see a normal intent.)
+        A push/pull lacks the time of the leave, so assume one tick after `status_time`. If the
+        member is alive here, it was forced to leave and may not know. Send it the intent so that it
+        can refute; otherwise it would stay "leaving" here. This is our addition to the protocol.
         """
         l_time = status_time + 1
         before = self._context.members.get(name)
@@ -114,9 +113,10 @@ class IntentHandling:
             self._context.lower.send_user((after.address, after.port), intent)
 
     def _merge_join(self, name: str, l_time: int) -> None:
-        """The sender has accepted an intent with this time about a member that has not left."""
+        """Handle a member that a push/pull lists as present, with its latest intent's time."""
         if self.is_about_us(name) and not self._context.members.is_stale(name, l_time):
-            # Not an intent of this run: it is from an earlier run, or another member forced us out.
+            # We did not send this intent. It is from our previous run or from a forced leave, so
+            # supersede it with a new join.
             self.clock.witness(l_time)
             self.announce_join()
         else:

@@ -27,10 +27,10 @@ class LeaveStep(enum.Enum):
 
 
 class Leaving:
-    """Runs the steps. `SerfContext.phase` shows the other parts how far the leave is."""
+    """Runs this member's graceful leave, and shows its progress in `SerfContext.phase`."""
 
     def __init__(self, context: SerfContext, intents: IntentHandling) -> None:
-        #: The pool does not list this member. Another node may have its name there.
+        #: Whether the pool refused our join, perhaps because another node has our name.
         self.is_refused = False
         self._context = context
         self._intents = intents
@@ -44,10 +44,12 @@ class Leaving:
         if context.phase is not MemberPhase.ALIVE:
             return
         context.phase = MemberPhase.LEAVING
-        if context.snapshot and RESTART_TAG not in context.tags:  # a restart needs the members
+        # An agent that restarts keeps the members in its snapshot, so that it can rejoin.
+        if context.snapshot and RESTART_TAG not in context.tags:
             context.snapshot.leave(context.now_ms)
         if self.is_refused:
-            # An intent carries only a name: it would remove another node that has our name (15.14).
+            # Leave silently. An intent carries only a name, so it would remove another node that
+            # has our name (15.14).
             self._end()
             return
         self._intent = self._intents.announce_leave()
@@ -55,10 +57,10 @@ class Leaving:
         self.advance()
 
     def swim_left(self) -> None:
-        """Go on: the SWIM layer has sent its announcement, or has no node to send it to."""
+        """Continue the leave after SWIM has announced it, or has found no node to tell."""
         if self._step is LeaveStep.DEAD:
-            # If this node has just refuted a suspicion, that has cancelled the first intent at
-            # members that had declared it dead. They would list it as failed.
+            # Repeat the intent. If we have just refuted a suspicion, some members have reset us to
+            # alive, and would now list us as failed instead of left.
             self._intents.announce_leave()
             self._begin_step(LeaveStep.PROPAGATE, self._context.config.leave_propagate_delay_ms)
 

@@ -29,10 +29,10 @@ from registry.membership.swim.wire import NodeState, SwimNode
 from registry.values.bounded_dict import BoundedDict
 from registry.values.members import Member, MemberStatus
 
-#: Any member can send intents about unknown names. Beyond this number the oldest is dropped.
+#: The most intents kept about unknown members, since anyone can send them. The oldest is dropped.
 INTENTS_MAX = 4096
 
-#: The status of a node in the merge rules. In the member table, intents decide the status.
+#: SWIM's state -> member status, for the merge rules. In `MemberTable`, intents set the status.
 _STATUSES = {
     NodeState.ALIVE: MemberStatus.ALIVE,
     NodeState.SUSPECT: MemberStatus.ALIVE,
@@ -77,7 +77,7 @@ class RecentIntents:
         return len(self._intents)
 
     def remember(self, kind: IntentKind, node: str, l_time: int, now_ms: int) -> bool:
-        """Store the intent if it is newer than the stored one. Only then is it gossiped on."""
+        """Store the intent if it is the node's newest. Returns whether to gossip it on."""
         kept = self._intents.get(node)
         if kept is not None and l_time <= kept.l_time:
             return False
@@ -118,7 +118,7 @@ class MemberTable:
 
     def __init__(self, *, recent_intent_timeout_ms: int) -> None:
         self._entries: dict[str, _Entry] = {}
-        # Each push/pull has the next two, so they are kept in its form.
+        # Name -> status time. Like `left`, it is kept ready for sending in each push/pull.
         self._times: dict[str, int] = {}
         #: The names of the members that have left.
         self.left: dict[str, None] = {}
@@ -150,13 +150,13 @@ class MemberTable:
             self._servers[node.name] = None
 
     def status_times(self) -> dict[str, int]:
-        """Return the table's own dictionary. Do not change it."""
+        """Each member's status time by name. This is not a copy, so do not change it."""
         return self._times
 
     # Reports of the SWIM layer.
 
     def joined(self, node: Member) -> MemberEvent:
-        """The node is alive. The first status of a new member depends on its stored intent."""
+        """Record that SWIM sees the node alive. An earlier intent may set its first status."""
         entry = self._entries.get(node.name)
         if entry is None:
             entry = self._entries[node.name] = self._new_entry(node)
@@ -175,7 +175,7 @@ class MemberTable:
         return _Entry(member)
 
     def gone(self, name: str, now_ms: int) -> MemberEvent | None:
-        """The node is dead or has left. Returns None if the table already has it as gone."""
+        """Record that SWIM sees the node dead or left. Returns None if that changes nothing."""
         entry = self._entries.get(name)
         if entry is None:
             return None
@@ -190,7 +190,7 @@ class MemberTable:
         return MemberEvent(kind, entry.become(status))
 
     def updated(self, node: Member) -> MemberEvent | None:
-        """The node has new tags, a new address or new versions."""
+        """Record a node's new tags, address or versions."""
         entry = self._entries.get(node.name)
         if entry is None:
             return None
@@ -208,13 +208,13 @@ class MemberTable:
             return IntentResult()
         self._times[name] = l_time
         if entry.member.status is MemberStatus.LEAVING:
-            # Its join may have been reported with the status of an earlier leave intent.
+            # Tell the listeners: they may have seen this member join with the status "leaving".
             event = MemberEvent(MemberEventKind.UPDATE, entry.become(MemberStatus.ALIVE))
             return IntentResult(gossip_on=True, event=event)
         return IntentResult(gossip_on=True)
 
     def is_stale(self, name: str, l_time: int) -> bool:
-        """Whether a known member has already accepted an intent with this time or a later one."""
+        """Whether we have already accepted an intent about this member from `l_time` or later."""
         return name in self._times and l_time <= self._times[name]
 
     def leave_intent(
@@ -222,8 +222,8 @@ class MemberTable:
     ) -> IntentResult:
         """Apply a leave intent.
 
-        With `is_guess` no intent is known, and `l_time` is one above the member's last known time.
-        It is then compared but not stored, because a refutation may have exactly this time.
+        `is_guess` means that the leave was inferred from a push/pull, and `l_time` is an estimate.
+        An estimate is not stored, because the member's refutation may have exactly that time.
         """
         entry = self._entries.get(name)
         kept_time = l_time - 1 if is_guess else l_time
@@ -243,7 +243,7 @@ class MemberTable:
     # Expiry.
 
     def erase(self, name: str) -> MemberEvent | None:
-        """Remove a member that is gone or leaving. One that is alive again stays."""
+        """Remove a member, unless it is alive again."""
         entry = self._entries.get(name)
         if entry is None or entry.member.status is MemberStatus.ALIVE:
             return None

@@ -87,7 +87,7 @@ class State(msgspec.Struct, frozen=True):
     status_times: Annotated[dict[str, int], _TIMES] = msgspec.field(name="StatusLTimes")
     left_members: Annotated[tuple[str, ...], text_list(MEMBERS_MAX)]
     event_l_time: int
-    #: A nil is an empty slot of the sender's ring.
+    #: The sender's recent user events. Empty slots of its ring buffer arrive as nil.
     events: Annotated[
         tuple[EventSlot, ...], struct_list(EventSlot, EVENT_SLOTS_MAX, skips_nil=True)
     ]
@@ -131,13 +131,13 @@ class ConflictResponse(msgspec.Struct, frozen=True):
 
 
 class KeyRequest(msgspec.Struct, frozen=True):
-    """Only sent as the payload of a query."""
+    """The payload of a query that lists, installs, uses or removes a gossip key."""
 
     key: bytes = b""
 
 
 class KeyResponse(msgspec.Struct, frozen=True):
-    """Only sent as the payload of a query response."""
+    """A member's answer to a `KeyRequest`, sent as the payload of a query response."""
 
     result: bool
     message: str = ""
@@ -156,7 +156,7 @@ class RelayMessage(msgspec.Struct, frozen=True):
 
     dest_addr: Annotated[RelayTarget, _TARGET]
     dest_name: str
-    inner: Annotated[bytes, None] = b""  # follows the map
+    inner: Annotated[bytes, None] = b""  # sent after the map, not inside it
 
 
 #: The order is part of the protocol: the position of a message is its type byte.
@@ -187,7 +187,8 @@ def _read_vector(key: str, value: Any) -> tuple[float, ...]:
 _COORDINATE = MapCodec(Coordinate, vec=WireType(_read_vector, lambda vec: list(map(float, vec))))
 _MEMBER = MapCodec(
     Member,
-    address=WireType(lambda key, value: ""),  # `ConflictResponse` has it, as bytes
+    # Not read here: `ConflictResponse.address` keeps the raw bytes.
+    address=WireType(lambda key, value: ""),
     port=UINT16,
     tags=WireType(partial(read_texts_by_name, most=256)),
     status=WireType(_read_status, int),
@@ -211,7 +212,7 @@ def encode_unknown_member() -> bytes:
 
 
 def decode(data: bytes) -> SerfMessage:
-    """Raises `RemoteProtocolError`."""
+    """Decode a Serf message. Raises `RemoteProtocolError` if it is invalid."""
     if not data or data[0] >= len(_KINDS):
         raise RemoteProtocolError(f"no such type of message: {data[:1].hex() or 'empty'}")
     value, used = unpack_prefix(data[1:])
@@ -233,7 +234,10 @@ def encode_tags(tags: dict[str, str]) -> bytes:
 
 
 def decode_tags(meta: bytes) -> dict[str, str]:
-    """Return the tags. Meta without the magic byte is a `role`. Raises `RemoteProtocolError`."""
+    """Decode a node's tags, or raise `RemoteProtocolError`.
+
+    Metadata without the magic byte is taken as the value of the tag `role`.
+    """
     if not meta or meta[0] != _TAGS_MAGIC:
         return {"role": meta.decode(errors="replace")}
     value, _ = unpack_prefix(meta[1:])
@@ -246,7 +250,10 @@ def encode_coordinate(coordinate: Coordinate) -> bytes:
 
 
 def decode_coordinate(payload: bytes) -> Coordinate | None:
-    """Return None if it is missing or of an unknown version. Raises `RemoteProtocolError`."""
+    """Decode the coordinate in an ack, or raise `RemoteProtocolError`.
+
+    Returns None if the ack has no coordinate, or one of an unknown version.
+    """
     if not payload or payload[0] != _COORDINATE_VERSION:
         return None
     value, _ = unpack_prefix(payload[1:])

@@ -57,7 +57,7 @@ TIMEOUT_MS_MAX = 3_600_000
 #: Members with at least this maximum protocol version understand relay frames.
 _RELAY_SINCE = 5
 
-#: A payload takes two bytes more than the nil that it replaces.
+#: The msgpack header of a payload is up to two bytes longer than that of a missing payload (nil).
 _RAW_HEADER_BYTES = 2
 
 
@@ -69,7 +69,7 @@ class SerfQueryFlag(enum.IntFlag):
 
 
 def default_timeout_ms(gossip_interval_ms: int, member_count: int) -> int:
-    """Long enough for gossip to reach `member_count` members, and for their answers."""
+    """A query timeout long enough for gossip to reach all members, and for them to answer."""
     return gossip_interval_ms * TIMEOUT_MULT * math.ceil(math.log10(member_count + 1))
 
 
@@ -91,12 +91,12 @@ class OpenQuery:
     l_time: int
     query_id: int
     deadline_ms: int
-    #: If the query is about our name, the vote gets the answers instead of the application.
+    #: Set for a vote on our name. The vote then gets the answers instead of the application.
     vote: conflict.Vote | None = None
     _seen: set[tuple[str, bool]] = field(default_factory=set)
 
     def is_first(self, node: str, *, is_ack: bool) -> bool:
-        """Whether this is the node's first acknowledgement, or answer. Relays bring copies."""
+        """Whether this is the node's first ack or first answer. Relays can deliver duplicates."""
         is_first = (node, is_ack) not in self._seen
         self._seen.add((node, is_ack))
         return is_first
@@ -106,7 +106,7 @@ class QueryHandling:
     def __init__(self, context: SerfContext) -> None:
         self._context = context
         self.outbox = Outbox(context.settings.swim.retransmit_mult)
-        self.seen = SeenMessages[int](context.config.query_buffer_size)  # their ids
+        self.seen = SeenMessages[int](context.config.query_buffer_size)  # query ids
         self._open: dict[int, OpenQuery] = {}
         self._answerable: dict[tuple[int, int], int] = {}  # (time, id) -> deadline
         self._persisting: dict[int, QueryEvent] = {}  # key queries that wait for the keyring file
@@ -208,7 +208,10 @@ class QueryHandling:
             self._context.deliver(event)
 
     def respond(self, event: QueryEvent, payload: bytes) -> None:
-        """Answer a query. Raises `TooLarge`, `TimedOut`, and `LocalProtocolError` a second time."""
+        """Answer a query.
+
+        Raises `TooLarge`, `TimedOut`, or `LocalProtocolError` if it was already answered.
+        """
         if self._context.now_ms > event.deadline_ms:
             raise TimedOut("response is past the deadline")
         if (event.l_time, event.query_id) not in self._answerable:

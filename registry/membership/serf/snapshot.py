@@ -19,7 +19,8 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-#: How long clocks and losses wait to be written. A join does not: the next start needs the member.
+#: How long `clock` and `not-alive` lines are buffered. `alive` lines are written at once, because a
+#: restart needs them to rejoin.
 FLUSH_INTERVAL_MS = 500
 
 #: The file is rewritten when it is longer than the greater of these.
@@ -29,7 +30,7 @@ COMPACT_BYTES_MIN, COMPACT_BYTES_PER_NODE = 128 * 1024, 256
 #: The names of the three Lamport clocks in the file.
 CLOCKS = MEMBER_CLOCK, EVENT_CLOCK, QUERY_CLOCK = "clock", "event-clock", "query-clock"
 
-#: Other versions take it for a comment.
+#: Starts with "#", so that versions that do not know this line skip it as a comment.
 _INCARNATION = "#incarnation:"
 
 
@@ -39,11 +40,11 @@ class SnapshotState:
 
     alive: dict[str, str] = field(default_factory=dict)  # name -> "ip:port"
     clocks: dict[str, int] = field(default_factory=lambda: dict.fromkeys(CLOCKS, 0))
-    #: The one with which the agent has left, or 0.
+    #: The agent's own incarnation when it left, or 0.
     incarnation: int = 0
 
     def as_file(self) -> SnapshotWrite:
-        """Return the write that replaces the file by the shortest one with this state."""
+        """Return a write that compacts the file to just this state."""
         alive = [f"alive: {name} {address}" for name, address in self.alive.items()]
         clocks = [f"{clock}: {time}" for clock, time in self.clocks.items()]
         own = [f"{_INCARNATION} {self.incarnation}"] if self.incarnation else []
@@ -88,7 +89,7 @@ def _is_time(text: str) -> bool:
 
 
 class SnapshotLog:
-    """Collects facts as lines, and decides when they are written.
+    """Buffers new lines for the snapshot file, and decides when to write them.
 
     `state` is the content of the file at the start, `size_bytes` its length.
     """
@@ -118,7 +119,11 @@ class SnapshotLog:
             self._add(f"{name}: {time}", now_ms + FLUSH_INTERVAL_MS)
 
     def incarnation(self, number: int, now_ms: int) -> None:
-        """The next run starts above it, so that late news of this leave cannot remove that run."""
+        """Record our incarnation at a leave.
+
+        The next run starts with a higher incarnation, so that delayed news of this leave cannot
+        remove it from the pool.
+        """
         self.state.incarnation = number
         self._add(f"{_INCARNATION} {number}", now_ms)
 

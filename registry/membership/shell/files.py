@@ -3,8 +3,9 @@
 The keyring is a JSON list of base64 keys, primary first, and only its owner can read it (gossip.md,
 section 10). `registry.membership.serf.snapshot` describes the snapshot.
 
-The keyring overrides the configured key, unless it is only a copy of an earlier configured key with
-which the agent never met another member. A file `*.untried` has the checksum of such a key.
+The keyring file overrides the configured key, so that a rotated key does not return at a restart.
+But an operator must be able to correct a mistyped key. So a file `*.untried` marks the keyring
+until the agent has met another member, and a new configured key replaces a marked keyring.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class PoolFiles:
         self._has_met_member = False
 
     async def read(self) -> tuple[Keyring | None, SnapshotLog | None]:
-        """Raises `ConfigError` or `Corrupt` if a file is unusable."""
+        """Read the keyring and the snapshot. Raises `ConfigError` or `Corrupt` if unusable."""
         return await asyncio.wrap_future(self._disk.submit(self._read))
 
     def _read(self) -> tuple[Keyring | None, SnapshotLog | None]:
@@ -57,7 +58,7 @@ class PoolFiles:
         state, size_bytes, strange = load_snapshot(path, rejoin_after_leave=rejoins)
         for line in strange:
             log.warning("unknown line in the snapshot: file=%s line=%r", path, line)
-        if strange:  # else the next fact could become the rest of a torn line
+        if strange:  # rewrite the file, or the next line could be appended to a torn line
             self._write_snapshot(state.as_file())
         return ring, SnapshotLog(state, size_bytes, rejoin_after_leave=rejoins)
 
@@ -73,7 +74,7 @@ class PoolFiles:
         self._live.now().serf.queries.keyring_persisted(output.token, error)
 
     def member_met(self) -> None:
-        """The configured key works. That also counts for the agent's other pool."""
+        """Mark the keyrings of both pools as working, now that another member was reached."""
         if not self._has_met_member and (path := self._live.settings.keyring_file):
             self._has_met_member = True
             self._disk.submit(self._keep_keyrings, path.parent)
@@ -86,7 +87,7 @@ class PoolFiles:
             self._live.log.error("could not record that the gossip key works: reason=%s", error)
 
     def save_snapshot(self, write: SnapshotWrite) -> None:
-        """The thread completes it also after `close`."""
+        """Queue a write to the snapshot file. It completes even after `close`."""
         self._disk.submit(self._write_snapshot, write)
 
     async def flush(self) -> None:
@@ -107,7 +108,8 @@ class PoolFiles:
 def open_keyring(settings: PoolSettings, log: logging.Logger) -> Keyring | None:
     """Return the keyring, or None if gossip is not encrypted. Raises `ConfigError`."""
     path = settings.keyring_file
-    # Without a configured key, a deleted keyring would turn encryption off.
+    # Suggest deleting a damaged keyring only if a key is configured. Otherwise following that
+    # advice would turn encryption off.
     stored = load_keyring(path, _RESET if settings.keys else "") if path else ()
     if path and stored and settings.keys not in ((), stored) and _is_untried(path, stored):
         log.warning("the configured key replaces one that never worked: file=%s", path)
@@ -116,7 +118,7 @@ def open_keyring(settings: PoolSettings, log: logging.Logger) -> Keyring | None:
     if not keys:
         return None
     if any(key not in keys for key in settings.keys):
-        # The pool may have removed the configured key. Back in the ring it would open old traffic.
+        # Do not add the configured key: the pool may have removed it on purpose.
         log.warning("the keyring file overrides the configured key: file=%s", path)
     try:
         ring = Keyring(keys)

@@ -1,11 +1,12 @@
 """Keeps this program's servers and foreign servers (`ForeignServers`) out of each other's pool.
 
-The first message of a join already announces the sender, so a refusal afterwards would be too late.
-So an agent that knows one of our servers first reads the members of the other pool, with a
-push/pull that lists no node.
+The first message of a join already announces the sender, so refusing afterwards is too late. An
+agent that knows one of our servers therefore looks before it joins: it reads the other pool's
+members with a push/pull that lists no node.
 
-A stopped server stays alive in gossip for some seconds. Only a refused connection proves that it
-has stopped. One that cannot be reached counts as running, until gossip marks it as failed.
+Gossip shows a stopped server as alive for some seconds, so each foreign server is contacted. A
+refused connection proves that it has stopped. An unreachable server counts as running until gossip
+marks it as failed.
 
 Source: gossip.md, section 12.6.
 """
@@ -26,8 +27,8 @@ from registry.membership.swim.wire import SwimNode
 from registry.runtime.log_limiter import LogLimiter
 from registry.values.members import Member, MemberStatus
 
-#: Foreign servers that are checked for one join, or in one minute. A datacenter has at most
-#: seven, but any member can forge more.
+#: The most foreign servers checked per join, or per minute. A datacenter has at most seven, but any
+#: member can forge more.
 SERVERS_MAX = 32
 
 
@@ -38,9 +39,10 @@ class ForeignServerGuard:
         self._log_limiter = LogLimiter(SERVERS_MAX)
 
     async def validate_join(self, address: Address) -> Sequence[SwimNode]:
-        """Return the stopped foreign servers in the pool at `address`, if ours enter it first.
+        """Check that joining `address` does not bring our servers together with foreign servers.
 
-        Raises `RemoteProtocolError` if one may still run, or if the address does not answer.
+        Returns the foreign servers that have stopped but are still listed as alive. Raises
+        `RemoteProtocolError` if a foreign server may still run, or if the address does not answer.
         """
         if (rule := self._rule) is None:
             return ()
@@ -64,16 +66,16 @@ class ForeignServerGuard:
         return [node for node, member in listed if rule.has_tags(member.tags)][:SERVERS_MAX]
 
     def remove(self, stopped: Sequence[SwimNode]) -> None:
-        """Make them leave now, or their clients would call them for some more seconds."""
+        """Force stopped foreign servers out now, so that their clients stop calling them."""
         for node in stopped:
             core = self._live.now()
             core.swim.declare_dead(node)
             core.serf.intents.force_leave(node.name)
 
     def member_changed(self, event: MemberEvent) -> None:
-        """Log a foreign server that has entered this pool, unless it only seems alive.
+        """Log a foreign server that has entered this pool, if it is really running.
 
-        One that returns before gossip has noticed its stop arrives as an update.
+        Updates count too: a server that restarts before gossip notices causes no join event.
         """
         member, rule = event.member, self._rule
         arrives = event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE)
@@ -89,9 +91,9 @@ class ForeignServerGuard:
         self._live.log.error("%s", text.format(name=server.name, address=server.address))
 
     async def _is_running(self, server: Member, rule: ForeignServers) -> bool:
-        """Ask the process at the server's address, which always lists itself.
+        """Whether the process at the server's address lists itself as that foreign server.
 
-        An open port proves nothing: after a move in place, one of our servers has that address.
+        An open port proves nothing, because one of our servers may have taken over the address.
         """
         address = _address(server)
         try:

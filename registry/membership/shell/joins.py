@@ -17,17 +17,17 @@ from registry.membership.shell.foreign_servers import ForeignServerGuard
 from registry.membership.shell.live_core import LiveCore
 from registry.runtime.tasks import task_group
 
-#: A server tries the next member after this time, because a host that is gone does not refuse.
+#: A rejoining server tries the next member after this time, because a dead host never answers.
 REJOIN_STAGGER_S = 0.2
 
-#: How long a client agent tries its former servers before it follows another cluster.
+#: How long a client agent tries its former servers before it may switch to another cluster.
 SEARCH_S = 5.0
 
 _STOPPED = "this agent has stopped"
 
 
 class Joins:
-    """Runs joins. The core gives each one a token, by which its result finds the caller."""
+    """Runs joins, and hands each result from the core to the caller that waits for it."""
 
     def __init__(self, live: LiveCore, foreign: ForeignServerGuard) -> None:
         self._live, self._foreign = live, foreign
@@ -61,7 +61,8 @@ class Joins:
         settings = self._live.settings
         if is_server(settings.tags):
             return 0
-        # The member list is not enough: this agent may have just started, or have been cut off.
+        # Try the known servers first. The member list may show them as gone only because this agent
+        # has just started or was cut off.
         with suppress(TimeoutError):
             async with asyncio.timeout(SEARCH_S), task_group() as group:
                 for address in settings.known_servers.values():
@@ -99,7 +100,7 @@ class Joins:
         return None
 
     async def _exchange_states(self, address: Address) -> None:
-        if self._live.left.is_set():  # meanwhile; no loop would send the request
+        if self._live.left.is_set():  # the loop has ended and would never send the request
             raise RemoteProtocolError(_STOPPED)
         token = self._live.now().swim.join(address)
         self._waiting[token] = waiting = asyncio.get_running_loop().create_future()
@@ -112,8 +113,8 @@ class Joins:
     async def rejoin(self, addresses: Mapping[str, str]) -> None:
         """Join the pool of the last run again. `addresses` has its members by name.
 
-        A client stops at the first member that answers. A server goes on with those that it still
-        misses: the first may be a server that has just started too, and knows no client either.
+        A client stops at the first member that answers. A server continues with the members that it
+        still lacks, because the first may have just restarted too and know no other members.
         """
         known = list(addresses.items())
         random.shuffle(known)

@@ -24,7 +24,7 @@ from registry.membership.swim.crypto import Keyring
 
 
 class LiveCore:
-    """A `PoolCore` from `begin` until this member has left, or lost its name in a vote."""
+    """Holds the running `PoolCore` and its background tasks, for all parts of the shell."""
 
     def __init__(self, settings: PoolSettings) -> None:
         self.settings = settings
@@ -34,7 +34,7 @@ class LiveCore:
         #: Wakes the loop. Set it when the core has new input.
         self.wake = asyncio.Event()
         self.left = asyncio.Event()
-        #: The parent of streams and writes. None before the loop runs, and after it has ended.
+        #: The task group for streams and file writes. None while the loop is not running.
         self.group: asyncio.TaskGroup | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -60,13 +60,13 @@ class LiveCore:
 
     @property
     def running(self) -> PoolCore:
-        """The core, for reading and for inputs that take the time. Raises `LocalProtocolError`."""
+        """The core, without updating its clock. Raises `LocalProtocolError` before `begin`."""
         if self._core is None:
             raise LocalProtocolError("the pool was not started")
         return self._core
 
     def now(self) -> PoolCore:
-        """Return the core, set to the current time. The loop performs its outputs next."""
+        """Return the core with its clock updated, and wake the loop to perform its outputs."""
         core = self.running
         core.at(now_ms())
         self.wake.set()

@@ -16,7 +16,7 @@ FLAP_S: Final = 60.0
 class PoolMetrics:
     def __init__(self, recorder: Recorder, network: str) -> None:
         self._recorder, self._network = recorder, network
-        #: The members that are failed now.
+        #: When each currently failed member failed, by name.
         self._failed_at_s: dict[str, float] = {}
 
     def count(self, name: str, amount: float = 1) -> None:
@@ -32,8 +32,7 @@ class PoolMetrics:
             self.sample(measured.name, measured.took_ms)
 
     def count_event(self, event: SerfEvent) -> None:
-        """Events and queries are counted without their names, which need a permission to be
-        read."""
+        """Count an event. Names of events and queries stay out of metrics: ACLs protect them."""
         if not isinstance(event, MemberEvent):
             self.count("serf.events" if isinstance(event, UserEvent) else "serf.queries")
             return

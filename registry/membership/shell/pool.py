@@ -51,12 +51,12 @@ from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member, MemberStatus
 
-#: Packets to handle before callers and streams get a turn.
+#: How many packets the loop handles before it lets other tasks run.
 _PACKETS_PER_STEP = 256
 
 
 class GossipPool:
-    """One member of one gossip pool."""
+    """This agent's membership in one pool: join, leave, list members, send events and queries."""
 
     def __init__(self, settings: PoolSettings) -> None:
         self.settings = settings
@@ -126,7 +126,7 @@ class GossipPool:
             )
 
     def close(self) -> None:
-        """Close the sockets and end all waiting calls, without leaving. `run` ends with this."""
+        """Close the sockets and end all waiting calls, without announcing a leave."""
         self._inbox.close()
         if self._tcp is not None:
             self._tcp.close()
@@ -140,7 +140,7 @@ class GossipPool:
     # The loop.
 
     async def _loop(self) -> None:
-        """Collect input, then step once, until this member has left or lost its name."""
+        """Feed the core and perform its outputs, until this member has left or lost its name."""
         core, wake, metrics = self._live.running, self._live.wake, self._live.metrics
         loop = asyncio.get_running_loop()
         while not self._live.left.is_set() and self._name_lost is None:
@@ -200,8 +200,8 @@ class GossipPool:
         self._live.metrics.count_event(event)
         if isinstance(event, MemberEvent):
             kind, member = event.kind.name, event.member
-            # Operators search the log for these words: EventMemberJoin, EventMemberFailed …
-            # An update is a change of tags, which every member would log for every other.
+            # Keep Consul's wording, such as EventMemberJoin, because operators search for it.
+            # Updates are only DEBUG: every member would log every change of tags.
             level = logging.DEBUG if event.kind is MemberEventKind.UPDATE else logging.INFO
             text = "serf: EventMember%s: %s %s"
             self._log.log(level, text, kind.title(), member.name, member.address)
@@ -298,7 +298,10 @@ class GossipPool:
         self._live.now().serf.events.fire(name, payload, coalesce=coalesce)
 
     def respond(self, query: QueryEvent, payload: bytes) -> None:
-        """Answer a query. Raises `TooLarge`, `TimedOut`, and `LocalProtocolError` a second time."""
+        """Answer a query.
+
+        Raises `TooLarge`, `TimedOut`, or `LocalProtocolError` if it was already answered.
+        """
         self._live.now().serf.queries.respond(query, payload)
 
     async def query(self, question: NewQuery) -> AsyncGenerator[QueryAnswer, None]:

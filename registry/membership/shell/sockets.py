@@ -13,7 +13,7 @@ from typing import Any, cast
 from registry.errors import ConfigError
 from registry.membership.addresses import Address, format_address
 
-#: Datagrams that may wait for the core. More are dropped, as the kernel would do.
+#: The most datagrams that wait for the core. More are dropped, as the kernel would do.
 INBOX_MAX = 4096
 
 #: The size of the kernel's receive buffer, which holds packets while this process is busy.
@@ -90,7 +90,7 @@ class PacketInbox(asyncio.DatagramProtocol):
         self._wake()
 
     def error_received(self, exc: Exception) -> None:
-        """Ignore it: an earlier packet met a closed port, and the probes will detect that."""
+        """Ignore the error: a packet hit a closed port, which the probes will detect anyway."""
 
     def take(self, most: int) -> list[tuple[bytes, Address]]:
         """Return the oldest datagrams. If more are left, wake the loop again."""

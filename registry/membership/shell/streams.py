@@ -1,10 +1,9 @@
 """Serves incoming TCP streams, and opens those that the core requests. One message each way.
 
-In a pool of 5,000 nodes each push/pull has 1.5 MB, and attackers may send 10 MB. Decoding takes
-long if the sender has compressed it, or if its nodes are new. One thread does this for the whole
-process, so a flood of long messages takes at most half of the interpreter's time. The core then
-applies the decoded message step by step, between other inputs. A reply is made of kept bytes, and
-does not wait for that thread.
+In a pool of 5,000 nodes a push/pull has 1.5 MB, and an attacker may send 10 MB. Decoding that would
+block the event loop. So one thread decodes all long messages, and a flood of them takes at most
+half of the interpreter's time. The core then applies a message in small steps, between other
+inputs. Replies are assembled from cached bytes, without that thread.
 
 Source: gossip.md, section 2.7.
 """
@@ -30,25 +29,25 @@ from registry.runtime.listener import Accepted, Listener, StreamProtocol
 from registry.runtime.shares import Budget, Claim, Irrevocable, Slots, expire, outgoing_slots
 from registry.values.source_address import source_address
 
-#: Longer messages are decoded in the thread. Decompressed they may be a hundred times as long.
+#: Messages above this size are decoded in a thread, as they may decompress a hundredfold.
 SHORT_BYTES: Final = 4096
 
-#: Limit for the received bytes of all long messages that are not yet handled, nor in the thread.
+#: The memory limit for all long messages, not counting those in the decoding thread.
 LONG_BYTES_MAX: Final = 48 << 20
 
-#: Most incoming connections, including those whose message has not arrived yet.
+#: The limit on incoming connections, including those that have sent nothing yet.
 CONNECTIONS_MAX: Final = 4 * STREAMS_MAX
 
-#: Long requests that the thread holds at a time. The others wait where they can be refused.
+#: The most requests in the decoding thread. The rest wait in a queue that can still refuse them.
 _DECODING_MAX: Final = 4
 
-#: The longest wait in each of the two queues under overload. A peer gives up after 10 s.
+#: How long a request may wait for decoding, and again for serving. A peer gives up after 10 s.
 _WAIT_S_MAX: Final = 4.0
 
 _CHUNK_BYTES = 64 << 10
 
-#: For each full chunk of a reply, the next push/pulls gather this long, and share their reply. That
-#: is 0.1 s with 5,000 members, ten times as long as it takes to make one.
+#: After a reply, wait this long per chunk of it, so that the next push/pulls can share one reply.
+#: With 5,000 members that is 0.1 s, ten times the cost of building a reply.
 _GATHER_MS_PER_CHUNK = 4
 
 _thread = ThreadPoolExecutor(1, thread_name_prefix="gossip-streams")
@@ -75,7 +74,8 @@ class Streams:
         self._live.metrics.count("memberlist.tcp.accept")
         is_allowed = self._live.settings.allows(accepted.peer[0])
         if is_allowed and (task := self._live.spawn(self._serve(accepted, reader, writer))):
-            # Not in `_serve`: a task that is cancelled before its start runs no `finally`.
+            # Close in a callback: if the task is cancelled before it starts, a `finally` in
+            # `_serve` would never run.
             task.add_done_callback(lambda _: writer.transport.abort())
         else:
             writer.transport.abort()
@@ -104,20 +104,22 @@ class Streams:
         else:
             request = await self._decode_in_turn(memory, data)
         if isinstance(request, Ping):
-            await self._send_reply(request, writer)  # a late one would fail a probe
+            await self._send_reply(request, writer)  # skip the queue: a late ack fails a probe
         else:
             await self._serving.run(
                 memory.caller, "", 1, partial(self._send_reply, request, writer)
             )
 
     async def _decode_in_turn(self, memory: Claim, data: bytes) -> StreamResult:
-        """Under overload the oldest request is at work, and both limits would end it first.
+        """Decode a long request in the thread, once a slot is free.
 
-        So its slot bounds its memory meanwhile, and a timeout does not free that slot.
+        Under overload, the memory budget and the timeout would both hit the oldest request first,
+        which is the one being decoded. So it leaves the budget while it is decoded, and keeps its
+        slot even after a timeout. The number of slots then bounds the memory.
         """
 
         def start() -> Irrevocable:
-            if memory.is_displaced:  # its task is about to be cancelled
+            if memory.is_displaced:  # evicted from the budget, and about to be cancelled
                 raise Overloaded("too many long gossip messages")
             memory.release()
             return Irrevocable(self._decode_in_thread(data))
@@ -152,7 +154,7 @@ class Streams:
         self._live.wake.set()
 
     async def read_nodes(self, address: Address) -> Sequence[SwimNode]:
-        """Return the nodes that another node knows, and tell it none.
+        """Fetch another node's list of nodes, without revealing ours.
 
         Raises `RemoteProtocolError`.
         """
@@ -249,7 +251,7 @@ async def exchange_message(request: OpenStream, bind_ip: str, metrics: PoolMetri
 
 
 def dial_error(error: Exception) -> str:
-    """Return why an address could not be reached, in the words of the API."""
+    """Describe why an address could not be reached, in Consul's wording where it has one."""
     if isinstance(error, TimeoutError):
         return "i/o timeout"
     if isinstance(error, ConnectionRefusedError):
@@ -260,7 +262,7 @@ def dial_error(error: Exception) -> str:
 
 
 def count_received(memory: Claim) -> Callable[[int], None]:
-    """Return the function that counts the received bytes of one message. Short ones are free."""
+    """Return a callback that charges a message's bytes to `memory` once the message is long."""
     total = 0
 
     def received(byte_count: int) -> None:

@@ -24,7 +24,7 @@ from typing import TypeAlias
 from registry.membership.addresses import Address
 from registry.membership.interfaces import ANYBODY, Recipient
 
-#: If an `Outbox` is longer, the message that was sent most often is dropped.
+#: The most messages in an `Outbox`. Beyond that, the message that was sent most often is dropped.
 DEPTH_MAX = 4096
 
 
@@ -64,7 +64,7 @@ def transmit_limit(mult: int, node_count: int) -> int:
 
 
 class TransmitQueue:
-    """The queue. It rejects messages longer than `bytes_max`, which would never fit a packet."""
+    """A queue of messages to gossip. It drops messages over `bytes_max`, which fit no packet."""
 
     def __init__(self, retransmit_mult: int, bytes_max: float = math.inf) -> None:
         self._retransmit_mult = retransmit_mult
@@ -107,7 +107,7 @@ class TransmitQueue:
             rank = self._ranks[position]
             room = limit - overhead
             if -rank[1] > room:
-                # Skip to the longest message that fits, with as many transmissions or more.
+                # Too long. Skip to the next message in the queue's order that could fit.
                 position = bisect_left(self._ranks, (rank[0], -room, -self._numbers - 1), position)
                 continue
             if not self._by_rank[rank].should_go_to(recipient):

@@ -35,8 +35,8 @@ from registry.membership.swim.wire import Encodable, NodeState, encode, encode_u
 #: Nodes with at least this maximum protocol version understand a CRC around packets.
 _CRC_SINCE = 5
 
-#: In pools up to this size every node probes all others soon enough, and sends its news to all of
-#: them. So ten nodes send a message 90 times instead of 80; nine nodes 72 times instead of 36.
+#: A pool up to this size is *small*: each node sends each message to all other nodes, and needs no
+#: extra probes. That costs little: ten nodes send a message 90 times instead of 80.
 SMALL_POOL_NODES = 10
 
 #: Handles the reply of a stream; the returned iterator does it step by step.
@@ -44,7 +44,7 @@ OnReply = Callable[[StreamResult], Iterator[None]]
 
 
 class Measured(NamedTuple):
-    """One event for a counter of the metrics, or with `took_ms` for a timer."""
+    """One measurement for the metrics: a count, or with `took_ms` a duration."""
 
     name: str
     took_ms: float | None = None
@@ -54,7 +54,7 @@ class Measured(NamedTuple):
 class SwimContext:
     config: SwimConfig
     name: str
-    #: The address at which other nodes reach this one. Its port also replaces a missing port.
+    #: Our advertised address. Its port is also assumed for nodes that announce no port.
     address: Address
     rng: random.Random
     envelope: GossipEnvelope
@@ -66,7 +66,7 @@ class SwimContext:
     streams: dict[int, OnReply] = field(default_factory=dict)
     #: Received data that was not used, counted by reason.
     dropped: Counter[str] = field(default_factory=Counter)
-    #: For the shell to take. A step that measures more loses the oldest measurements.
+    #: Measurements that the shell has not collected yet. The oldest are dropped on overflow.
     measured: deque[Measured] = field(default_factory=lambda: deque(maxlen=4096))
     _seq_no: int = 0
     _tokens: int = 0
@@ -109,7 +109,7 @@ class SwimContext:
         return any(self.hears_gossip(entry) for entry in self.nodes)
 
     def next_turn_ms(self, missed_ms: float, interval_ms: int) -> float:
-        """Return the first time from now on that is whole intervals after `missed_ms`."""
+        """Return the next tick of a periodic timer that missed its tick at `missed_ms`."""
         return self.now_ms + (missed_ms - self.now_ms) % max(interval_ms, 1)
 
     def next_seq_no(self) -> int:

@@ -97,7 +97,8 @@ class SwimCore:
     def _is_quiet(self) -> bool:
         """Whether rounds of gossip can be skipped.
 
-        They also run during probes and suspicions, because `advance` detects pauses with them.
+        They are not skipped during probes and suspicions, because `advance` uses a late round to
+        detect that this process was paused.
         """
         context = self._context
         has_suspects = self._precedence.next_deadline_ms() is not None
@@ -123,7 +124,7 @@ class SwimCore:
         # Gossip is due several times a second. If it is late, this process has not been running.
         late_ms = now_ms - self._gossip_ms
         if late_ms > self._config.probe_timeout_ms:
-            # Answers may wait unread in the sockets, so healthy nodes would be suspected.
+            # Extend the deadlines: answers from healthy nodes may be waiting unread in the sockets.
             self._precedence.postpone(late_ms)
             self._prober.postpone(late_ms)
         self._precedence.advance()
@@ -165,7 +166,7 @@ class SwimCore:
             self._context.drop("packet", f"source={source[0]}:{source[1]} {error}")
 
     def _receive_message(self, data: bytes, source: Address) -> None:
-        """Handle one message of a packet. If it is invalid, the others still count."""
+        """Handle one message of a packet. An invalid message does not affect the others."""
         try:
             message = decode_packet_message(data)
         except RemoteProtocolError as error:
@@ -241,7 +242,8 @@ class SwimCore:
         """Tell all nodes that a node is dead, without a suspicion first. A live one refutes it."""
         context = self._context
         message = Dead(node.incarnation, node.name, context.name)
-        if context.nodes.get(node.name) is None:  # a join does not add the suspects of the pool
+        # Unknown here, because a join skips suspected nodes. Only spread the message.
+        if context.nodes.get(node.name) is None:
             context.queue.add(node.name, encode(message))
         else:
             self._precedence.dead(message)

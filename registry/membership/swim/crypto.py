@@ -53,12 +53,13 @@ class Keyring:
 
     @property
     def keys(self) -> tuple[bytes, ...]:
-        """Primary first."""
+        """All installed keys, with the primary key first."""
         return tuple(self._ciphers)
 
     def install(self, key: bytes) -> None:
         """Add a key. A key that is already installed keeps its position."""
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # late: keys are optional
+        # Imported here, because pools without encryption do not need it.
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
         if len(key) not in KEY_SIZES:
             raise Rejected("key size must be 16, 24 or 32 bytes")

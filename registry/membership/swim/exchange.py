@@ -4,11 +4,9 @@ Gossip spreads news. Push/pull repairs what gossip lost, heals partitions, and l
 received nodes are handled like gossip, with one exception: nodes that the sender believes dead are
 only suspects here, so that they can refute.
 
-If many nodes join at once, as after a partition, gossip brings each alive message to almost all
-nodes, but not to all: with 200 nodes each node gets each message a dozen times on average, but now
-and then one of the 40 000 pairs of node and message is missed. In a pool of that size the next
-regular push/pull may be two minutes away. So each node does an extra one after such a storm, at a
-random moment. A regular one in the middle of the storm is too early to replace it.
+When many nodes join at once (a *storm*), as after a partition, some node usually misses some alive
+message. With 200 nodes, the next regular push/pull may be two minutes away. So each node does an
+extra push/pull at a random moment after a storm.
 
 A refused joiner gets no error, because the other node answers before it checks the request. So this
 node asks again some time after a join, and looks whether it is listed now.
@@ -54,8 +52,8 @@ _NODES_PER_STEP = 50
 #: Delay between a join and the check that it was accepted. The other node merges in milliseconds.
 _CONFIRM_AFTER_MS = 1000
 
-#: A storm is at least 1/16 of the pool, and at least 8 nodes, that join after one push/pull. So the
-#: cost of extra push/pulls is bounded by the number of joins.
+#: A storm of joins is at least 1/16 of the pool and at least 8 nodes since the last push/pull. This
+#: keeps the cost of extra push/pulls proportional to the number of joins.
 _STORM_SHARE = 16
 _STORM_NODES_MIN = 8
 
@@ -72,7 +70,7 @@ class Exchange:
         self._precedence = precedence
         self._next_ms = context.now_ms + context.rng.random() * self._interval_ms
         self._confirmations: deque[tuple[float, Address]] = deque()
-        #: By the flag Join, the reply that requests are waiting for.
+        #: The shared reply that waiting requests will get: one for joins, one for other requests.
         self._next_replies: dict[bool, Callable[[], StreamContent]] = {}
         self._newcomers = 0
         #: When to do the extra push/pull after a storm. More joins do not change it.
@@ -91,7 +89,8 @@ class Exchange:
         now_ms = self._context.now_ms
         while self._confirmations and self._confirmations[0][0] <= now_ms:
             _, address = self._confirmations.popleft()
-            # That node got our state a moment ago, and may have hundreds of joiners.
+            # In a large pool, send only our own entry. The other node has just received our state,
+            # and may be busy with hundreds of joiners.
             is_large = len(self._context.nodes) > _UNSCALED_NODES
             self._open(address, partial(self._confirm, address), join=False, is_brief=is_large)
         is_after_storm = now_ms >= self._after_storm_ms
@@ -203,9 +202,10 @@ class Exchange:
         return self._serve_other(result)
 
     def _next_reply(self, *, join: bool) -> Callable[[], StreamContent]:
-        """Return the function that makes one reply for all requests that arrive before its call.
+        """Return a function that builds one shared reply for all requests that are waiting.
 
-        So no reply is older than its request, and a storm of joins shares the work and the memory.
+        Requests that arrive after it was built get a new reply, so no reply is older than its
+        request. Sharing saves work and memory when many nodes join at once.
         """
 
         def make() -> StreamContent:
@@ -215,7 +215,7 @@ class Exchange:
         return self._next_replies.setdefault(join, cache(make))
 
     def _serve_other(self, result: StreamResult) -> StreamSteps:
-        yield from ()  # one step is enough
+        yield from ()  # makes this a generator, although it has only one step
         context = self._context
         match result:
             case OuterLayerError():

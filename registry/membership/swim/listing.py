@@ -1,4 +1,4 @@
-"""The nodes in the form of a push/pull, kept current with each change.
+"""Caches the encoded form of each node, to make push/pull cheap in a large pool.
 
 A node is encoded when it changes, not when it is sent. Other agents encode a node to the same
 bytes, so a received node that is already known needs neither decoding nor merging.
@@ -15,11 +15,11 @@ from registry.membership.swim.wire import NodeState, SwimNode, Versions, encode_
 class Listing:
     def __init__(self) -> None:
         self._nodes: dict[str, SwimNode] = {}
-        #: By name, in the order of their first appearance: this node comes first.
+        #: Name -> encoded node, in order of first appearance. This node comes first.
         self.encoded: dict[str, bytes] = {}
-        #: By their bytes. Any thread may call `get`, because an entry never becomes wrong.
+        #: Encoded node -> node. Any thread may call `get`, because an entry never becomes wrong.
         self.decoded: dict[bytes, SwimNode] = {}
-        #: The number of nodes with each state and versions.
+        #: How many nodes have each combination of state and protocol versions.
         self.spoken = Counter[tuple[NodeState, Versions]]()
         self.suspects: dict[str, None] = {}
 

@@ -2,9 +2,9 @@
 
     clear | code code code … | clear | code code … | end     width grows 9 -> 12 as the table fills
 
-The encoder produces the same bytes as the real agents, so tests can encode recorded packets again.
-It clears the table one code before the table would be full (at 4095), and so does not depend on how
-a decoder treats a full table. The decoder does support full tables, as other encoders may use them.
+The encoder produces the same bytes as Consul, so tests can compare it with recorded packets. It
+clears its table one code before the table is full (at 4095). The decoder also supports full tables,
+which other encoders may use.
 
 Both loops are written for speed: every packet passes through them, and a push/pull of 5,000 members
 has 300,000 codes. So the decoder unpacks hundreds of codes with a few operations on one integer.
@@ -29,15 +29,15 @@ _TABLE_FULL = (1 << _WIDTH_MAX) - 1
 #: The decoder reads this many codes into one integer. It must be a power of two.
 _CODES_AT_ONCE = 512
 
-#: A new table costs as much as hundreds of codes, so beyond the first few each needs this much
-#: input. Real encoders clear only a full table, after 5 KB.
+#: Clearing the table is costly, so an input may use two tables plus one per 256 bytes. That stops
+#: only attackers: real encoders clear the table after about 5 KB.
 _TABLES_MIN, _TABLE_BYTES_MIN = 2, 256
 
 _LITERALS = [bytes([value]) for value in range(256)] + [b"", b""]
 
 
 def encode(data: bytes, *, leading_clear: bool = True) -> bytes:
-    """Compress `data`. Other agents accept a missing leading clear code, but never omit it."""
+    """Compress `data`. Consul always sends the leading clear code, but does not require it."""
     out = bytearray()
     table: dict[int, int] = {}  # (code << 8 | next byte) -> code of both together
     width, top, overflow = _WIDTH_MIN, _END, 1 << _WIDTH_MIN
@@ -104,11 +104,14 @@ def decode(data: bytes, bytes_max: int) -> bytes:
 
 
 class _Table:
-    """Each code adds an entry: its own bytes, and the first byte of the next code."""
+    """The decoder's dictionary.
+
+    Each code adds an entry: its bytes plus the next code's first byte.
+    """
 
     def __init__(self) -> None:
         self._entries = list(_LITERALS)
-        #: The first byte of each entry, and of the one that waits for the next code.
+        #: The first byte of each entry, including the entry that the next code will complete.
         self._firsts = list(_LITERALS)
         self._previous = b""
 
@@ -149,7 +152,7 @@ def _read_codes(
         moved = bits & mask
         bits = bits ^ moved | moved << shift
     words = bits.to_bytes(2 * count, "little")
-    text, stop = words.decode("utf-16-le"), None  # a text is searched much faster than a tuple
+    text, stop = words.decode("utf-16-le"), None  # `str.find` is much faster than a tuple search
     for code in (_CLEAR, _END):
         if (index := text.find(chr(code), 0, count)) >= 0:
             count, stop = index, code
@@ -158,9 +161,10 @@ def _read_codes(
 
 @cache
 def _spreading_steps(width: int) -> list[tuple[int, int]]:
-    """Return the masks and shifts that give each code of an integer 16 bits.
+    """Return the masks and shifts that spread an integer's packed codes to 16 bits each.
 
-    The first step moves the upper half of the codes, the next that of each half, and so on.
+    The first step moves the upper half of the codes, the second the upper half of each half, and so
+    on.
     """
     steps, half = [], _CODES_AT_ONCE
     while half := half // 2:

@@ -42,7 +42,7 @@ class NodeEntry:
     suspicion: Suspicion | None = None
     is_dropped: bool = False
     gossiped_ms: float = 0.0  # when the gossip timer last chose it
-    #: The same agent's alive message from another address. It is applied once this node is dead.
+    #: An alive message from this agent at a new address, held until the old address is dead.
     alive_elsewhere: Alive | None = None
 
     @property
@@ -67,7 +67,7 @@ class NodeTable:
         self._order: list[NodeEntry] = []
         self._position = 0
         self._ring: list[tuple[int, str]] = []
-        #: Put an entry's view here after each change.
+        #: The encoded nodes for push/pull. Call `listing.put` after each change of an entry.
         self.listing = Listing()
 
     def __len__(self) -> int:
@@ -112,7 +112,7 @@ class NodeTable:
     def next_to_probe(
         self, fits: Callable[[NodeEntry], bool], on_round_end: Callable[[], None]
     ) -> NodeEntry | None:
-        """Return the next node that fits. Calls `on_round_end` after each round, to drop nodes."""
+        """Return the next node that `fits` accepts. Calls `on_round_end` after each full round."""
         for _ in range(len(self._order) + 1):
             if self._position >= len(self._order):
                 on_round_end()
@@ -128,7 +128,7 @@ class NodeTable:
         return None
 
     def after(self, name: str, fits: Callable[[NodeEntry], bool]) -> NodeEntry | None:
-        """Return the first node after `name` in the ring that fits."""
+        """Return the first node after `name` in the ring that `fits` accepts."""
         start = bisect_left(self._ring, _ring_key(name)) + 1
         for place in range(start, start + len(self._ring) - 1):
             entry = self._entries[self._ring[place % len(self._ring)][1]]
@@ -139,7 +139,10 @@ class NodeTable:
     def is_near_predecessor(
         self, name: str, target: str, count: int, fits: Callable[[NodeEntry], bool]
     ) -> bool:
-        """Whether `name` is one of the last `count` nodes before `target` in the ring that fit."""
+        """Whether `name` is among the `count` nodes before `target` in the ring.
+
+        Only nodes that `fits` accepts are counted.
+        """
         start = bisect_left(self._ring, _ring_key(target))
         for place in range(start - 1, start - len(self._ring), -1):
             other = self._ring[place][1]  # a negative place continues at the end of the list
@@ -151,7 +154,7 @@ class NodeTable:
         return False
 
     def choose(self, count: int, fits: Callable[[NodeEntry], bool]) -> list[NodeEntry]:
-        """Return up to `count` random nodes that fit. It may miss some if few nodes fit."""
+        """Return up to `count` random nodes that `fits` accepts. Sampling may miss a few."""
         chosen: list[NodeEntry] = []
         total = len(self._order)
         for _ in range(3 * total):

@@ -23,7 +23,7 @@ from registry.membership.swim import crypto, lzw
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.wire import STREAM_BYTES_MAX, MessageType
 
-#: Other agents compute the size of the length table in 8 bits, so they cannot read 128 parts.
+#: The most messages in one packet. Consul computes a size in 8 bits, which overflows at 128.
 COMPOUND_PARTS_MAX = 127
 
 COMPOUND_HEADER_BYTES = 2
@@ -75,14 +75,14 @@ def encrypt_stream(
 
 
 class OuterLayerError(RemoteProtocolError):
-    """A layer around a stream's message cannot be removed. The sender gets this text as reply."""
+    """A stream could not be decrypted or decompressed. The sender gets this text as the reply."""
 
 
 class GossipEnvelope(msgspec.Struct, frozen=True):
-    """Adds and removes the layers, as configured for this node.
+    """Wraps and unwraps messages: encryption, checksum, compression and packing into one packet.
 
-    The two switches turn on encryption in a running pool. First all nodes get keys with both
-    switches off, then `encrypts_outgoing` is turned on, then `verifies_incoming` (2.6).
+    To encrypt a running pool, first give all nodes keys with both flags off. Then turn on
+    `encrypts_outgoing` everywhere, and finally `verifies_incoming` (2.6).
     """
 
     keyring: Keyring | None = None
@@ -129,7 +129,11 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
     # Streams.
 
     def encode_stream(self, message: bytes) -> bytes:
-        """Never compresses: that would take a hundred times as long as the rest of a join."""
+        """Encrypt a stream's message if so configured.
+
+        Streams are never compressed, because that would take a hundred times as long as the rest of
+        a join.
+        """
         if self.keyring and self.encrypts_outgoing:
             message = encrypt_stream(message, self.keyring)
         return message

@@ -44,13 +44,13 @@ _INCARNATIONS = 1 << 32
 class Precedence:
     def __init__(self, context: SwimContext) -> None:
         self._context = context
-        # (deadline, tie-break, node, suspicion). If a deadline changes, its old entry stays. At the
-        # top it is recognized, as it does not match the suspicion's deadline, and dropped.
+        # A heap of (deadline, tie-break, node, suspicion). A changed deadline adds a new entry, and
+        # the outdated entry is dropped when it reaches the top.
         self._timers: list[tuple[float, int, NodeEntry, Suspicion]] = []
         self._ties = itertools.count()
-        #: Each node that another node's message has made this node suspect, or that may have moved.
+        #: Publishes each node that another node accuses, or that may have moved to a new address.
         self.suspects = Publisher[NodeEntry]()
-        #: Each node that has joined or returned.
+        #: Publishes each node that has joined or returned.
         self.newcomers = Publisher[NodeEntry]()
 
     # This node.
@@ -98,7 +98,7 @@ class Precedence:
         """Refute a report about this node that carries `incarnation`."""
         is_ahead = is_newer(incarnation, entry.incarnation)
         entry.incarnation = _next_incarnation(incarnation if is_ahead else entry.incarnation)
-        # An accused node was probably slow to answer, so its own view of others is in doubt too.
+        # We were probably accused for being slow, so be slower to accuse others (Lifeguard).
         self._context.health.change(1)
         self._broadcast(entry, self.own_alive_message())
 
@@ -245,9 +245,9 @@ class Precedence:
             self.suspects.publish(entry)
 
     def _hurry_if_moved(self, entry: NodeEntry) -> None:
-        """Wait for no further accusers of a suspect that has announced another address.
+        """Shorten the timeout of a suspect that has announced a new address.
 
-        If most members have moved, too few of them probe the old address.
+        Further accusers may never come, because few nodes still probe the old address.
         """
         suspicion = entry.suspicion
         if suspicion and entry.alive_elsewhere and suspicion.shorten():
@@ -307,7 +307,7 @@ class Precedence:
             self.alive(entry.alive_elsewhere)
 
     def expel(self, name: str) -> None:
-        """Treat another node as dead. Other nodes are not told: for them it may be a member."""
+        """Mark a node as dead without gossiping that: other nodes may still accept it."""
         entry = self._context.nodes.get(name)
         if entry is not None and not entry.is_gone:
             entry.suspicion = entry.alive_elsewhere = None
@@ -342,12 +342,12 @@ def _is_outdated(message: Alive | Suspect | Dead, entry: NodeEntry) -> bool:
 
 
 def is_newer(incarnation: int, than: int) -> bool:
-    """Whether `incarnation` is newer than `than`. If they are half the range apart, each is."""
+    """Whether `incarnation` is newer than `than`, allowing for wrap-around (RFC 1982)."""
     return 0 < (incarnation - than) % _INCARNATIONS <= _INCARNATIONS // 2
 
 
 def _next_incarnation(incarnation: int) -> int:
-    return (incarnation + 1) % _INCARNATIONS or 1  # 0 marks a node that was never heard
+    return (incarnation + 1) % _INCARNATIONS or 1  # skip 0, which means "never heard from"
 
 
 def _claimed_node(message: Alive) -> SwimNode:

@@ -51,14 +51,14 @@ from registry.membership.swim.wire import (
 _STREAM_PING_SINCE = 3
 _NACK_SINCE = 4
 
-#: How many nodes challenge a suspect: as many accusers as count, and a few to spare.
+#: How many nodes probe a new suspect at once: enough for the shortest timeout, plus spares.
 _CHALLENGERS = 8
 
-#: Challenges that one node runs at a time. A node that loses its own network suspects all others,
-#: and if the pool is cut in two, half of it is suspected. Neither must cause a burst of packets.
+#: The most suspects that one node challenges at a time. A partition creates many suspects at once,
+#: and that must not cause a burst of packets.
 _CHALLENGES_MAX = 3
 
-#: A node that reaches any part of the pool gets an answer within this many probe intervals.
+#: `is_answered` turns False after this many probe intervals without any answer.
 _ANSWERED_INTERVALS = 10
 
 
@@ -88,7 +88,7 @@ class ProbeSchedule:
 
     choose: Callable[[], NodeEntry | None]
     next_ms: float
-    nodes_min: int  # in a smaller pool there is no node to choose, and the schedule sleeps
+    nodes_min: int  # the schedule pauses while the pool has fewer nodes
     probe: Probe | None = None
 
 
@@ -129,7 +129,10 @@ class Prober:
         return min(deadlines, default=None)
 
     def skip_idle_turns(self) -> None:
-        """Move sleeping schedules on, so that nodes do not probe together when the pool grows."""
+        """Advance paused schedules by whole intervals, which keeps their random offsets.
+
+        Otherwise all nodes would probe at the same moment when the pool grows.
+        """
         context = self._context
         for each in self._schedules:
             if each.next_ms < context.now_ms and len(context.nodes) < each.nodes_min:
@@ -157,7 +160,8 @@ class Prober:
     def challenge(self, suspect: NodeEntry) -> None:
         """Probe a node that another node suspects, if this node is one of its challengers.
 
-        Any node probes one that has moved: it may be the last that knows the old address.
+        A suspect that has announced a new address is probed regardless of the ring, because this
+        node may be the last to know the old address.
         """
         nodes = self._context.nodes
         if self._context.is_small_pool or len(self._challenges) >= _CHALLENGES_MAX:
@@ -182,7 +186,8 @@ class Prober:
     def _begin(self, node: NodeEntry) -> Probe:
         context, config = self._context, self._context.config
         wait_ms: float = config.probe_interval_ms
-        if not node.alive_elsewhere:  # a move explains a silence better than our own health
+        # Wait longer if our own health is poor, unless the node is known to have moved.
+        if not node.alive_elsewhere:
             wait_ms = context.health.scale(config.probe_interval_ms)
         probe = Probe(
             node=node,

@@ -1,4 +1,4 @@
-"""Indirect pings: pings a node for another node, which got no ack from it.
+"""Indirect pings: when node A gets no ack from node B, it asks this node to ping B.
 
 Source: gossip.md, section 4.
 """
@@ -12,15 +12,15 @@ from registry.membership.addresses import Address
 from registry.membership.swim.context import SwimContext
 from registry.membership.swim.wire import Ack, IndirectPing, Nack, Ping
 
-#: Requests that are served at a time. A healthy pool has a handful. More are dropped, so that no
-#: sender can fill our memory, or make us flood a node with pings.
+#: The most indirect pings served at a time; a healthy pool needs a handful. More are dropped, so
+#: that no sender can fill our memory, or make us flood a node with pings.
 RELAYS_MAX = 1024
 
 
 @dataclass(slots=True)
 class _Relay:
     requester: Address
-    seq_no: int  # the requester's
+    seq_no: int  # the sequence number that the requester chose
     wants_nack: bool
 
 
@@ -28,7 +28,7 @@ class Relays:
     def __init__(self, context: SwimContext) -> None:
         self._context = context
         self._open: dict[int, _Relay] = {}  # by our own sequence number
-        # All have the same timeout, so they end in the order in which they began.
+        # (deadline, sequence number). All relays have the same timeout, so this stays sorted.
         self._deadlines: deque[tuple[float, int]] = deque()
 
     def serve(self, request: IndirectPing, source: Address) -> None:

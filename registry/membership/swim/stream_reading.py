@@ -71,7 +71,10 @@ class StreamBuffer:
 
 
 def _measure(data: bytearray, values: ValueReader, bytes_max: int) -> Iterator[int | None]:
-    """Not a method: with that cycle, megabytes would wait for the garbage collector."""
+    """Yield None while more bytes are needed, and then the message's length.
+
+    As a method of `StreamBuffer` it would form a reference cycle, and keep megabytes alive.
+    """
     message_type = data[0]
     if message_type == MessageType.ENCRYPT:
         yield from _measure_encrypted(data, bytes_max)

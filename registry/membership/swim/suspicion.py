@@ -43,7 +43,7 @@ def spread_ms(gossip_interval_ms: int, gossip_nodes: int, node_count: int) -> in
 
 
 class SuspicionLimits(msgspec.Struct, frozen=True):
-    """`confirmations` is k: this many further accusers shorten the timeout from max to min."""
+    """The timeouts of a suspicion. `confirmations` further accusers shorten max to min."""
 
     confirmations: int
     min_ms: int

@@ -117,13 +117,13 @@ def _read_versions(key: str, value: Any) -> Versions:
 
 
 def _read_listed_versions(key: str, value: Any) -> Versions:
-    # If a node is too old to send versions, the whole merge will be refused because of it.
+    # A node too old to send versions gets zeros, so the version check refuses the merge.
     return _versions(read_bytes(key, value) or bytes(6))
 
 
 @lru_cache(maxsize=256)
 def _versions(raw: bytes) -> Versions:
-    # Other agents read these bytes without a check of the length, and crash if there are fewer.
+    # Never pass on a wrong length: Consul does not check it, and crashes on fewer bytes.
     if len(raw) != 6:
         raise RemoteProtocolError(f"Vsn of {len(raw)} bytes")
     return Versions(*raw)
@@ -188,7 +188,7 @@ class Alive(msgspec.Struct, frozen=True):
 
 
 class Dead(msgspec.Struct, frozen=True):
-    """`accuser` is the node itself if it left on purpose."""
+    """Announces that `node` is dead. If `accuser` is the node itself, it left on purpose."""
 
     incarnation: Uint32
     node: str
@@ -263,7 +263,7 @@ PacketMessage: TypeAlias = Ping | IndirectPing | Ack | Nack | Suspect | Alive | 
 StreamMessage: TypeAlias = Ping | Ack | ErrorReply | UserMessage | PushPull
 Encodable: TypeAlias = Ping | IndirectPing | Ack | Nack | Suspect | Alive | Dead | ErrorReply
 
-#: Returns the node that is encoded to these bytes, or None if they must be decoded.
+#: Looks up an already known node by its encoded bytes. None means that they must be decoded.
 KnownNode: TypeAlias = Callable[[bytes], SwimNode | None]
 
 
