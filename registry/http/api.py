@@ -64,7 +64,7 @@ encode_json = msgspec.json.Encoder().encode
 
 
 class Responder(Protocol):
-    """Turns the read of a request into its response. The response cache is one."""
+    """Runs a request's query and renders the response. The response cache implements this."""
 
     def __call__(
         self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
@@ -79,14 +79,15 @@ async def read_and_render(
 
 
 async def _leave_unfinished(request: ApiRequest, response: ApiResponse) -> None:
-    """For a request that no pipeline has made."""
+    """The default of `ApiRequest.finish`, for requests that did not come through the pipeline."""
 
 
 class ApiRequest(msgspec.Struct, frozen=True):
     """A request as a handler gets it.
 
-    `agent`, `options` and `is_cached` are its target, which `registry.http.requests.targets` has
-    resolved: the agent reads and writes in the requested datacenter.
+    `?dc=`, the read options and `?cached` are already resolved into `agent`, `options` and
+    `is_cached` (`registry.http.requests.targets`). So `agent` reads and writes in the requested
+    datacenter.
     """
 
     agent: AgentFacade
@@ -95,13 +96,13 @@ class ApiRequest(msgspec.Struct, frozen=True):
     argument: str  # key, name or id: the rest of the path if the route's pattern ends in "/"
     query: Parameters
     headers: Mapping[str, str]  # names in lower case
-    read_body: Callable[[int | None], Awaitable[bytes]]  # argument: limit in bytes (413 beyond)
+    read_body: Callable[[int | None], Awaitable[bytes]]  # takes a limit in bytes
     client: tuple[str, int] = ("", 0)
     pattern: str = ""  # the pattern of the route that matched
     read_parts: Callable[[int], AsyncIterator[bytes]] | None = None
     options: ReadOptions = ReadOptions()
     is_cached: bool = False  # whether `?cached` applies
-    #: The blocking reads that requests share: those of group waits and of streams.
+    #: Lets equal blocking requests and streams share one read.
     shared: SingleFlight = msgspec.field(default_factory=SingleFlight)
     responder: Responder = read_and_render
     #: Writes a finished response at once. The handler must still return that response.
@@ -111,17 +112,19 @@ class ApiRequest(msgspec.Struct, frozen=True):
     finish: Callable[[ApiRequest, ApiResponse], Awaitable[None]] = _leave_unfinished
     #: The path and the query string as the client sent them.
     raw_target: tuple[bytes, bytes] = (b"", b"")
-    #: None if no endpoint is blocked and no interceptor asks for them.
+    #: What the request touches (`registry.http.subjects`). None if no block or audit needs to know.
     subjects: Subjects | None = None
     #: The agent of the local datacenter, once `agent` has been replaced by that of another.
     home: AgentFacade | None = None
 
     def shows_key(self, name: str | bytes) -> bool:
-        """Whether a list of names may contain the key: `block_endpoints` does not cover it."""
+        """Whether a list of key names may show this key, which `block_endpoints` can forbid."""
         return self.subjects is None or self.subjects.allows_key(name)
 
     def declare(self, subjects: Iterable[Subject]) -> None:
-        """Name what the request reaches beyond its own path. Raise `HttpError` 403 if blocked."""
+        """Declare data that the request touches outside its own path. Raises 403 if it
+        is blocked.
+        """
         if self.subjects is not None:
             self.subjects.declare(subjects)
 
@@ -170,7 +173,8 @@ class ApiResponse(msgspec.Struct):
     stream: AsyncIterator[bytes] | None = None
     #: Whether `stream` only ends when the client disconnects or the server stops.
     is_endless: bool = False
-    #: Whether the stream is complete after any part, like the live log. An endless one always is.
+    #: Whether the stream may end cleanly after any part, like the live log. `is_endless` implies
+    #: this.
     is_feed: bool = False
     #: Whether `body` is a file, which is compressed more thoroughly.
     is_file: bool = False
@@ -232,7 +236,8 @@ Function = TypeVar("Function", bound=Callable[[ApiRequest], Awaitable[Any]])
 Part = Operation | Parameter | str | Body | SuccessResponse | ErrorResponse | Requires
 Parts = tuple[Part, ...]
 
-#: No server sees the requests to these paths, so each of their operations must have a `Requires`.
+#: The agent answers these paths itself, so no server checks the token. Each operation needs a
+#: `Requires`.
 AGENT_PATHS = ("/v1/agent/", "/v1/event/", "/v1/operator/keyring", "/debug/")
 
 
@@ -262,9 +267,10 @@ class Routes:
     ) -> Callable[[Function], Function]:
         """Return a decorator that registers a function, or adds another form of its path.
 
-        `parts` are whole operations, or the parts of one; a text is a fixed part of the path. The
-        function's docstring is the description, and its return type is the response unless `parts`
-        have one. `more` sets other fields of the `Operation`.
+        `parts` are the operation's parameters, body, responses and errors, or whole `Operation`
+        objects. A string is a fixed part of the path. The function's docstring is the description,
+        and its return type is the response unless `parts` have one. `more` sets other fields of the
+        `Operation`.
         """
 
         def register(function: Function) -> Function:

@@ -107,7 +107,7 @@ def create_application(
 def application_routes(
     pipeline: RequestPipeline, extensions: Sequence[HttpExtension]
 ) -> list[routing.BaseRoute]:
-    """Return the routes for the pipeline's present router. A plugin cannot take the core's."""
+    """Return the Starlette routes. The core's come first, so that no plugin can shadow them."""
     agent = pipeline.agent
     mounts = [create(pipeline) for each in extensions for create in each.mounts]
     routes: list[routing.BaseRoute] = [CoreEndpoints(pipeline), *mounts]

@@ -23,7 +23,7 @@ class HttpExtension(msgspec.Struct, frozen=True, kw_only=True):
     routes: Sequence[Routes] = ()
     #: Each creates a Starlette mount. Plugins cannot add routes below its path.
     mounts: Sequence[Callable[[RequestPipeline], ApiRoute]] = ()
-    #: Each creates an object that runs around every request. A reload keeps the first ones.
+    #: Factories of objects that run around every request. They are created once, not at a reload.
     interceptors: Sequence[Callable[[AgentFacade], Interceptor]] = ()
     #: Further topics of `/v1/stream`, by name.
     feeds: Mapping[str, Feed] = msgspec.field(default_factory=dict)

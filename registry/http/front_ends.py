@@ -12,5 +12,5 @@ from registry.http.watch_data import render_watch
 
 
 def front_ends(sockets: OpenSockets | None = None) -> FrontEnds:
-    """Return the HTTP server. `sockets` listen already."""
+    """Return what the agent needs of this layer. `sockets` are already listening."""
     return FrontEnds(partial(HttpServer, sockets=sockets), render_watch, show_record)

@@ -271,7 +271,7 @@ def _responses(form: Operation, shared: _Components) -> dict[str, Any]:
 
 
 def _add_errors(rendered: dict[str, Any], status: int, errors: list[ErrorResponse]) -> None:
-    """Add the error texts, from status 500 up also as schema: there the list is complete."""
+    """List the error texts. From status 500 up the list is complete, so it becomes a schema too."""
     texts = [each.text for each in errors if each.text not in ("", "…")]
     listed = "".join(f"\n- `{text}`" for text in texts)
     rendered.setdefault("description", _STATUS_NAMES.get(status, "Rejected"))
@@ -310,7 +310,7 @@ def _release_unset(schema: dict[str, Any], struct: type[msgspec.Struct]) -> None
 
 
 def _header(name: str) -> dict[str, Any]:
-    """Refer to a header of the core. Any other one, of a feature or a plugin, is a text."""
+    """Describe a response header: by reference if the core defines it, else as a plain string."""
     if name in _HEADERS:
         return {"$ref": f"#/components/headers/{name}"}
     return {"schema": {"type": "string"}}

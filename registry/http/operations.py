@@ -174,7 +174,7 @@ class QueryFlag(Parameter, frozen=True):
     def _value(self, texts: list[str]) -> bool:
         try:
             (value,) = {parse_bool(text or "true") for text in texts}
-        except ValueError:  # also for contradicting values
+        except ValueError:  # also raised if repeated values contradict each other
             if self.is_strict:
                 raise _UNCLEAR_FLAG.error(self.name) from None
             return True
@@ -188,7 +188,8 @@ class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
     """A query parameter whose text `parse` converts."""
 
     parse: Callable[[str], T]
-    #: The error if `parse` raises `ValueError`. A "…" in quotes is the value, another the reason.
+    #: The error if `parse` raises `ValueError`. A quoted "…" becomes the value, a bare one the
+    #: reason.
     invalid: ErrorResponse
     #: Whether an empty value is parsed, too. Otherwise it counts as missing.
     parses_empty: bool = False
@@ -251,8 +252,8 @@ def indexed(shape: Any, about: str = "OK", media: str = JSON_MEDIA) -> SuccessRe
     return SuccessResponse(shape, about, media=(media,), headers=INDEX_HEADERS)
 
 
-#: Names in a `Requires`: the agent's node; the argument in the path; each object that the request
-#: reads or changes. Only the handler knows those objects, so it validates or filters them.
+#: Placeholders for the name in a `Requires`. `OWN_NODE` is the agent's node, and `ARGUMENT` the
+#: name in the path. With `EACH`, the handler checks each object that the request touches.
 OWN_NODE, ARGUMENT, EACH = "{node}", "{argument}", "{each}"
 
 
@@ -304,7 +305,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     is_namespaced: bool = False
     #: Whether an id in the path may be a credential, which logs must not show in full.
     has_secret_ids: bool = False
-    #: Whether its pattern lies within another one, which keeps the other methods.
+    #: Whether this pattern lies below another route, which still serves all other methods there.
     is_overlay: bool = False
 
     def path_template(self) -> str:

@@ -133,7 +133,7 @@ async def _validate_path(requires: Requires, request: ApiRequest) -> None:
 
 
 def _public_location(request: ApiRequest, url: str) -> str:
-    """Starlette builds its redirects from `Host`, which is wrong behind a reverse proxy."""
+    """Rewrite a redirect that Starlette built from `Host`, which is wrong behind a proxy."""
     host = re.escape(request.headers.get("host", ""))
     own = re.fullmatch(rf"https?://{host}(/(?![/\\]).*)", url)
     return reference(request.headers, request.raw_target[0], own[1]) if own else url
@@ -169,7 +169,7 @@ def _api_of_client(
     request: ApiRequest,
     note_age: Callable[[int], None] | None = None,
 ) -> Api:
-    """Call it on the agent's event loop."""
+    """Return the plugin API with the client's token. Call it on the agent's event loop."""
 
     def reaches(subject: Subject, name: str) -> None:
         if subject == "path":

@@ -250,7 +250,7 @@ class HttpServer:
         await self.request_pipeline.close()
 
     def _start_all(self) -> None:
-        """Let no request wait from now on: a server that stops waits only for tasks."""
+        """Start all queued requests, because a stopping server waits only for started requests."""
         self._bursts.end()
         if self._uvicorn is None:
             for connection in list(self.state.connections):
@@ -280,7 +280,7 @@ def _create_pipeline(agent: AgentFacade, extensions: list[HttpExtension]) -> Req
 
 
 def _head_limit(max_header_bytes: int) -> limits.Limit:
-    """Like Consul, always allow 4 KiB."""
+    """Return the size limit of a request's head. As in Consul, it is at least 4 KiB."""
     if max_header_bytes <= 0:
         return limits.HEAD
     return limits.HEAD._replace(maximum=max(max_header_bytes, 4096))
@@ -289,17 +289,18 @@ def _head_limit(max_header_bytes: int) -> limits.Limit:
 def _create_uvicorn(
     application: Starlette, head_limit: limits.Limit, deadlines: Deadlines
 ) -> uvicorn.Server:
-    import uvicorn  # only if it is chosen: it takes a twentieth of the start
+    import uvicorn  # imported only if chosen, because it slows the start
 
     config = uvicorn.Config(
         application,
         interface="asgi3",
-        http="h11",  # its class for httptools collects a head of any size
+        http="h11",  # with httptools, uvicorn would buffer a head of any size
         ws="none",
         lifespan="off",
         log_config=None,
         access_log=False,  # a URL may contain a token
-        h11_max_incomplete_event_size=2 * head_limit.maximum,  # `ConnectionRules` names the limit
+        # Higher than our limit, so that `ConnectionRules` gives the more helpful error.
+        h11_max_incomplete_event_size=2 * head_limit.maximum,
         timeout_keep_alive=math.ceil(deadlines.idle_s),
         proxy_headers=False,  # a client must not choose its address with `X-Forwarded-For`
         backlog=BACKLOG,

@@ -27,8 +27,8 @@ class Subject(NamedTuple):
 def of_key(name: str | bytes, *, is_prefix: bool = False) -> list[Subject]:
     """Return the subjects of a key, or of all values with a prefix.
 
-    A list of names is no prefix: otherwise one blocked folder would make all others unreachable.
-    It leaves out the blocked names instead.
+    Do not use `is_prefix` for a list of key names: one blocked folder would block the whole list.
+    Such a list omits the blocked names instead.
     """
     text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
     return [Subject(_KEYS + text, is_prefix)]
@@ -41,7 +41,7 @@ def of_service(name: str) -> list[Subject]:
 
 
 def of_instances(*names: str) -> list[Subject]:
-    """Return the subjects of these services. Without names, each blocked service blocks them."""
+    """Return the subjects of these services. No names means all, so any blocked service blocks."""
     if not names:
         return [Subject(each.path, is_prefix=True) for each in of_service("")]
     return [each for name in names for each in of_service(name)]
@@ -105,5 +105,5 @@ class Subjects:
 
 
 def _comparable(path: str) -> str:
-    """The catalog ignores the case of names, and so do ids in hex. Keys do not."""
+    """Lower-case a path for comparison, unless it names a key: only keys are case-sensitive."""
     return path if path.startswith(_KEYS) else path.lower()

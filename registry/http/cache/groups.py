@@ -1,4 +1,4 @@
-"""The group wait: blocking requests that wait for the same share one read and one response."""
+"""Lets equal blocking requests wait as a group, which shares one read and one response."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ _GROUP_WAIT_MS = 300_000
 
 
 class Rendered(Protocol):
-    """What a group makes of a result."""
+    """A query result as a group has rendered it."""
 
     @property
     def index(self) -> int: ...
 
     @property
     def response(self) -> ApiResponse | None:
-        """None if each request has to make its own."""
+        """The shared response, or None if each request has to render its own."""
 
 
 R = TypeVar("R", bound=Rendered)
 
 
 class _Blocking(msgspec.Struct, frozen=True):
-    """Adds to the server's number of blocking reads for the time of a block."""
+    """Adjusts the server's count of blocking reads during a `with` block."""
 
     reads: Reads | None
     count: int
@@ -57,7 +57,7 @@ class GroupWait:
     """The wait of one request, whose time begins now.
 
     Requests form a group if they have the same query, index, token, mode, encoding and `variant`.
-    That names all else that their rendering depends on.
+    `variant` must cover everything else that the response depends on.
     """
 
     def __init__(self, request: ApiRequest, options: ReadOptions, variant: Hashable) -> None:
@@ -107,7 +107,7 @@ class GroupWait:
         render: Callable[[ReadResult], Awaitable[R]],
         offer: Callable[[R], None],
     ) -> R:
-        """Wait with the others. The server's metric counts each request, and not their read."""
+        """Join the group's wait. The metric of blocking reads counts each member, not the group."""
         agent = self._request.agent
         server = agent.cache_validator if agent.is_home else None
         reads = server.reads if server and server.reads.may_answer(self._options) else None
@@ -133,7 +133,7 @@ class GroupWait:
                 is_early = (time.monotonic() - began_s) * 1000 < 0.99 * _GROUP_WAIT_MS
                 if result.index > index or is_early:
                     break
-                del result  # it may be large
+                del result  # free the result before blocking again
         rendered = await render(result)
         if rendered.response is not None and not rendered.response.head:
             await request.finish(request, rendered.response)

@@ -36,8 +36,8 @@ from registry.server.reading.cache_validator import (
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
 
-#: Added to the parameters in the key of a response that the short path must not find. No query
-#: string has a space.
+#: Marks the cache key of a response that must not be served as a cache hit without its handler. It
+#: cannot collide with a real key, because no query string has a space.
 _FROM_VIEW = b" view"
 
 
@@ -68,7 +68,9 @@ class ResponseCache:
             self._own_changes.subscribe(self._drop_all)
 
     def _drop_all(self, _: None) -> None:
-        """A follower confirms a change of its own services before its state has that change."""
+        """Drop all responses after a local registration, which a follower's state may
+        still lack.
+        """
         self._table.clear()
 
     def close(self) -> None:
@@ -103,7 +105,9 @@ class ResponseCache:
     async def respond_from_view(
         self, request: ApiRequest, view: View, render: Render, *, is_hit: bool
     ) -> ApiResponse:
-        """Return `render` of the view's result. If it `is_hit`, the short path gets it too."""
+        """Render the view's result. If `is_hit`, later requests get it without running
+        a handler.
+        """
         parameters = request.query.unblocked + (b"" if is_hit else _FROM_VIEW)
         key = cache_key(request.raw_target[0], parameters, request.token, request.headers)
         if (cached := self.find(key)) is not None:
@@ -120,7 +124,7 @@ class ResponseCache:
         entry = self._table.by_key.get(key)
         if not (entry and entry.value is cached) and source.use():
             self._misses += 1
-            cached.response.headers.clear()  # saves memory: `head` has them
+            cached.response.headers.clear()  # saves memory: they are encoded in `head`
             self._table.put(key, cached, source, size_of(key, cached.response))
         return cached.response
 
@@ -141,13 +145,15 @@ class ResponseCache:
                 await self._shared.together("quorum", lambda: validator.reads.admit(options))
             except NotLeader:
                 return await _read_uncached(read, options)
-        if entry.value is None:  # a long read: do not start one more for each client
+        if entry.value is None:  # the query is still running for another request: queue behind it
             name = "long", key
             return await self._shared.queued(name, lambda: self._cached_or_read(read, options))
         return await self._cached_or_read(read, options)
 
     async def _cached_or_read(self, read: _Read, options: ReadOptions) -> CachedResponse:
-        """A consistent read has had its quorum round."""
+        """Return the cached response, or read. A consistent read has already confirmed
+        the quorum.
+        """
         if options.mode != "consistent":
             return self.find(read.key) or await self._read_and_store(read, options)
         entry = self._table.by_key.get(read.key)
@@ -170,7 +176,9 @@ class ResponseCache:
             if not is_usual:
                 self._table.drop(entry)
             elif entry.topics and result.value and not read.query.further_topics(result.value):
-                index = None  # not for an empty result, which has the index of its whole table
+                # The topics cover this result, so it survives other writes. An empty result does
+                # not, because it has the index of its whole table.
+                index = None
             cached = await _rendered(read, result)
         except BaseException:
             self._table.drop(entry)
@@ -179,12 +187,12 @@ class ResponseCache:
         source = FromState(
             validator, Demand.of(options), agent.token, permissions, index, response, contact_ms
         )
-        response.headers.clear()  # saves memory: `head` has them
+        response.headers.clear()  # saves memory: they are encoded in `head`
         self._table.complete(entry, cached, source, size_of(read.key, response))
         return cached
 
     async def _watch(self, read: _Read, options: ReadOptions) -> CachedResponse:
-        """Answer a blocking read. Most things have one watcher, so the first forms no group."""
+        """Answer a blocking read. The first watcher waits alone, because most have no company."""
         name = read.key, options.min_index
         self._watchers[name] = watchers = self._watchers.get(name, 0) + 1
         try:
@@ -198,7 +206,8 @@ class ResponseCache:
         at_once = replace(options, min_index=0, wait_ms=0)
         current = await self._current(read, at_once)
         is_newer = current.index > index
-        # The server counts the waiters of a lock, and lets a list of hidden keys block.
+        # Leave two cases to the server: it counts each waiter of a lock, and it keeps blocking if
+        # an empty list only looks new because all its keys are hidden.
         if current.is_lock or (is_newer and current.is_empty):
             return await _read_uncached(read, options)
         if is_newer:

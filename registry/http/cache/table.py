@@ -30,7 +30,7 @@ class CachedResponse(msgspec.Struct, frozen=True, eq=False, gc=False):
     """A finished response, and what a blocking read needs to know of its result."""
 
     response: ApiResponse
-    pattern: str  # of the route, for its metrics
+    pattern: str  # the route's pattern, for metrics
     index: int  # X-Consul-Index
     is_empty: bool
     is_lock: bool  # whether it shows a key that a session holds
@@ -40,7 +40,7 @@ def size_of(key: CacheKey, response: ApiResponse) -> int:
     """The bytes that a cached response needs."""
     path, parameters, token, _ = key
     size = _RESPONSE_BYTES + len(parameters) + _text_bytes(token)
-    size += 3 * len(path)  # the topics repeat it
+    size += 3 * len(path)  # the entry's topics contain the path too
     return size + len(response.head) + len(response.body) + sum(map(len, response.pieces or ()))
 
 

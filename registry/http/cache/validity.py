@@ -1,4 +1,4 @@
-"""The source of a response that a server has made from its own state."""
+"""Decides whether a response that a server has cached from its own state is still valid."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ _WITH_LEASE: Final = ReadOptions()
 
 
 class FromState(msgspec.Struct, gc=False):
-    """The `Source` of such a response. The topics of its entry report the changes.
+    """The validity check of one cached response. Writes invalidate it separately, by topic.
 
-    It needs no view, so a hit keeps only bytes in memory, and the leader's lease can vouch for it.
+    Unlike a view, it keeps no decoded rows, and on the leader it can answer default reads.
     """
 
     validator: CacheValidator
@@ -33,7 +33,10 @@ class FromState(msgspec.Struct, gc=False):
     contact_ms: int  # `X-Consul-LastContact` in the response, which each use updates
 
     def use(self, has_quorum: bool = False) -> bool:
-        """`has_quorum`: a quorum round that began after the request has confirmed this leader."""
+        """Whether the response may be sent now.
+
+        `has_quorum` says that a quorum has confirmed this leader since the request arrived.
+        """
         validator, index = self.validator, self.applied_index
         proof = _STALE if self.demand.mode == "stale" else _WITH_LEASE
         contact_ms = validator.last_contact_ms(proof)

@@ -1,4 +1,4 @@
-"""Answers reads from the agent's views: `registry.agent.reading.answer` says which."""
+"""Answers HTTP reads from the agent's views, if `registry.agent.reading.answer` allows it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from registry.state.base import Query, ReadOptions, ReadResult
 
 
 class ViewResponder:
-    """Has the `Responder` of the pipeline. It passes on each read that no view answers."""
+    """The pipeline's first `Responder`. It passes on each read that no view can answer."""
 
     def __init__(self, cache: ResponseCache | None) -> None:
         self._cache = cache

@@ -5,7 +5,8 @@ limits:
 
 * An address may have only so many connections (`ConnectionLimit`).
 * One iteration of the event loop parses only so many packets (`registry.runtime.pacing.bursts`).
-* A request starts when its lane has room (`registry.runtime.pacing.admission`).
+* A request starts when its *lane*, the queue for its urgency, has room
+  (`registry.runtime.pacing.admission`).
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ from registry.runtime.pacing.admission import Lane, Lanes
 from registry.runtime.pacing.bursts import WAITING_MAX, BurstQueue
 from registry.runtime.shares import VITAL_BYTES_MAX, CallerPath, Urgency
 
-#: The beginnings of the patterns whose loss would end a session, an instance or the agent itself.
+#: Path prefixes that get priority under load, because losing such a request would end a session, an
+#: instance or the agent itself.
 VITAL: Final = (
     "/v1/status/",
     "/v1/session/renew/",
@@ -31,12 +33,12 @@ VITAL: Final = (
     *(f"/v1/agent/check/{verb}/" for verb in ("pass", "warn", "fail", "update")),
 )
 
-#: An address may have this many connections more than its limit without a request, or waiting for
-#: the error response. (Consul resets them.) A further one displaces the oldest of them.
+#: Extra connections that an address may have while they are silent or wait for their 429 response.
+#: Beyond this number, the oldest is closed.
 REFUSED_AT_ONCE_MAX: Final = 64
 
-#: TCP does not tell a half-close from a disconnect. A client that ends its input this soon after
-#: its request has not given up.
+#: TCP cannot tell a half-close from a disconnect. If a client ends its input this soon after its
+#: request, we assume that it still wants the response.
 HALF_CLOSE_S: Final = 0.1
 
 _VITAL_REQUEST: Final = re.compile(rb"[A-Z]++ (?:%b)" % "|".join(VITAL).encode())
@@ -57,7 +59,7 @@ class ConnectionLimit:
     counts: Counter[str] = field(default_factory=Counter)
 
     def enter(self, address: str) -> int:
-        """Count a connection. Return 0 if it is allowed, else the client's connections."""
+        """Count a connection. Return 0 if it is allowed, else how many the address now has."""
         self.counts[address] += 1
         count = self.counts[address]
         return count if address and 0 < self.maximum < count else 0
@@ -85,11 +87,11 @@ class Admission:
         self, limit: ConnectionLimit, bursts: BurstQueue, lanes: Lanes, accepted: Accepted
     ) -> None:
         self._limit, self._bursts, self._lanes, self._accepted = limit, bursts, lanes, accepted
-        #: Whether the connection counts and is within the limit, so that it may stay open.
+        #: Whether the connection was accepted within the limit of its address, and may stay open.
         self.is_established = False
         self._has_spoken = self._is_counted = False
         self._over_limit = 0
-        #: The connection begins with a vital request. That request passes the first two limits.
+        #: Whether the first request is `VITAL`. It then skips the connection limit and the pacing.
         self._is_probe = False
         self._entered: tuple[Lane, Flow] | None = None
         self._ticket: Ticket | None = None  # kept until `leave`, also after its start
@@ -100,7 +102,7 @@ class Admission:
         if not self._is_counted:
             is_first, self._has_spoken = not self._has_spoken, True
             if b"\r\n\r\n" in packet:
-                self._count()  # or it might be displaced as a silent connection while it waits
+                self._count()  # count it now, or it could be closed as silent while it waits
                 if is_first and _VITAL_REQUEST.match(packet):
                     self._is_probe = True
                     step()
@@ -140,20 +142,22 @@ class Admission:
         urgency = urgency_of(method, pattern, query, body_bytes)
         lane = self._lanes[urgency]
         flow = flow_of(self._accepted.caller, method, pattern, query, headers)
-        # The routes of all plugins are one flow. One of them must not shut out the others.
+        # All plugin routes count as one flow, so never refuse that flow as a whole: one busy route
+        # would shut out the others.
         if pattern and lane.refuses(flow):
             refuse()
             return
         self._entered = lane, flow
         self._ticket = lane.enter(flow, start, refuse)
-        # A read that starts at once is answered before the end of input is seen, unless it blocks.
+        # Allow a half-close for writes and queued reads. Other reads are either answered before we
+        # see it, or they block, and then the end of input must cancel them.
         may_half_close = method != "GET" or (self._ticket and urgency is not Urgency.BLOCKING)
         self._half_closes_until_s = time.monotonic() + HALF_CLOSE_S if may_half_close else 0.0
         if self._bursts.has_ended:
             self.start_now()
 
     def leave(self, *, was_refused: bool = False) -> None:
-        """End the request, also one that still waits. `was_refused`: by any queue of any agent."""
+        """End the request, even if it is still queued. `was_refused`: by overload at any agent."""
         if self._ticket is not None:
             self._ticket.withdraw()
             self._ticket = None
@@ -175,7 +179,7 @@ class Admission:
             ticket.refuse()
 
     def start_now(self) -> None:
-        """Start the request if it still waits: a server that stops waits only for tasks."""
+        """Start a queued request now, because a stopping server waits only for started requests."""
         if ticket := self._waiting():
             ticket.withdraw()
             ticket.start()
@@ -202,6 +206,6 @@ def urgency_of(method: str, pattern: str, query: bytes, body_bytes: float) -> Ur
 def flow_of(
     caller: CallerPath, method: str, pattern: str, query: bytes, headers: Mapping[str, str]
 ) -> Flow:
-    """Requests to one endpoint differ by their token, and by the agent that answers them."""
+    """Return the request's flow for fair queueing: by caller, endpoint, token and target."""
     token = headers.get("x-consul-token") or headers.get("authorization")
     return caller, (method, pattern), (token, *_SETS_APART.findall(query)) if query else (token,)

@@ -14,10 +14,10 @@ from typing import Final
 from registry.http.api import ApiResponse
 from registry.runtime.shares import Budget, CallerPath, Claim
 
-#: Requests, from their first byte until they are answered.
+#: Total memory of all requests, from their first byte until they are answered.
 REQUEST_BYTES_MAX: Final = 128 << 20
 
-#: Responses that are still being sent at a second sweep. Fast readers never count.
+#: Total memory of responses to slow readers, whose send buffer stays full between two checks.
 RESPONSE_BYTES_MAX: Final = 128 << 20
 
 #: Usual requests are smaller than this, and do not count.
@@ -26,7 +26,7 @@ FREE_BYTES: Final = 4096
 
 @dataclass(slots=True)
 class ClientMemory:
-    """The budgets of one server."""
+    """The memory budgets for the requests and responses of one HTTP server."""
 
     requests: Budget = field(default_factory=lambda: Budget(REQUEST_BYTES_MAX, "large requests"))
     responses: Budget = field(default_factory=lambda: Budget(RESPONSE_BYTES_MAX, "unread answers"))
@@ -35,7 +35,9 @@ class ClientMemory:
 
 
 class ConnectionMemory:
-    """What one connection holds. Each `drop` must free it."""
+    """The memory that one connection holds. The `drop` callbacks must free it when it
+    is evicted.
+    """
 
     def __init__(self, shared: ClientMemory, caller: CallerPath) -> None:
         self._shared, self._caller = shared, caller
@@ -73,7 +75,8 @@ class ConnectionMemory:
         # More than the body is unsent for a stream, or if an earlier response is still buffered.
         size = self._body_bytes // readers[self._counted_id]
         size += max(0, unsent_bytes - self._body_bytes)
-        self._response.resize(min(size, budget.total // 4))  # a few of any size must fit
+        # Cap the charge, so that a few responses of any size always fit.
+        self._response.resize(min(size, budget.total // 4))
 
     def release_response(self) -> None:
         if self._response is not None:

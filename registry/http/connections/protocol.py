@@ -50,20 +50,20 @@ logger = logging.getLogger("registry.http")
 PIPELINED_MAX = 64
 UNREAD_BYTES_MAX = 512 * 1024
 
-#: A packet with more lines (headers, chunks or requests) takes over a millisecond to parse, and a
-#: longer URL to decode. They wait for their turn (`registry.runtime.pacing.step_queue`).
+#: A packet with more lines, or a longer URL, takes over a millisecond to parse. So it waits for its
+#: turn (`registry.runtime.pacing.step_queue`).
 _LINES_MAX, _SHORT_URL_BYTES = 1024, 4096
 
 #: How long to discard further input of a rejected client, in seconds.
 LINGER_S = 1.0
 
-#: A longer body is written beside its head instead of being copied behind it.
+#: A body up to this size is joined with its head for one write. A longer body is not copied.
 _COPIED_BYTES_MAX = 8192
 
 #: TLS copies what it sends, and hides the copy from flow control. So it gets long bodies in slices.
 _TLS_SLICE_BYTES = 64 * 1024
 
-#: What a queued request takes beside its own bytes.
+#: Estimated memory of a queued request, in addition to its own bytes.
 _EXCHANGE_BYTES = 512
 
 #: A longer body is not kept in memory: only a snapshot may have one, and that goes to a file.
@@ -96,7 +96,7 @@ class _Exchange(msgspec.Struct):
     path: bytes
     query: bytes
     match: Match | None = None  # the endpoint of the core that serves it
-    cached: ApiResponse | None = None  # if it could not be sent at once
+    cached: ApiResponse | None = None  # a cached response that could not be sent at once
     unread: list[bytes] = []  # parts of the request's body
     body_begun_s: float = 0.0
     body_bytes: int = 0
@@ -133,10 +133,10 @@ class ApiProtocol(asyncio.Protocol):
         self._app = app
         self._server, self._client, self.admission = server_state, accepted.peer, admission
         self._memory = ConnectionMemory(memory, accepted.caller)
-        #: Each request gets a copy, so it inherits nothing from the one before.
+        #: Each request runs in a copy of this context, so that it inherits no context variables.
         self._context = copy_context()
         self._context.run(current_caller.set, accepted.caller)
-        self._queued_bytes = 0  # of the requests in `_queue`
+        self._queued_bytes = 0  # memory of the requests in `_queue`
         self._loop = asyncio.get_running_loop()
         self._parser = httptools.HttpRequestParser(self)
         # The head that is being parsed.
@@ -185,7 +185,7 @@ class ApiProtocol(asyncio.Protocol):
         self._memory.release_response()
         self._abandon_requests()
         self.admission.close()
-        del self._parser  # it refers back to this object
+        del self._parser  # break the reference cycle
 
     def data_received(self, data: bytes) -> None:
         if self._held:
@@ -209,7 +209,7 @@ class ApiProtocol(asyncio.Protocol):
             self._regulate_reading()
 
     def _has_many_lines(self, data: bytes) -> bool:
-        """Lines cost nothing if they are discarded, or lie within a body of known length."""
+        """Whether a packet is slow to parse. Lines in a body of known length do not count."""
         if self._farewell is not None:
             return False
         if (exchange := self._receiving) is not None and self._queue:
@@ -230,7 +230,8 @@ class ApiProtocol(asyncio.Protocol):
             self._parse(data)
         except httptools.HttpParserError:
             self._reject(400, "400 Bad Request")
-        if self._head_bytes > self._head_limit.maximum:  # the parser still collects one header
+        # Catch an endless header here: the parser reports a header only when it is complete.
+        if self._head_bytes > self._head_limit.maximum:
             self._reject(431, str(self._head_limit.error()))
         exchange = self._receiving
         if exchange is not None and exchange.body_bytes > exchange.timed_bytes:
@@ -252,12 +253,14 @@ class ApiProtocol(asyncio.Protocol):
             self._memory.hold_requests(size, self._displace_requests)
 
     def _displace_requests(self) -> None:
-        """Drop the requests. Only one that is still arriving has certainly had no effect."""
+        """Drop the requests to free memory. Only an incomplete request is told that it
+        may retry.
+        """
         if self._is_parsing and list(self._queue) in ([], [self._receiving]):
             text = "Too many large requests from this address at the same time; retry later"
             self._reject(429, text, RETRY_AFTER)
             self._url, self._headers = b"", []
-            self._parser = httptools.HttpRequestParser(self)  # the old one may hold a header
+            self._parser = httptools.HttpRequestParser(self)  # frees any buffered header
         else:
             self.transport.abort()
 
@@ -310,7 +313,8 @@ class ApiProtocol(asyncio.Protocol):
         self._parser.feed_data(b"\r\n".join(lines) + b"\r\n\r\n")
 
     def on_message_begin(self) -> None:
-        if self._url and self._farewell is None:  # the first head counts from `connection_made`
+        # For the first request, the deadline has been running since `connection_made`.
+        if self._url and self._farewell is None:
             self.deadline_s = self._loop.time() + self._deadlines.head_s
         self._url, self._headers = b"", []
         self._is_parsing, self._header_bytes, self._header_count = True, 0, 0
@@ -323,7 +327,7 @@ class ApiProtocol(asyncio.Protocol):
 
     def _stop_parsing(self, status: int, limit: limits.Limit) -> NoReturn:
         self._reject(status, str(limit.error()))
-        raise limit.error()  # the parser passes it on as its own error
+        raise limit.error()  # httptools re-raises this as a parser error
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self._header_bytes += len(name) + len(value)
@@ -354,7 +358,8 @@ class ApiProtocol(asyncio.Protocol):
         keep_alive = version == "1.1" and method != "CONNECT" and parser.should_keep_alive()
         keep_alive = keep_alive and self.admission.is_established
         if length := headers.get("content-length"):
-            headers["content-length"] = length.lstrip("0") or "0"  # `int` rejects very many digits
+            # Strip leading zeros, because `int` rejects a text with very many digits.
+            headers["content-length"] = length.lstrip("0") or "0"
         continues = "expect" in headers and headers["expect"].lower() == "100-continue"
         path, query = split_target(self._url)
         is_long = len(self._url) > _SHORT_URL_BYTES
@@ -362,7 +367,8 @@ class ApiProtocol(asyncio.Protocol):
             method, is_long, version, headers, keep_alive, continues, path, query
         )
         self._queue.append(self._receiving)
-        if self._head_bytes > FREE_BYTES:  # the packet may have had much more than this head
+        # Count exactly: the packet may have held much more than this head.
+        if self._head_bytes > FREE_BYTES:
             self._head_bytes = len(self._url) + sum(len(a) + len(b) for a, b in self._headers)
         self._receiving.held_bytes = _EXCHANGE_BYTES + self._head_bytes
         self._queued_bytes += self._receiving.held_bytes
@@ -425,7 +431,8 @@ class ApiProtocol(asyncio.Protocol):
         query = query[:_SHORT_URL_BYTES]
         self.admission.enter(method, pattern, query, headers, size, self._create_task, self._refuse)
         if self._task is None:
-            exchange.cached = None  # it may be outdated when the request starts
+            # the request is queued, and the response may be outdated by its turn
+            exchange.cached = None
 
     def _create_task(self) -> None:
         """Serve the first request. The server cancels the task when it stops."""
@@ -539,7 +546,7 @@ class ApiProtocol(asyncio.Protocol):
         if exchange.unread:
             self._take_body(exchange)
         if exchange.is_answered and exchange.keep_alive:
-            if self._queue:  # not at once: `_start` may call this method
+            if self._queue:  # deferred, to avoid recursion through `_start`
                 self._loop.call_soon(self.admission.pace, self._start)
             elif self._farewell is not None:
                 self._close_gently(self._farewell)
@@ -625,7 +632,8 @@ class ApiProtocol(asyncio.Protocol):
         if self._task is None:
             return  # the client has disconnected
         if b"\ncontent-length:" in head.lower():
-            exchange.keep_alive = is_chunked = False  # a plugin's length may be wrong
+            # A plugin's `Content-Length` may be wrong, so do not reuse the connection.
+            exchange.keep_alive = is_chunked = False
         elif is_chunked := exchange.version != "1.0" and exchange.method != "HEAD":
             head += b"Transfer-Encoding: chunked\r\n"
         with self._pipeline.sending(response):

@@ -38,10 +38,10 @@ class PipelineRelay(msgspec.Struct, frozen=True):
     """Implements `registry.plugin_api.HttpRelay`."""
 
     _pipeline: RequestPipeline
-    #: The memory of large requests, which the HTTP port uses too.
+    #: The memory budget for large requests, shared with the HTTP port.
     _budget: Budget
     _loop: asyncio.AbstractEventLoop
-    #: By the address of a client. No limit of connections bounds its requests here.
+    #: Paces the requests of each client address, because no connection limit applies here.
     _pacers: WeakValueDictionary[str, Pacer] = msgspec.field(default_factory=WeakValueDictionary)
 
     async def send(self, request: RelayedRequest) -> RelayedResponse:
@@ -93,7 +93,7 @@ class PipelineRelay(msgspec.Struct, frozen=True):
             response = await self._respond(request, home)
             await give(RelayedResponse(response.status, _headers(response)))
             await _each_part(response, give)
-        except Exception as error:  # `stream` raises it
+        except Exception as error:  # passed to `stream`, which raises it
             await give(error)
         else:
             await give(None)

@@ -1,8 +1,8 @@
 """Judges a new connection by its first packet, so that a flood of connections costs little.
 
-A transport, the parser and a refusal together cost as much as a small write. Without screening, a
-renewal would wait for seconds in the kernel's backlog, behind the flood. So a busy agent lets the
-request of a new connection wait in its socket (`registry.runtime.listener`).
+Setting up a connection only to refuse its request costs as much as a small write. Without
+screening, a session renewal would wait for seconds in the kernel's backlog, behind the flood. So a
+busy agent lets the request of a new connection wait in its socket (`registry.runtime.listener`).
 
 This is no second parser: a request that is served is read again by `protocol`, and a refusal
 always closes the connection.
@@ -33,7 +33,7 @@ _AREA: Final = re.compile(rb"[A-Z]++ (?!%b|/v1/stream)/v1/\w++" % _VITAL)
 
 
 def area_of(packet: bytes) -> bytes | None:
-    """Return a rough kind, such as `PUT /v1/kv`, or None if the request may have another lane."""
+    """Return a rough kind of request, such as `PUT /v1/kv`. None if it may need another queue."""
     area = _AREA.match(packet)
     return area[0] if area and packet.find(b"index=") < 0 and packet.find(b"hash=") < 0 else None
 
@@ -57,7 +57,7 @@ def verdict_of(
 def _classify(
     pipeline: RequestPipeline, caller: CallerPath, packet: bytes
 ) -> tuple[Urgency, Flow] | None:
-    """Return None unless the packet is exactly one request to an endpoint of the core."""
+    """Return urgency and flow, or None unless the packet is exactly one request to the core."""
     end = packet.find(b"\r\n\r\n", 0, _HEAD_BYTES_MAX)
     if end < 0 or not (line := _REQUEST_LINE.match(head := packet[:end].decode("latin-1"))):
         return None

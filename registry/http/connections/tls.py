@@ -33,7 +33,7 @@ class _AlertingConnection(ssl.SSLObject):
 
 
 class HttpsContext(ssl.SSLContext):
-    """The context of a listener. Each new connection gets the settings of `current`."""
+    """A listener's TLS context. It delegates to `current`, so that a reload can replace that."""
 
     current: ssl.SSLContext
 

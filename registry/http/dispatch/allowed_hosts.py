@@ -101,9 +101,9 @@ class AllowedHosts:
             raise _unknown_host_error("Origin", origin, _name(origin.partition("://")[2]))
 
     def validate_post(self, headers: Mapping[str, str]) -> None:
-        """Raise `HttpError` 403 for a form, and for the same request by another site's script.
+        """Raise `HttpError` 403 for a form post, or its imitation by another site's script.
 
-        Programs such as curl send these types too, but name no page.
+        curl uses the same content types, but is allowed because it sends no `Origin` or `Referer`.
         """
         page = (headers.get("origin") or headers.get("referer", "")).lower()
         media = headers.get("content-type", "").partition(";")[0].strip().lower()
@@ -153,7 +153,7 @@ class AllowedHosts:
 
 
 def _is_browser(headers: Mapping[str, str]) -> bool:
-    """Headless Chrome names no language, but its pages cannot change `User-Agent`."""
+    """Whether a browser sent the request. Headless Chrome is recognized by its `User-Agent`."""
     is_chrome = "Chrome/" in headers.get("user-agent", "")
     return is_chrome or any(name in headers for name in _BROWSER_HEADERS)
 

@@ -52,7 +52,8 @@ def split_target(target: bytes) -> tuple[bytes, bytes]:
 
 @lru_cache(maxsize=1)
 def http_date(now_s: float) -> bytes:
-    weekday, month, day, clock, year = time.asctime(time.gmtime(now_s)).split()  # always English
+    # Unlike `strftime`, `asctime` gives English names in every locale.
+    weekday, month, day, clock, year = time.asctime(time.gmtime(now_s)).split()
     return f"{weekday}, {day:0>2} {month} {year} {clock} GMT".encode()
 
 
@@ -76,7 +77,7 @@ class ConnectionRules:
         try:
             await client.serve(self._app)
         except asyncio.CancelledError:
-            # The server stops. It would log the cancellation as a failure of the application.
+            # The server is stopping. Do not re-raise, or it would log an application failure.
             if not client.has_head:
                 await _reject(scope, receive, send, 503, STOPPING)
 
@@ -92,7 +93,8 @@ class ConnectionRules:
             if size > limit.maximum:
                 raise HttpError(status, str(limit.error()))
         if {b"content-length", b"transfer-encoding"} <= {name for name, _ in headers}:
-            raise HttpError(400, "400 Bad Request")  # a proxy may use the other (RFC 9112, 6.1)
+            # With both headers, a proxy might frame the body differently (RFC 9112, 6.1).
+            raise HttpError(400, "400 Bad Request")
         is_unix = not _client_of(scope)[0]
         try:
             host = host_of(target, scope["http_version"], decode_headers(headers), is_unix=is_unix)
@@ -106,13 +108,13 @@ class ConnectionRules:
 
 
 class _Client:
-    """Reads one message ahead of the application, because a disconnect is such a message."""
+    """Reads ASGI messages ahead of the application, to notice when the client disconnects."""
 
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
         self._scope, self._receive, self._send = scope, receive, send
         self._messages = asyncio.Queue[Message](maxsize=1)
         self._may_read = asyncio.Event()
-        # The first read makes the server ask for the body, which the application may not want.
+        # With `Expect`, do not read ahead: that would request a body that may not be wanted.
         if all(name != b"expect" for name, _ in scope["headers"]):
             self._may_read.set()
         self.has_head = False

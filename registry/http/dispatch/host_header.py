@@ -12,7 +12,7 @@ _HOST = re.compile(
     re.ASCII,
 ).fullmatch
 
-#: Far more than a name in DNS, or the escaped path of a unix socket, needs.
+#: Longest `Host` header: far more than a DNS name or the escaped path of a unix socket needs.
 _CHARACTERS_MAX = 1024
 
 _ABSOLUTE_TARGET = re.compile(rb"([A-Za-z][A-Za-z0-9+.-]*+)://([^/?#]*+)").match
@@ -46,7 +46,7 @@ def _is_valid(host: str) -> bool:
     return len(host) <= _CHARACTERS_MAX and _is_well_formed(host)
 
 
-@lru_cache(maxsize=32)  # clients know an agent by a few names
+@lru_cache(maxsize=32)  # the same few host names come again and again
 def _is_well_formed(host: str) -> bool:
     if not (found := _HOST(host)):
         return False

@@ -27,7 +27,7 @@ from registry.values import limits
 #: A body of known length is collected up to this size, so that it can be compressed.
 _COLLECTED_BYTES_MAX = 4 << 20
 
-#: The server frames a response itself.
+#: Headers that our server sets itself, and removes from an application's response.
 _SERVERS_HEADERS = ("Connection", "Date", "Transfer-Encoding")
 
 #: A body with one of these headers must leave unchanged.
@@ -40,9 +40,9 @@ def pattern_of(route: routing.Route | routing.Mount) -> str:
 
 
 def takes_names(route: routing.Route | routing.Mount) -> bool:
-    """Whether the route is a function in the API, to which `a/../b` is a name like any other.
+    """Whether the route gets paths like `a/../b` unchanged, because they may be names.
 
-    An application reads the path itself, and may normalize it.
+    That holds for functions below `/v1/`, but not for applications, which may normalize a path.
     """
     is_function = isinstance(route, routing.Route) and route.app is not route.endpoint
     return is_function and route.path.startswith("/v1/")
@@ -54,7 +54,7 @@ class AsgiCall:
     def __init__(self, scope: Scope, tasks: set[asyncio.Task[None]]) -> None:
         self._scope, self._tasks = scope, tasks
         self._task: asyncio.Task[None] | None = None
-        #: What the application sends, then its error or None. It waits for a slow client here.
+        #: The application's messages, then its error or None. The size of 1 gives backpressure.
         self._sent = asyncio.Queue[Message | Exception | None](maxsize=1)
         self._is_complete = asyncio.Event()
         self._has_read_body = False
@@ -69,9 +69,10 @@ class AsgiCall:
         """Start the application and return its response. Raises what the application raises."""
         scope = {
             **self._scope,
-            "asgi": {"version": "3.0", "spec_version": "2.4"},  # a disconnect cancels it
+            # From version 2.4, the application need not listen for a disconnect. We cancel it.
+            "asgi": {"version": "3.0", "spec_version": "2.4"},
             "extensions": {},
-            # The pipeline compresses.
+            # Hide `Accept-Encoding`, because the pipeline does the compression.
             "headers": [each for each in self._scope["headers"] if each[0] != b"accept-encoding"],
             **more_scope,
         }
@@ -111,7 +112,7 @@ class AsgiCall:
     async def _run(self, app: ASGIApp, scope: Scope, receive: Receive) -> None:
         try:
             await app(scope, receive, self._sent.put)
-        except Exception as error:  # `_next` raises it
+        except Exception as error:  # passed to `_next`, which raises it
             await self._sent.put(error)
         else:
             await self._sent.put(None)
@@ -120,7 +121,7 @@ class AsgiCall:
         if not self._has_read_body and not self._is_complete.is_set():
             try:
                 part = await anext(parts, None)
-            except HttpError as error:  # the application could answer it with another status
+            except HttpError as error:  # bypass the application, which might change the status
                 await self._sent.put(error)
             else:
                 self._has_read_body = part is None

@@ -69,7 +69,7 @@ from registry.values.durations import format_duration
 
 logger = logging.getLogger("registry.http")
 
-#: The error lines that clients can cause in a minute.
+#: Most request errors that are logged per minute, so that clients cannot flood the log.
 ERROR_LINES_MAX = 500
 
 RESTRICTED = "Access is restricted"
@@ -78,7 +78,7 @@ NOT_REDIRECTED = (
     "endpoint, or add its final slash"
 )
 
-#: A PUT to these paths introduces the name that follows.
+#: A PUT to these paths creates the name that follows, so the name must be printable.
 _NEW_NAMES = ("/v1/kv/", "/v1/event/fire/", "/v1/agent/join/")
 
 #: Endpoints at which Consul sends the index headers also with a denial.
@@ -97,7 +97,7 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     query: bytes
     headers: Mapping[str, str]  # names in lower case
     receive: Receive
-    #: The endpoint that serves it. None: it is redirected, or else not found.
+    #: The endpoint for the request. None if the request is redirected or not found.
     match: Match | None
     client: tuple[str, int] = ("", 0)
     #: The body, if all of it had arrived when the request started. Otherwise `receive` has it.
@@ -105,7 +105,7 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     send_early: Callable[[ApiResponse], object] | None = None  # see `ApiRequest`
     #: Set by an interceptor that wants to know the subjects. The handler adds them, in order.
     declared: dict[Subject, None] | None = None
-    #: These two are for `registry.plugin_api.RelayedRequest`.
+    #: Set for requests that a plugin relays; see `registry.plugin_api.RelayedRequest`.
     is_relayed: bool = False
     is_from_agent: bool = False
 
@@ -207,7 +207,7 @@ class RequestPipeline:
         self._usual_options = ReadOptions(datacenter=agent.datacenter)
         self._filter_unprintable = not config.disable_http_unprintable_char_filter
         blocked = config.http_config.block_endpoints
-        self._blocked = {*blocked, *map(unquote, blocked)}  # operators also copy escaped paths
+        self._blocked = {*blocked, *map(unquote, blocked)}  # the setting may have escaped paths
         self._writers = tuple(
             ipaddress.ip_network(network, strict=False)
             for network in config.http_config.allow_write_http_from
@@ -225,12 +225,12 @@ class RequestPipeline:
         if self._response_cache is not None:
             self._response_cache.close()
         config, self._response_cache = self.agent.config, None
-        # A rate limit counts each read at the backend.
+        # No cache if reads are rate limited, because cache hits would bypass the limit.
         limits_reads = config.server and config.limits.request_limits.limits_reads
         if config.performance.response_cache_mb and config.limits.rpc_rate < 0 and not limits_reads:
             self._response_cache = ResponseCache(self.agent)
         self._responder = ViewResponder(self._response_cache).respond
-        self._shared = SingleFlight()  # a group that waits has the former settings
+        self._shared = SingleFlight()  # do not join waits that began with the old settings
 
     def _set_gauges(self, metrics: Metrics) -> None:
         if self._response_cache is not None:
@@ -258,7 +258,7 @@ class RequestPipeline:
                 token = _token_in(parse_query(query), headers) or self.agent.tokens.default
             except (TooLarge, ValueError):
                 return None
-        # No key has `index` or `wait`, so a blocking read finds nothing.
+        # Cache keys never contain `index` or `wait`, so a blocking read finds nothing.
         if (key := cache_key(raw_path, query, token, headers)) not in cache.keys:
             return None
         if self._interceptors or not self._allowed_hosts.is_known(headers):
@@ -298,7 +298,7 @@ class RequestPipeline:
 
     @contextmanager
     def sending(self, response: ApiResponse) -> Iterator[None]:
-        """Surround the sending of a body. A cancellation is the normal end of an endless one."""
+        """Wrap the sending of a body. For an endless body, a cancellation is the normal end."""
         task = asyncio.current_task()
         if not response.is_endless or task is None:
             yield
@@ -311,7 +311,11 @@ class RequestPipeline:
             self.endless.discard(task)
 
     def _path_error(self, incoming: IncomingRequest, path: str) -> ApiResponse | None:
-        """An unprintable name is refused only if it is new: one from a body must be removable."""
+        """Return the error response for an invalid path, or None.
+
+        An unprintable name is refused only when it is created. If it was stored through a request
+        body, clients must still be able to delete it.
+        """
         if not path.startswith("/"):  # the target of CONNECT, or `*`
             return text_response("Not Found", 404)
         if b"%" in incoming.raw_path and _BAD_ESCAPE.search(incoming.raw_path):
@@ -332,12 +336,13 @@ class RequestPipeline:
         if response.content_type:
             headers.append(("Content-Type", response.content_type))
         if response.stream is not None:
-            headers.append(("X-Accel-Buffering", "no"))  # else nginx holds the lines back
+            headers.append(("X-Accel-Buffering", "no"))  # or nginx would buffer the stream
         if self._extra_headers:
             given = {name.lower() for name, _ in headers}
             headers.extend(item for item in self._extra_headers if item[0].lower() not in given)
         headers.append(self._default_policy)
-        # A client would take a plugin's body for the next response.
+        # These statuses have no body. If a plugin sent one, clients would read it as the next
+        # response.
         if response.status in (204, 304):
             response.body, response.pieces, response.stream = b"", None, None
         response.head = encode_head(response)
@@ -349,7 +354,7 @@ class RequestPipeline:
         if (refusal := self._path_error(incoming, path)) or match is None:
             return self._with_head(refusal or self._without_handler(incoming))
         started_s = time.perf_counter()
-        has_written.set(False)  # the task may have inherited it from an earlier request
+        has_written.set(False)  # reset a value inherited from an earlier request
         try:
             query = parse_query(incoming.query)
         except TooLarge as error:
@@ -368,7 +373,8 @@ class RequestPipeline:
         is_known_host = self._allowed_hosts.is_known(headers)
         blocked, responder = self._blocked, self._responder
         if blocked and incoming.is_from_agent:
-            # Without the cache: its short path would give the response to clients of the port.
+            # Agents are exempt from `block_endpoints`. Do not cache their responses, or blocked
+            # clients would get them from the cache.
             blocked, responder = set(), ViewResponder(None).respond
         has_subjects = blocked or incoming.declared is not None
         request = ApiRequest(
@@ -429,7 +435,7 @@ class RequestPipeline:
 
     def _error_response(self, request: ApiRequest, error: Exception) -> ApiResponse:
         if isinstance(error := error_for_caller(error), WaitedTooLong):
-            return self.waited_too_long  # without a log line for each
+            return self.waited_too_long  # not logged: under overload there are too many
         if self._log_limiter.admits():
             text = _quoted(limits.shortened(str(error)))
             logger.error("Request error: %s error=%s", _described(request), text)
@@ -482,7 +488,7 @@ def _described(request: ApiRequest) -> str:
     if query:
         url += "?" + query.decode("latin-1").replace(";", "&")
     most = limits.QUOTED.maximum
-    redacted = redact_url(url[:most], "<hidden>", ("text",))  # `text` is a searched value
+    redacted = redact_url(url[:most], "<hidden>", ("text",))  # `?text=` may search for a secret
     if len(url) > most:
         redacted += f"…({len(url)} characters)"
     return f"method={request.method} url={redacted} from={format_address(request.client)}"

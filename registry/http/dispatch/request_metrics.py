@@ -1,4 +1,4 @@
-"""The metrics of HTTP requests. They are named by route and never by path, so they are bounded."""
+"""The metrics of HTTP requests. They are named by route, not by path, to limit their number."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from registry.agent.facade import AgentFacade
 
-#: The timers that a pipeline keeps. A client can send any method to any route.
+#: Most request timers that are cached, because a client can send any method to any route.
 TIMERS_MAX = 1024
 
 #: Methods with a metric of their own. The parser knows dozens more.
@@ -28,7 +28,7 @@ _COUNTED = {
 def request_timer(
     agent: AgentFacade, method: str, pattern: str, succeeded: bool
 ) -> Callable[[float], None]:
-    """Return the function that records the milliseconds of such a request. Keep it for the next."""
+    """Return a function that records the milliseconds of such a request. Callers cache it."""
     method = method if method in _TIMED_METHODS else "OTHER"
     metrics, parts = agent.metrics, pattern[1:].split("/")
     timer = metrics.timer("api.http", method=method, path="_".join(parts))

@@ -116,7 +116,8 @@ class Router:
         if method in match.endpoint.handlers:
             return match
         pattern = match.endpoint.pattern
-        # An escaped name can look like an endpoint: `/v1/agent/service/deregister%2Fx`.
+        # Try a shorter pattern for this method, because an escaped name can look like another
+        # endpoint: `/v1/agent/service/deregister%2Fx`.
         if match.endpoint.is_overlay or not raw_path.startswith(pattern.encode()):
             shorter = self._find_prefix(path, len(pattern) - 1)
             if shorter is not None and method in shorter.endpoint.handlers:

@@ -275,7 +275,8 @@ async def members(request: ApiRequest) -> ApiResponse:
     rendered = [
         member for member in found if permissions.allows("node", _node_of(member, wan), "read")
     ]
-    # Null if the agent is not in this pool. The form must not show what a filter would match.
+    # An empty result is null, except if ACLs hide all members. The choice ignores the filter, so
+    # that it reveals nothing about hidden members.
     response = json_response(
         apply_filter(fits, rendered) or ([] if found and not rendered else None)
     )
@@ -355,7 +356,7 @@ _FORCE = QueryFlag(
 _NO_TAKEOVER = ErrorResponse(400, "cannot take over: …")
 
 
-# Not `operator`: without a cluster only the agent's recovery token works.
+# Needs `agent:write`, not `operator:write`: without a cluster only the recovery token works.
 @routes.put("/v1/agent/take-over", _FORCE, _NO_TAKEOVER, AGENT_WRITE)
 async def take_over(request: ApiRequest) -> None:
     """Make this server take its cluster's log in a log engine from the former servers."""
@@ -434,7 +435,7 @@ async def monitor(request: ApiRequest) -> ApiResponse:
 
 async def _reads_all_names(request: ApiRequest) -> bool:
     if request.agent.tokens.is_recovery(request.token):
-        return True  # this token is for repairs while no server answers
+        return True  # the recovery token needs the full log for repairs
     permissions = await request.agent.permissions()
     named = ("key", "service", "node", "session", "event", "query")
     return permissions.allows("acl", "", "read") and all(

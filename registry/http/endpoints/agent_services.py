@@ -95,7 +95,7 @@ _UNKNOWN = ErrorResponse(404, "unknown service ID: …")
 _NO_ID = ErrorResponse(500, "Bad request: Missing serviceID")
 _NO_NAME = ErrorResponse(500, "Bad request: Missing service Name")
 
-#: Reading this many checks takes about a millisecond.
+#: Up to this many checks are parsed before the permission check. That takes about a millisecond.
 _FEW_CHECKS = 32
 
 MAINTENANCE = "maintenance"
@@ -198,7 +198,7 @@ async def local_permissions(request: ApiRequest) -> LocalPermissions:
 def sync_token(request: ApiRequest) -> str:
     """Return the token with which a registration is written to the catalog: that of the request.
 
-    "" stands for the default token, so that the registration follows when that is replaced.
+    For the default token it returns "", so that syncs keep working when that token is replaced.
     """
     agent = request.agent
     if not agent.config.acl.enabled:
@@ -210,7 +210,8 @@ def sync_token(request: ApiRequest) -> str:
 def sync_origin(request: ApiRequest) -> WriteOrigin | None:
     """Return the author that the catalog records for a local change; None stands for the agent.
 
-    A change by the default token may be synced with another token, which did not ask for it.
+    A change made with the default token has no author, because that token may have been replaced by
+    the time of the sync.
     """
     has_default_token = request.agent.config.acl.enabled and not sync_token(request)
     return None if has_default_token else origin_of(request, "")
@@ -324,7 +325,8 @@ async def health_by_name(request: ApiRequest) -> ApiResponse:
         request.agent.local,
         FilteringPermissions(await request.agent.permissions()),
     )
-    allowed = await request.agent.permissions()  # rules tell spellings apart
+    # Check each instance's own name below, because ACL rules are case-sensitive.
+    allowed = await request.agent.permissions()
     named = (each for each in local.services.values() if fold(each.definition.name) == fold(name))
     found = [each for each in named if allowed.allows("service", each.definition.name, "read")]
     if not found:
@@ -339,7 +341,9 @@ async def health_by_name(request: ApiRequest) -> ApiResponse:
 def service_health(
     local: LocalState, found: LocalService, permissions: LocalPermissions
 ) -> ServiceHealthObject:
-    """Return the health by a drain, and the checks of the service and node, also hidden ones."""
+    """Return a service's health from its drain and all checks, even checks hidden from
+    the token.
+    """
     checks = local.checks_of(found.definition.id, with_node=True)
     status = worst(
         MAINTENANCE if is_maintenance_id(check.check_id) else check.status for check in checks
@@ -434,7 +438,8 @@ async def register(request: ApiRequest) -> None:
 
 async def _read_definition(request: ApiRequest) -> ServiceDefinition:
     body, transforms = await read_json(request), request.agent.plugins.service_transforms()
-    if not transforms and (name := _name_if_large(body)) is not None:  # a transform may rename it
+    # Deny a large registration before parsing it, unless a transform might rename the service.
+    if not transforms and (name := _name_if_large(body)) is not None:
         (await request.agent.permissions()).validate("service", name, "write")
     definition = read_definition(request, body, read_service, validate_service)
     if transforms:

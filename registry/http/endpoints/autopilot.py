@@ -37,8 +37,8 @@ from registry.values.durations import MILLISECOND, format_duration, parse_durati
 
 routes = Routes()
 
-#: The index that is shown for settings that were never set. In Consul they exist from the start,
-#: and their index is above 1. The log has its first configuration and election up to here.
+#: The index shown for settings that were never set. Consul's settings exist from the start, with an
+#: index above 1. No real write has this index, because the log's first two entries are taken.
 _FIRST_INDEX = 2
 
 _CAS = uint_parameter(
@@ -137,7 +137,8 @@ async def set_settings(request: ApiRequest) -> bool:
     validate_datacenter(request)
     if cas_index is not None and cas_index <= _FIRST_INDEX:
         stored = (await ask(request, GetAutopilot(), request.options)).value
-        if stored is None:  # the command then accepts `UNSET_INDEX`, and not `_FIRST_INDEX`
+        # Translate the shown index: `_FIRST_INDEX` must succeed, and a lower index must fail.
+        if stored is None:
             cas_index = UNSET_INDEX if cas_index == _FIRST_INDEX else _FIRST_INDEX
     return bool(await write(request, SetAutopilot(settings=settings, cas_index=cas_index)))
 

@@ -164,7 +164,7 @@ async def services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
 
 
 async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
-    """The same, but only the instances that match the filter count."""
+    """List the services and their tags, counting only the instances that match `?filter=`."""
     query = ListInstances(node_meta=node_meta(request))
     fits = await valid_filter(request, ServiceNodeObject)
 

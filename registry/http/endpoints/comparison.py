@@ -20,8 +20,9 @@ class ComparedServerObject(ApiObject, frozen=True):
     """`Status` is "equal", "different" or "not-compared". `Reason` says why the last comparison has
     no result for the server.
 
-    The other fields are of the last comparison that had one. `Tables` are those in which the server
-    differed: from most servers if `HasMajority`, else from some, so that it may be right.
+    The other fields describe the last comparison that included the server. `Tables` lists where it
+    differed. With `HasMajority`, most servers agree against it; without, its state may be the
+    correct one.
     """
 
     id: str
@@ -35,7 +36,7 @@ class ComparedServerObject(ApiObject, frozen=True):
 
 
 class RunningComparisonObject(ApiObject, frozen=True):
-    """`Rows` is how many the slowest server has read."""
+    """A comparison in progress. `Rows` is the number of rows that the slowest server has read."""
 
     id: str
     rows: int

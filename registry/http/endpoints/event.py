@@ -117,13 +117,14 @@ async def list_events(request: ApiRequest) -> ApiResponse:
     while True:
         permissions = await request.agent.permissions()
         filtering = FilteringPermissions(permissions)
-        if name:  # the header must not tell whether an event with a hidden name exists
+        # Mark the response as filtered for a hidden name, whether or not such an event exists.
+        if name:
             filtering.allows("event", name, "read")
         found = [each for each in events.list(name) if filtering.allows("event", each.name, "read")]
         index = (event_index(found[-1].id) if found else 0) or 1
         left = deadline - time.monotonic()
         if has_waited and not found and not events.list(name):
-            index = request.options.min_index  # events with other names have pushed these out
+            index = request.options.min_index  # keep waiting: our events were only evicted
         # Block while the index *equals* the given one: event indexes have no order.
         if index != request.options.min_index or left <= 0:
             response = json_response([event.to_api() for event in found])

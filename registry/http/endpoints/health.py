@@ -154,7 +154,11 @@ async def _instances(request: ApiRequest, *, connect: bool) -> ReadResponse[list
 async def _preferred(
     request: ApiRequest, asked: ServiceHealth | AllHealth
 ) -> ReadResponse[list[InstanceObject]]:
-    """A zone's share needs the unhealthy instances too. So this reads all, from the view of DNS."""
+    """List the instances in the client's preferred zone.
+
+    It reads all instances, because the healthy share of a zone depends on the unhealthy ones too.
+    That is also the query of DNS, so both share a view.
+    """
     query = replace(asked, tags=None, passing_only=False)
     client, fits = _client_locality(request), await valid_filter(request, InstanceObject)
 

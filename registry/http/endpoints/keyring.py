@@ -97,8 +97,9 @@ class FingerprintsObject(ApiObject, frozen=True):
 async def fingerprints(request: ApiRequest) -> list[FingerprintsObject]:
     """Ask each member of the datacenter which gossip key and authorities it has in its files.
 
-    It reports those of its start or last reload. Members that have left are omitted. No name is
-    hidden, because a rotation must miss no agent; so it needs the permission of a snapshot.
+    Each member reports the files as of its start or last reload. Members that have left are
+    omitted. A rotation must miss no agent, so no name is hidden, and the call needs the same
+    permission as a snapshot.
     """
     membership = request.agent.membership
     answers = await membership.fingerprints()

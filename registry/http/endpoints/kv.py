@@ -115,8 +115,8 @@ _FLAGS = uint_parameter("flags", "A number stored with the value.")
 #: Parameters of writes. Consistency parameters are validated but have no effect.
 _WRITE = (*READ, CAS, REASON, _CONFLICT)
 ENTRIES = indexed(list[KvEntryObject], "The entries, values in base64")
-NAMES = indexed(list[str])  # with `keys`
-PLAIN = indexed(TEXT, media=TEXT_MEDIA)  # with `raw`
+NAMES = indexed(list[str])  # the response with `?keys`
+PLAIN = indexed(TEXT, media=TEXT_MEDIA)  # the response with `?raw`
 OVER_LIMIT = ErrorResponse(413, "Request body(… bytes) too large, max size: … bytes. See ….")
 _VALUE = Body(BYTES, "The value, any bytes.", BYTES_MEDIA, required=False, errors=(OVER_LIMIT,))
 
@@ -191,7 +191,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     key = _KEY.bytes_of(request)
     raw_path, raw_query = request.raw_target
     if b"//" in raw_path and not await exists(request, key):
-        # Readers that join "app/" and "/port" rely on Consul's redirect.
+        # Like Consul, redirect "app//port" to "app/port". Some clients rely on that.
         moved = location(re.sub(b"//+", b"/", raw_path), raw_query)
         return redirection("GET", request.headers, raw_path, moved)
     if KEYS.of(request):
@@ -295,7 +295,7 @@ async def put(request: ApiRequest) -> ApiResponse:
 async def delete(request: ApiRequest) -> bool:
     """Delete a key, or all keys with a prefix."""
     key = _KEY.bytes_of(request)
-    if _NO_DRY_RUN.of(request):  # ignoring it would delete
+    if _NO_DRY_RUN.of(request):  # reject `?dry-run`: ignoring it would really delete
         raise _NO_DRY_RUN.errors[0].error()
     if _TREE.of(request) and _choice(request, _TREE, CAS):
         request.declare(subjects.of_key(key, is_prefix=True))

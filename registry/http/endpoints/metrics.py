@@ -79,7 +79,7 @@ async def prometheus_metrics(request: ApiRequest) -> ApiResponse:
 
 
 async def _hidden(agent: AgentFacade) -> Hides:
-    """`agent:read` does not show the names of services."""
+    """Return a test for the gauges of services whose names the token may not read."""
     permissions = await agent.permissions()
     return lambda it: "service" in it and hides_name(permissions, "service", it["service"])
 
@@ -92,7 +92,7 @@ async def _prometheus_response(agent: AgentFacade) -> ApiResponse:
 
 
 async def _before_rendering() -> None:
-    """Otherwise all requests that have waited for the values would render them at once."""
+    """Wait for a turn, so that scrapes that have waited together do not all render at once."""
     await running_lanes()[Urgency.USUAL].take_turn((current_caller.get(), "metrics"))
 
 

@@ -24,7 +24,7 @@ ELSEWHERE: Final = ErrorResponse(
     404, 'Unknown … ID "…": the node "…" has it. Deregister it where it was registered'
 )
 
-#: For this time, a caller may repeat a deregistration although other nodes use the same id.
+#: A repeated deregistration succeeds for this long, even if another node has the same id.
 REPEAT_S = 60.0
 _REMEMBERED_MAX: Final = 1024
 #: If the servers take longer, the request is answered as for an id that no node has.

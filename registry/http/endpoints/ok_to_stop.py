@@ -20,7 +20,7 @@ from registry.values.members import Member
 
 routes = Routes()
 
-#: The findings among the reasons, and among the warnings.
+#: Most findings that are listed as reasons, and most that are listed as warnings.
 _FINDINGS_MAX = 10
 
 _NODE = Parameter(
@@ -54,7 +54,7 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     agent, node = request.agent, _NODE.of(request)
     validate_datacenter(request)
     members = agent.membership.members() if agent.is_home else []
-    findings = await read_findings(agent)  # first, so that the readiness is the latest
+    findings = await read_findings(agent)  # slow, so before the readiness, which must be fresh
     try:
         report = await agent.backend.ask(AutopilotCall(with_readiness=True))
     except NoPath:
@@ -64,7 +64,7 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
         try:
             (await agent.permissions()).validate("operator", "", "read")
         except Unavailable:
-            members = []  # no server can check the token
+            members = []  # show no names, because no server can check the token
     else:
         if (found := _verdict(report, findings, members, node)) is None:
             raise (_UNKNOWN if agent.is_home else _UNKNOWN_THERE).error(node)
@@ -91,7 +91,10 @@ def _verdict(
 def _with_findings(
     verdict: Verdict, findings: list[Finding], members: list[Member], node: str
 ) -> Verdict:
-    """With an invalid certificate, open connections may still work, but new ones fail."""
+    """Add the self-checks' findings to the verdict.
+
+    An invalid certificate forbids the stop: open connections still work, but new ones would fail.
+    """
     needed = [each for each in members if server_of(each) or _is_named(each, node)]
     expired = [it for it in expiry_findings(needed, time.time()) if it.severity == "critical"]
     names = {node.lower(), *(each.name.lower() for each in needed if _is_named(each, node))}

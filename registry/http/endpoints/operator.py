@@ -101,7 +101,7 @@ class UsageObject(TypedDict):
 async def raft_configuration(request: ApiRequest) -> dict[str, Any]:
     """List the servers that take part in consensus."""
     facts = await request.agent.backend.ask(FactsCall())
-    # The server also shows the configuration to the tokens for snapshots, and omits it for others.
+    # Check here, because the call itself never denies: it only omits the configuration.
     (await request.agent.permissions()).validate("operator", "", "read")
     # Consul shows 0 for the configuration with which a cluster starts; here that is entry 1.
     index = facts.configuration_index
@@ -142,12 +142,12 @@ async def transfer_leader(request: ApiRequest) -> TransferObject:
 @routes.get("/v1/operator/log", *READ)
 async def log_status(request: ApiRequest) -> LogStatusObject:
     """Return the log engine and its state as one server sees it, also without a leader."""
-    # A server that waits or has stopped knows no other token.
+    # A server that is not serving can verify only the recovery token.
     is_recovery = request.agent.tokens.is_recovery(request.token) and not DATACENTER.is_in(request)
     if is_recovery and (own := request.agent.own_log_status()):
         return LogStatusObject.of(own)
     facts = await request.agent.backend.ask(FactsCall())
-    if facts.log.serving:  # otherwise only `FactsCall` can check the token
+    if facts.log.serving:  # if it is not serving, `FactsCall` has checked the token
         (await request.agent.permissions()).validate("operator", "", "read")
     return LogStatusObject.of(facts.log)
 

@@ -13,7 +13,7 @@ routes = Routes()
 ROBOTS = "User-agent: *\nDisallow: /\n"
 
 
-@routes.add("HEAD", "/")  # for monitors
+@routes.add("HEAD", "/")  # for uptime monitors
 @routes.add("OPTIONS", "/")
 @routes.get(
     "/",

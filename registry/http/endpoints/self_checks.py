@@ -26,8 +26,8 @@ async def findings(request: ApiRequest) -> list[FindingObject]:
     """Make all servers check themselves, and list the problems, the worst first.
 
     It needs no leader. What could not be checked has the severity `unknown`, and a `note` is no
-    problem. Without `operator:read`, the list may be 5 seconds old, and one finding stands for the
-    hidden problems.
+    problem. Without `operator:read`, the list may be 5 seconds old, and the problems that the token
+    may not see are summed up in one finding.
     """
     validate_datacenter(request)
     return list(map(FindingObject.of, await read_findings(request.agent)))

@@ -34,7 +34,7 @@ async def ready(request: ApiRequest) -> ApiResponse:
     call = ReadyCall(server_id=agent.node_id if agent.config.server else "")
     try:
         problem = await agent.backend.acting_as("").ask(call)
-    except Unavailable:  # its text may name hosts, and the caller needs no token
+    except Unavailable:  # hide the error: it may name hosts, and the caller has no token
         problem = "cannot reach a leader"
     if problem:
         return text_response(f"This agent {problem}.", status=503)

@@ -20,8 +20,8 @@ events, and nothing is queued for it.
 
 With `?stale`, any server answers from its own state, also without a leader.
 
-With access control, a change of the token's permissions resets all topics, and its end ends the
-stream.
+With access control, a change of the token's permissions resets all topics, and the stream ends when
+the token is deleted or expires.
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ def routes_with(feeds: Mapping[str, Feed]) -> Routes:
 
         Server-sent events. `reset`: the topic's items follow; forget all others. `change`: the
         value of an item, null if deleted. `ready`: the client is up to date with this index; the
-        event's id is for `Last-Event-ID`. `error`: why reading fails.
+        event's id is for `Last-Event-ID`. `problem`: why reading fails.
         """
         return await _stream(request, feeds)
 
@@ -135,7 +135,8 @@ async def _stream(request: ApiRequest, feeds: Mapping[str, Feed]) -> ApiResponse
     validate_datacenter(request)
     refuse(request, "tag", "near", "node-meta", "passing", "prefer", "filter")
     topics = [_topic(text, feeds) for text in dict.fromkeys(_TOPIC.of(request))]
-    services = sum(topic.part.kind == "service" for topic in topics)  # each is only one lookup
+    # Service topics have their own limit, because each costs only one lookup.
+    services = sum(topic.part.kind == "service" for topic in topics)
     if services > limits.SERVICES.maximum:
         raise TOO_MANY_SERVICES.error()
     if len(topics) - services > TOPICS_MAX:
@@ -223,7 +224,7 @@ class _Follower:
                         if len(unsent) >= PIECE_BYTES:
                             yield unsent
                             unsent = b""
-                            await asyncio.sleep(0)  # a socket may buffer megabytes at once
+                            await asyncio.sleep(0)  # yield: sending may not wait for megabytes
                 self._seen = found
                 yield unsent + _ready(found)
                 long_s = min(PAUSE_MAX_S, PAUSE_FACTOR * (loop.time() - began_s))
@@ -232,7 +233,8 @@ class _Follower:
                 yield _event("problem", encode_json({"Text": str(error)}))
                 if isinstance(error, PermissionDenied):
                     return
-                waits, pause_s = False, RETRY_S  # "ready" reports the end of the problem
+                # Retry without blocking, so that a "ready" event tells the client of the recovery.
+                waits, pause_s = False, RETRY_S
             found = None
             await asyncio.sleep(pause_s)
 
@@ -263,7 +265,7 @@ class _Follower:
                 yield _change(feed, key, value)
         except TokenNotFound:
             raise
-        except PermissionDenied:  # it must not end the other topics
+        except PermissionDenied:  # a denied topic must not end the other topics
             return
         self._fed[feed.json] = sent
 

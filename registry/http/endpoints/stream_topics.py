@@ -42,8 +42,8 @@ Item = tuple[bytes, bytes]
 TopicView = Callable[[Iterable[Any]], Iterator[Item]]
 
 
-#: Reads a list to which items are only added: those after an index, or for None the latest ones. It
-#: yields each with its index. A write of an item touches `registry.state.topics.feed_topic`.
+#: Reads an append-only list: the items after an index, or the latest items for None. It yields each
+#: item with its index. Writing an item must touch `registry.state.topics.feed_topic`.
 Feed = Callable[[ApiRequest, int | None], AsyncIterator[tuple[int, Item]]]
 
 

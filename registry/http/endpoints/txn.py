@@ -133,7 +133,7 @@ class TxnObject(TypedDict):
     ConsistencyLevel: NotRequired[str]
 
 
-#: Decoding is a third of the cost of a longer one, so it waits, and is refused, before that.
+#: A longer transaction is queued before it is decoded, because decoding is a third of its cost.
 _SHORT_BYTES = 1 << 10
 
 

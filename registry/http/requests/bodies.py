@@ -39,7 +39,7 @@ async def read_json(request: ApiRequest, invalid: ErrorResponse = UNDECODABLE) -
 
 
 async def json_bytes(request: ApiRequest) -> bytes:
-    """Return the body for `decode_json`; a large one when it is the request's turn."""
+    """Return the body for `decode_json`. A large body first waits for its turn."""
     body = await request.body()
     await wait_if_large(body)
     return body
@@ -51,18 +51,19 @@ async def wait_if_large(body: bytes) -> None:
 
 
 def _count_values(text: bytes) -> int:
-    """Count the values in JSON. Empty lists and objects, and marks in strings, add one each."""
+    """Return a cheap upper bound for the number of values in a JSON text."""
     return 1 + text.count(b",") + text.count(b"[") + text.count(b"{")
 
 
 def validate_shape(body: bytes, invalid: ErrorResponse = UNDECODABLE) -> int:
-    """Return the number of values or more, without decoding any.
+    """Return an upper bound for the number of JSON values, without decoding them.
 
     Raise `invalid` for too deep nesting, and `TooLarge` for too many values.
     """
     if (count := _count_values(body)) <= limits.NESTING.maximum:
         return count
-    # Each value has a name and a text at most. What follows that many is left as it is.
+    # Remove the strings, so that brackets in them do not count. A value has at most four quotes
+    # (name and text), which bounds the work.
     quotes_max = 4 * limits.JSON_VALUES.maximum
     unescaped = body.replace(b"\\\\", b"").replace(b'\\"', b"")
     marks = b'"'.join(unescaped.split(b'"', quotes_max)[::2])

@@ -51,8 +51,7 @@ async def fetch_or_cached(
 ) -> tuple[T, Headers]:
     """Return the result of `fetch`, or with `?cached` an earlier one, and the headers that say so.
 
-    It is for a public result that no query gives. The `repr` of `key` names it. It needs no token,
-    so it shares the reserve of the default token.
+    Use it for public data that does not come from a query. The cache key is the `repr` of `key`.
     """
     agent = request.agent
     if not request.is_cached:

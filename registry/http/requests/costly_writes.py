@@ -1,7 +1,7 @@
-"""Keeps few costly writes at work. The others wait where overload can still refuse them.
+"""Limits how many expensive writes run at once. The others wait, and can still be refused.
 
-Their first step is cheap, so the lanes start all of them. Their cost comes later, in the log, on
-the disk or in the sync with the catalog, where a refusal would be too late.
+Ordinary admission does not catch these writes, because their first step is cheap. Their cost comes
+later, in the log, on the disk or in the sync with the catalog, when it is too late to refuse them.
 """
 
 from __future__ import annotations
@@ -18,10 +18,11 @@ from registry.runtime.shares import Slots, current_caller
 
 T = TypeVar("T")
 
-#: So many bytes of a body count in full: the cost of a transaction is mostly in its operations.
+#: Only this many bytes of a body count fully as its cost. Long values are cheap compared to
+#: operations.
 _FIRST_BYTES: Final = 4 << 10
 
-#: A change is synced even if its client leaves. It keeps its slot for that, this long at most.
+#: If a client disconnects, its change keeps its slot up to this long, to finish the sync.
 _LATE_SYNC_S: Final = 2.0
 
 
@@ -31,13 +32,13 @@ class _LongWrites(Slots):
 
 
 class _RemoteWrites(_LongWrites):
-    """A datacenter that hangs must not hold the slots of this one."""
+    """Separate slots for other datacenters, so that one that hangs cannot block local writes."""
 
 
 class _LocalChanges(Slots):
     def __init__(self) -> None:
         super().__init__(GROUP_MAX)
-        self.share = GROUP_MAX  # most agents have only one caller
+        self.share = GROUP_MAX  # one caller may use all slots: most agents have only one
 
 
 async def write_long(request: ApiRequest, body: bytes, work: Callable[[], Awaitable[T]]) -> T:
@@ -50,7 +51,7 @@ async def write_long(request: ApiRequest, body: bytes, work: Callable[[], Awaita
 async def change_local(
     request: ApiRequest, change: Callable[[], Awaitable[object]], *checks: CheckDefinition
 ) -> None:
-    """Change the agent's records in turn, and sync them. Raises `WaitedTooLong` before both."""
+    """Wait for a slot, change the local records, and sync. `WaitedTooLong` means no change."""
     agent = request.agent
 
     async def work() -> bool:

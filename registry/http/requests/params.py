@@ -106,8 +106,8 @@ DATACENTER: Final = Parameter(
     {"type": "string", "examples": ["dc1"]},
     errors=(NO_PATH, ErrorResponse(500, NO_LEADER)),
 )
-#: The same, but an unknown datacenter means the agent's own. Consul forwards writes of
-#: configuration entries to the primary datacenter, so they succeed there.
+#: Like `DATACENTER`, but an unknown name means the agent's own datacenter. Consul accepts that for
+#: configuration entries, because it forwards their writes to the primary.
 KNOWN_DATACENTER: Final = msgspec.structs.replace(DATACENTER)
 
 INDEX: Final = Parsed(

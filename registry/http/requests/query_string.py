@@ -73,13 +73,13 @@ def _decode(raw: bytes) -> Parameters:
             pairs.append((name, _unescaped(value)))
             if name not in ("index", "wait"):
                 unblocked.append(part)
-    # `datacenter` is the other name of `dc`, which wins. Handlers and plugins only read `dc`.
+    # `?datacenter=` is an alias of `?dc=`, which wins. Handlers and plugins read only `dc`.
     if not any(name == "dc" and value for name, value in pairs):
         pairs[:0] = [("dc", value) for name, value in pairs if name == "datacenter"][:1]
     return Parameters(pairs, b"&".join(unblocked))
 
 
-#: Clients repeat short query strings such as `stale&passing`. A usual token does not fit into one.
+#: Query strings up to this length, such as `stale&passing`, are cached. A usual token does not fit.
 _SHORT_BYTES = 40
 _decode_short = lru_cache(maxsize=128)(_decode)
 

@@ -102,7 +102,10 @@ def resolve(request: ApiRequest, forms: tuple[Operation, ...]) -> ApiRequest:
 
 
 def _declared(forms: tuple[Operation, ...], argument: str) -> tuple[Parameter, ...]:
-    """Return the parameters of the form whose path has this fixed end, or else of all others."""
+    """Return the parameters of the operation whose fixed path suffix matches `argument`.
+
+    If none matches, return the parameters of all operations without such a suffix.
+    """
     declared: tuple[Parameter, ...] = ()
     for form in forms:
         if not form.path or not isinstance(end := form.path[-1], str):
@@ -221,7 +224,7 @@ async def write(request: ApiRequest, command: Command) -> Any:
     return result
 
 
-#: The warnings in a response, and the characters of each. Proxies limit the size of headers.
+#: Most warnings per response, and most characters in each, because proxies limit header sizes.
 _WARNINGS_MAX, _WARNING_LENGTH_MAX = 8, 300
 
 
@@ -283,7 +286,7 @@ _name_warnings = LogLimiter(period_s=1.0)
 
 
 def warn_unless_in_dns(*names: str) -> None:
-    """Log the first of the names that a request has stored for which DNS cannot ask."""
+    """Log a warning for the first of these names that is not a valid DNS name."""
     name = next((each for each in names if each and not fits_dns(each)), None)
     if name and _name_warnings.admits():
         text = "a name cannot be found in DNS, as a part is empty or too long: name=%.300r"

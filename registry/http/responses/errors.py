@@ -41,7 +41,7 @@ ERROR_STATUS: tuple[tuple[type[errors.RegistryError], int], ...] = (
 
 NO_LEADER = "No cluster leader"
 
-#: Explains a denial. The body cannot, because clients compare it.
+#: The header that explains a denial. The body must stay as in Consul, because clients compare it.
 DENIED_HEADER = "X-Registry-Denied"
 #: Proxies reject a response whose headers exceed a few kilobytes.
 _DENIED_TEXT_BYTES_MAX = 400
@@ -82,7 +82,9 @@ def denial_headers(error: BaseException | None) -> list[tuple[str, str]]:
 
 
 def _rule_text(denial: errors.PermissionDenied) -> str:
-    """A rule inside a tree may name keys that the caller has neither sent nor may read."""
+    """Return the rule behind a denial. Hide its name if it reveals a key that the caller cannot
+    read.
+    """
     word, _, rest = denial.rule.partition(" ")
     name, denies, _ = rest.rpartition('" { policy = "deny" }')
     if denial.access == "write-tree" and denies and not quote(denial.name).startswith(name):
@@ -97,7 +99,7 @@ def _shortened(text: str) -> str:
 
 
 def _error_text(text: str, status: int) -> ApiResponse:
-    """The text may repeat the request. Some errors are lists with a line for each item."""
+    """Return an error response, shortened and escaped because the text may quote the request."""
     return text_response(printable(text, MESSAGE, keep="\n\t"), status)
 
 

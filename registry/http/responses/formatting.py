@@ -23,11 +23,10 @@ LONG_BODY_BYTES = 32 * 1024
 #: network. Just setting up zlib costs more than reading a key.
 COMPRESSED_BYTES_MIN = 1024
 
-#: Most responses are short. Compared to the default level, this one needs a third of the time and
-#: makes the result a few percent larger.
+#: The gzip level. It takes a third of the default level's time, for a few percent more bytes.
 LEVEL = 3
 
-#: For files, which browsers cache: a seventh smaller, but five times slower.
+#: The gzip level for files, which browsers cache: a seventh smaller, but five times slower.
 FILE_LEVEL = 9
 
 _GZIP_FORMAT = 31  # zlib's `wbits`
@@ -55,10 +54,9 @@ STATUS_LINES = {
 
 
 class SharedPiece(bytes):
-    """One of `ApiResponse.pieces` that many responses have. It keeps its compressed form."""
+    """A piece of a body that many responses share. It caches its compressed form."""
 
-    #: The opening of the text that was compressed, and the result. The opening differs for the
-    #: first piece of a response, and with `?pretty`.
+    #: The leading bracket or comma with which the piece was compressed, and the compressed bytes.
     deflated: tuple[bytes, bytes] | None = None
 
 
@@ -167,7 +165,7 @@ def _compressed(throttle: Throttle, parts: Iterator[tuple[bytes, bytes]]) -> Ite
         if not isinstance(piece, SharedPiece):
             yield _deflated(throttle, text)
             continue
-        known = piece.deflated  # another thread may replace it
+        known = piece.deflated  # read once: another thread may replace it
         if known is None or known[0] != text[:2]:
             known = piece.deflated = text[:2], _deflated(throttle, text)
         yield known[1]

@@ -41,7 +41,8 @@ async def set_list(
 ) -> None:
     """Make the rows, few or many, the JSON body of a response.
 
-    `show` returns the view of a row, and must depend only on the row. `fits` selects views.
+    `show` converts a row to its API object, and must depend only on the row. `fits` filters the
+    objects.
     """
 
     def views(some: Iterable[Any]) -> Iterator[T]:
@@ -71,7 +72,7 @@ def _cached_arrays(
     throttle: Throttle, pages: SharedPages, show: Callable[[Any], object]
 ) -> Iterator[bytes]:
     for page in pages.cached:
-        json = page.json  # another thread may replace it
+        json = page.json  # read once: another thread may replace it
         if json is None or json[0] is not show:
             views = list(map(show, throttle.through(pages.decode(page.piece))))
             json = page.json = show, SharedPiece(encode_json(views))
@@ -88,7 +89,7 @@ async def _cached_json(rows: list[CachedRow], show: Callable[[Any], object]) -> 
 
 
 def in_turn(work: Callable[[list[Any]], Awaitable[T]], rows: list[Any]) -> Awaitable[T]:
-    """Run work that goes through the rows `in_slices`. Long lists take turns."""
+    """Run `work` on the rows. For a long list, wait for a turn first."""
     start = partial(work, rows)
     return run_long("rows", start) if len(rows) > _ROWS_PER_LOOK else start()
 
@@ -106,7 +107,7 @@ async def in_slices(rows: list[T]) -> AsyncIterator[list[T]]:
 def _arrays(
     throttle: Throttle, pages: Pages, views: Callable[[Iterable[Any]], Iterator[object]]
 ) -> Iterator[bytes]:
-    """One array for each page that has a view. Each page is freed after it was read."""
+    """Yield a JSON array for each page that has rows to show. Each page is freed after use."""
     while pages:
         if shown := list(views(throttle.through(pages.decode(pages.pieces.popleft())))):
             yield encode_json(shown)

@@ -9,7 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-#: Any client can send the header, so it must not name another host or break out of an attribute.
+#: A valid `X-Forwarded-Prefix`. Any client can send the header, so it must not be able to name
+#: another host or break out of an HTML attribute.
 _PREFIX = re.compile(r"(?:/[\w~%@:+=-][\w.~%@:+=-]*+)++", re.ASCII)
 
 _PROXY_HEADERS = (
@@ -19,19 +20,19 @@ _PROXY_HEADERS = (
 
 
 def named_prefix(headers: Mapping[str, str], target: str) -> str:
-    """Return the `X-Forwarded-Prefix` that the path `target` lacks, or ""."""
+    """Return the request's `X-Forwarded-Prefix`, or "" if it is invalid or `target` has it."""
     prefix = headers.get("x-forwarded-prefix", "").rstrip("/")
     return prefix if _PREFIX.fullmatch(prefix) and not target.startswith(f"{prefix}/") else ""
 
 
 def reference(headers: Mapping[str, str], raw_path: bytes, target: str) -> str:
-    """Return how the response to a request for `raw_path` refers to the path `target`."""
+    """Return a link from the request at `raw_path` to `target` that works behind a proxy."""
     if prefix := named_prefix(headers, target):
         return prefix + target
-    # Clients of the API get Consul's absolute paths, unless a proxy shows itself.
+    # Like Consul, give API clients an absolute path, unless a header reveals a proxy.
     if target.startswith("/v1/") and not any(name in headers for name in _PROXY_HEADERS):
         return target
-    # Always by way of the root: clients disagree on whether an empty segment is a level.
+    # Go up to the root and down again: clients disagree on whether an empty segment is a level.
     return way_up(raw_path.count(b"/") - 1) + target[1:]
 
 

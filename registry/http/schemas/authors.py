@@ -6,9 +6,9 @@ from registry.http.schemas.objects import ApiObject
 
 
 class AuthorObject(ApiObject, frozen=True, omit_defaults=True):
-    """`Description` is that of the token, and names the agent or plugin that has used it.
+    """Who made a change. `Description` describes the token, and the agent or plugin that used it.
 
-    `Address` is that of the client, as the agent of `Node` sees it.
+    `Address` is the client's address, as seen by the agent on `Node`.
     """
 
     description: str = ""

@@ -1,4 +1,4 @@
-"""Reads JSON bodies strictly: the dialect, its leaves, and the kinds of records.
+"""Reads JSON request bodies into typed records, and rejects unknown fields.
 
 `fields_of` makes the table of a record from its annotations; only what the API names or reads
 differently is stated. Field names are case-insensitive, and unknown fields are rejected with
@@ -195,7 +195,7 @@ _PLAIN: Final[Mapping[Any, tuple[Leaf, Any]]] = {
 
 
 def fields_of(record: type[msgspec.Struct], *without: str, **stated: Kind) -> dict[str, Member]:
-    """Return the fields of a record, `without` some. `stated` replaces kinds and adds fields."""
+    """Return a record's fields except `without`. `stated` overrides kinds and adds fields."""
     derived = {
         name: duration if name.endswith("_ns") else _kind_of(hint)
         for name, hint in _hints(record).items()

@@ -42,7 +42,7 @@ _SERVICE_FIELDS = {
 
 
 def _service(content_hash: str = "", datacenter: str = "", **given: Any) -> Service:
-    """Ignore what an agent adds when it shows a service: clients send such a service back."""
+    """Build a service, ignoring two output-only fields that clients send back."""
     return Service(**given)
 
 

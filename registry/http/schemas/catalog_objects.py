@@ -242,7 +242,7 @@ def check_object(check: Check, *, null_tags: bool = False) -> CheckObject:
         check.name,
         check.status,
         check.notes,
-        redact_urls(check.output),  # any program may write to the catalog
+        redact_urls(check.output),  # redact again: not only agents write checks
         check.service_id,
         check.service_name,
         check.service_tags if null_tags else check.service_tags or (),

@@ -28,7 +28,7 @@ _INITIALS = frozenset(
 )
 _FLAT_INITIALS = _INITIALS | {"kv", "soa", "udp"}
 
-#: Flat names of keys that share their field with others, or have two such names.
+#: Flat names that `flat` cannot mark, because the keys share a field or have two flat names.
 _MORE_FLAT_NAMES: Final = {
     "ACLInitialManagementToken": "acl.tokens.initial_management",
     "CAFile": "tls.defaults.ca_file",

@@ -15,7 +15,7 @@ class ApiObject(msgspec.Struct, frozen=True, gc=False, rename=api_name):
 
     @classmethod
     def of(cls, source: object, **stated: Any) -> Self:
-        """Return the object with these fields; all others are the attributes of `source`."""
+        """Build the object from the attributes of `source`. Keyword arguments override them."""
         for name in cls.__struct_fields__:
             if name not in stated:
                 stated[name] = getattr(source, name)
@@ -28,11 +28,10 @@ _Object = TypeVar("_Object", bound=ApiObject)
 def derived_from(
     record: type[msgspec.Struct], *without: str, **names: str
 ) -> Callable[[type[_Object]], type[_Object]]:
-    """Return a decorator that gives an object the fields of a record in their order, `without`
-    some.
+    """Return a class decorator that copies a record's fields, except `without`, to an API object.
 
-    The class states only the fields that it adds or that have another type, and `names` those with
-    another name in the API. A new field of the record is shown without a change of the object.
+    The class declares only added fields and fields with another type. `names` renames fields for
+    the API. So a new field of the record appears in responses automatically.
     """
 
     def derive(stated: type[_Object]) -> Any:
