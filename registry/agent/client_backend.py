@@ -86,7 +86,7 @@ AFTER_RATE_LIMIT = Backoff(0.2, 1.0)
 #: Allowance for the network, on top of the hold time.
 _NETWORK_S = 1.0
 
-#: Blocking reads move to another server at this rate, because it has to run each of them.
+#: After a change of servers, blocking reads move at this rate, so as not to flood the new server.
 _MOVES_PER_S = 1000
 
 

@@ -43,7 +43,5 @@ InstanceLookup = Callable[[AgentFacade, LookupRequest, ReadOptions], Awaitable[L
 
 
 async def read_for_lookup(agent: AgentFacade, query: Query, options: ReadOptions) -> Found:
-    """Read a query, from the agent's cache if `options` allow stale data. Do not change
-    the value.
-    """
+    """Read a query, from the cache if `options` allow stale data. Do not change the value."""
     return await (read_kept if options.mode == "stale" else read_shared)(agent, query, options)

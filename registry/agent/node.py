@@ -164,7 +164,7 @@ class AgentNode:
             leave=self._leave,
             stop_for_successor=lambda: self.stop("request", is_restart=True),
         )
-        self._facade: AgentFacade = parts.facade  # before the role's task begins
+        self._facade: AgentFacade = parts.facade  # must be set before the role's task begins
         await parts.local.start(loaded.services, loaded.checks)
         await parts.start_views()
         await pools.start()
@@ -221,7 +221,8 @@ class AgentNode:
                 is_kept = await self._announce_restart(role, parts)
                 await role.stop(leave=self._leaving)
                 if self._leaving:
-                    if not is_kept:  # the node is removed, and returns only with new results
+                    # the node will be removed, so its stored check states must not be trusted
+                    if not is_kept:
                         parts.local.expect_restart(0)
                         await parts.sync.stop()
                     await role.pools.leave()

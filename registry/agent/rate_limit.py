@@ -17,7 +17,7 @@ from registry.values.recorder import Recorder
 
 logger = logging.getLogger("registry.server")
 
-#: As in Consul, a server admits the requests of this many seconds at once.
+#: As in Consul, the allowed burst is this many seconds' worth of requests.
 BURST_S = 10
 
 EXCEEDED = "rpc rate limit exceeded"

@@ -53,7 +53,7 @@ class CheckProgress(msgspec.Struct):
     successes: int = 0
     failures: int = 0
     extensions: int = 0  # restarts that have extended its TTL since the last report
-    #: When the last run began or the last heartbeat came; None if it was critical. Not stored.
+    #: When the last successful run began, or the last heartbeat came. None after a failure.
     passed_at: float | None = None
 
 
@@ -114,9 +114,7 @@ class LocalCheck:
 
     @property
     def has_runs(self) -> bool:
-        """Whether results come from probes or heartbeats. An alias, by contrast, is
-        always current.
-        """
+        """Whether the check has probes or heartbeats, unlike an alias, for example."""
         return bool(self.definition.ttl_ns) or not (
             self.runner is None or hasattr(self.runner, "follow")
         )

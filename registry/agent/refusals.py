@@ -6,9 +6,7 @@ from registry.values.publisher import Publisher
 
 
 class Refusals:
-    """The current reasons. A failing part of the agent sets its reason, and clears it
-    on recovery.
-    """
+    """The current reasons. A failing part of the agent sets its reason until it recovers."""
 
     def __init__(self) -> None:
         self.changed = Publisher[None]()

@@ -171,7 +171,7 @@ class Reloader:
         host_errors(load_flags(self._flags, self._plugins).config).raise_any()
 
     def _accept_rotated(self, key: str) -> None:
-        """A new `encrypt` that is in the keyring already needs no restart."""
+        """Do not report a changed `encrypt` as needing a restart if the keyring has that key."""
         if key != self._started.config.encrypt and b64decode(key) in self._gossip_keys():
             self._started, self.loaded = (
                 replace(each, config=replace(each.config, encrypt=key))

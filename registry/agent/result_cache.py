@@ -31,7 +31,7 @@ BYTES_MAX: Final = 64 << 20
 #: A result older than this is never returned.
 AGE_S_MAX: Final = 72 * 3600
 
-#: `recent` reuses a result for this long, and waits as long for a newer one.
+#: `recent` reuses a result up to this age, and waits at most this long for a fresh result.
 RECENT_S: Final = 1.0
 #: Most refreshes that may run in the background at once.
 _REFRESHES_MAX: Final = 256
@@ -86,9 +86,9 @@ class ResultCache:
         *,
         is_reserved: bool = False,
     ) -> tuple[T, float | None]:
-        """Like `get`, for a result of the last second, or an older one if `fetch` is slow or fails.
+        """Like `get`, but accepts only a very recent result, unless `fetch` is slow or fails.
 
-        A slow fetch goes on for later readers. `NoPath` is kept like a result.
+        A slow fetch continues in the background. `NoPath` is cached like a result.
         """
         digest = _digest(key)
         limits = AgeLimits(min(RECENT_S, age_max_s), age_max_s)
@@ -98,7 +98,7 @@ class ResultCache:
         kept = self._find(digest, permissions, age_max_s)
         fresh = None
         if kept is not None and kept[1] >= RECENT_S:
-            with suppress(TimeoutError):  # then the old result answers
+            with suppress(TimeoutError):  # on a timeout, answer with the old result
                 async with asyncio.timeout_at(self._start(digest, refresh)):
                     fresh = await refresh()
         value, age_s = fresh or kept or await refresh()

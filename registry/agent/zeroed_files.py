@@ -18,7 +18,7 @@ logger = logging.getLogger("registry.agent")
 
 _KEYRING, _REGISTRATIONS = "serf/local.keyring", "registrations"
 
-#: The files whose damage stops the start, and the effect of their loss.
+#: Files that would prevent the start if damaged, each with what is lost by deleting it.
 _EFFECTS = {
     "node-id": "this agent gets a new id, unless one is configured",
     "cluster-id": "this agent adopts the first cluster that it joins",

@@ -72,7 +72,7 @@ def validate_paths(
 
 
 def _is_only_a_part(flags: AgentFlags, plugins: Plugins) -> bool:
-    """Return whether the paths add definitions or some keys to an agent that others configure."""
+    """Whether the files are only a part of a configuration, such as service definitions."""
     read = list(
         read_paths(flags.paths, flags.config_format, file_formats(plugins), ErrorCollector())
     )

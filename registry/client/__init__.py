@@ -98,7 +98,7 @@ class Response:
 
     @property
     def incomplete(self) -> str:
-        """Why access control has made the answer incomplete, or may have; "" if it has not."""
+        """Return a warning if ACLs have, or may have, removed results from the answer; else ""."""
         if _FILTERED in self.headers:
             return "ACLs hide results that the token is not allowed to read"
         if _MAYBE_FILTERED in self.headers:

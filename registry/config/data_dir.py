@@ -7,7 +7,7 @@ from pathlib import Path
 
 from registry.values.format import FORMAT
 
-#: An empty file says that a directory is ours, and its name says in which format.
+#: An empty marker file, such as `layout-5`, shows that a directory is ours and names its format.
 LAYOUT_PREFIX = "layout-"
 LAYOUT_FILE = f"{LAYOUT_PREFIX}{FORMAT}"
 #: Our directory inside that of a Consul agent.
@@ -19,9 +19,10 @@ HANDED_BACK_FILE = "handed-back"
 #: A check for a missing service, written along with the files for Consul. Consul deletes such a
 #: check at its start, so its absence shows that Consul has run.
 CANARY_ID, CANARY_FILE = "handed-back", "checks/8ac50926e699c7cbf9d3d327deddc4c9"
-#: The members that gossip knew. Consul appends to it in every run, and keeps it open.
+#: Consul's file of gossip members. Consul appends to it in every run, and keeps it open.
 MEMBERS_FILE = "serf/local.snapshot"
-#: In a Consul server's directory. It begins with `MOVED` once our store has replaced Consul's log.
+#: A file that keeps Consul from starting in a server directory that we have taken over. It begins
+#: with `MOVED` once our store has replaced Consul's log.
 FENCE_FILE, MOVED = "raft/peers.json", b"Moved to the registry."
 #: The path of Consul's log. We create a directory there so that Consul cannot start with an empty
 #: state. Where Consul has run, its log must be kept, so `FENCE_FILE` blocks it instead.

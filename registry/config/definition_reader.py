@@ -40,7 +40,7 @@ _DIALECTS = {"file": FILE, "http": DEFINITION_BODY}
 #: The members of an object, by each of their names.
 _Members = dict[str, Member]
 
-#: Members that files also accept without underscores, and those that HTTP also accepts with them.
+#: Extra spellings: members that files accept without underscores, and that HTTP accepts with them.
 _JOINED_IN_FILES = ("deregister_critical_service_after", "service_id")
 _SPLIT_OVER_HTTP = (*_JOINED_IN_FILES, "enable_tag_override", "tagged_addresses")
 

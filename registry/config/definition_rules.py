@@ -37,7 +37,7 @@ _DNS_NAME_BYTES_MAX = 253 - len(".service.consul")
 CHECK_INTERVAL_NS_MIN = SECOND
 EXPECTED_TEXT_LENGTH_MAX = 1024
 
-#: Warnings about the tags of one service. Hundreds of tags would fill the log.
+#: Most warnings about the tags of one service, so that hundreds of tags do not fill the log.
 _TAG_WARNINGS_MAX = 3
 
 STATUSES = ("passing", "warning", "critical")

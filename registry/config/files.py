@@ -187,8 +187,8 @@ async def edits(
 class _Watch:
     """Passes edits from a thread that runs watchfiles to the event loop.
 
-    `watchfiles.awatch` would load 1.3 MiB of anyio, and the end of the process would wait a step
-    for its thread. `missed` returns the files that changed while the thread was starting.
+    We avoid `watchfiles.awatch`, because it loads 1.3 MiB of anyio and delays the process's exit.
+    `missed` returns the files that changed while the thread was starting.
     """
 
     def __init__(

@@ -90,7 +90,7 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Examination(NamedTuple):
-    """What could be loaded in spite of the `errors`.
+    """A configuration that was loaded as far as its `errors` allow.
 
     Unless `is_finalized`, `loaded.config` is only what the sources say, and may be unusable.
     """

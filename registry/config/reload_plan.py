@@ -78,7 +78,7 @@ def plan_reload(old: LoadedConfig, new: LoadedConfig) -> ReloadReport:
         *_differences("watch", _watches(old.watches), _watches(new.watches)),
     ]
     if old.config != new.config:
-        # Values that only follow from `plugins.disable` are no changes of their own.
+        # Hide changes that merely follow from `plugins.disable`, which is reported itself.
         off = {*old.config.plugins.disable, *new.config.plugins.disable}
         items += _keys(*(_leaves(with_features_off(each.config, off)) for each in (old, new)))
     items += _differences("key", old.ignored, new.ignored, "ignored")

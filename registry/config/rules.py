@@ -145,7 +145,7 @@ def _foreign_data(config: AgentConfig) -> _Errors:
     text = f"data_dir {data_dir} belongs to a Consul server"
     if awaits_move(config.data_dir) and not config.server:
         yield "data_dir", f"{text}: set server = true to move it, or choose an empty directory"
-    # An agent that has its own store there has already been running beside the old data.
+    # Allow it if our store already exists there: the agent has run beside Consul's data before.
     elif own_directory(data_dir) == data_dir and not (data_dir / "store").exists():
         yield (
             "data_dir",

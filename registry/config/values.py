@@ -27,7 +27,7 @@ from registry.values.kv_versions import KvVersions
 from registry.values.traffic import stated_locality
 from registry.values.value_room import ValueRoom
 
-# Marks for annotations. Each sets a field of `key_table.Key`, which explains it.
+# Markers for the `Annotated` fields below. `key_table.Key` explains each.
 RELOADS, SECRET = ("reloads", True), ("is_secret", True)
 NO_KEY = ("use", "none")
 

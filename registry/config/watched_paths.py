@@ -17,7 +17,7 @@ import msgspec
 #: Linux follows at most this many links in one path.
 _LINKS_MAX = 40
 
-#: The path of a file, and numbers that change with its content.
+#: The path of a file, and values from `stat` that change whenever its content does.
 FileVersion = tuple[Path, int, int, int]
 
 

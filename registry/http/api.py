@@ -122,9 +122,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
         return self.subjects is None or self.subjects.allows_key(name)
 
     def declare(self, subjects: Iterable[Subject]) -> None:
-        """Declare data that the request touches outside its own path. Raises 403 if it
-        is blocked.
-        """
+        """Declare data that the request touches outside its path. Raises 403 if blocked."""
         if self.subjects is not None:
             self.subjects.declare(subjects)
 

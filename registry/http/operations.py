@@ -258,7 +258,7 @@ OWN_NODE, ARGUMENT, EACH = "{node}", "{argument}", "{each}"
 
 
 class Requires(msgspec.Struct, frozen=True):
-    """The permission that an operation needs on what the agent holds itself.
+    """The permission that an operation needs, if the agent checks it and not a server.
 
     It is validated before the handler runs. A streamed response ends when the permissions change.
     """

@@ -58,7 +58,7 @@ DRAIN_S = 1.0
 #: closed then.
 STOP_S = 0.1
 
-#: Checking the deadlines of this number of connections takes about a millisecond.
+#: Connections whose deadlines are checked per loop iteration, which takes about a millisecond.
 _SWEPT_PER_ITERATION = 500
 
 

@@ -29,7 +29,8 @@ class Lifespan:
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
-        #: What the application keeps for its requests. None while it is not started.
+        #: The ASGI lifespan state, which each request receives. None until the application has
+        #: started.
         self.state: dict[str, Any] | None = None
         self._task: asyncio.Task[None] | None = None
         self._events: asyncio.Queue[Message] = asyncio.Queue()

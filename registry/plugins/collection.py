@@ -65,7 +65,7 @@ class Plugins:
         self._records: dict[str, PluginRecord] = {}
         #: The modules of the built-in features, by name.
         self._features: dict[str, object] = {}
-        #: Empty records of the features and plugins that the selection leaves out.
+        #: Placeholder records for the features and plugins that the configuration turns off.
         self._disabled: dict[str, PluginRecord] = {}
         self._contributions: dict[type, list[Any]] = {}
         #: The types of contributions that were requested so far. `configure` collects them again.
@@ -142,7 +142,7 @@ class Plugins:
     def narrow(self, selection: PluginSelection) -> None:
         """Remove the plugins that `selection` does not want, and sort the others in its order.
 
-        `load` did the same with the part of the selection that was known then.
+        `load` could apply only part of the selection, because plugins may add file formats.
         """
         self._required = selection.require
         kept = {
@@ -464,9 +464,7 @@ class Plugins:
         return [each for each in found if not isinstance(each, IsolatedCallHandler)]
 
     def isolated_call_handler(self, plugin: str, name: str) -> IsolatedCallHandler | None:
-        """Return a call handler of a plugin that is not built in, or None if it has no such
-        handler.
-        """
+        """Return a third-party plugin's call handler, or None if it has no such handler."""
         for each in self._collect(hooks.CallHandler):
             if isinstance(each, IsolatedCallHandler) and (each.record.name, each.name) == (
                 plugin,

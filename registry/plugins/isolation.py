@@ -113,7 +113,7 @@ def isolate_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> St
 
 
 def isolate_log_engine(engine: LogEngine, record: PluginRecord, hook: str) -> LogEngine:
-    """Makes `open` async; the caller limits its time. The log is trusted like a storage engine."""
+    """Wrap a log engine's `open` to be async. The opened log is trusted, and is not wrapped."""
     wrong_settings = (ValueError, OSError)
     return replace(
         engine,
@@ -220,7 +220,7 @@ class IsolatedRunner:
         self._context: Any = None
 
     def bind(self, context: Any) -> None:
-        # Without `backend`, which must be called on the agent's event loop. A plugin uses HTTP.
+        # Remove `backend`, which works only on the agent's event loop, not in a plugin's thread.
         self._context = replace(context, backend=None)
 
     async def run(self) -> CheckResult:

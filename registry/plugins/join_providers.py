@@ -16,7 +16,7 @@ from registry.values.discovery import without_credentials
 DISCOVER_LIMIT_S = 60.0
 VALIDATE_LIMIT_S = 10.0
 
-#: The providers of our own plugin. They are listed only to name the install command.
+#: The providers of the plugin cloud-join. An error for these names says how to install it.
 _PACKAGED = ("aws", "azure", "gce", "k8s")
 
 

@@ -18,7 +18,7 @@ LOGIN_LIMIT_S = 10.0
 
 
 def isolate_login_type(kind: LoginType, record: PluginRecord, hook: str) -> LoginType:
-    """Makes its functions async. `verify` returns valid claims or raises `LoginRefused`."""
+    """Wrap a login type to be async. `verify` returns valid claims or raises `LoginRefused`."""
     call = partial(record.call_isolated, hook, limit_s=LOGIN_LIMIT_S)
 
     async def value_names(config: Mapping[str, Any]) -> Any:

@@ -136,7 +136,7 @@ class PluginRecord:
     #: None unless the plugin is started. Change it with `set_context`.
     context: PluginContext | None = field(default=None, init=False)
     _started: asyncio.Event = field(default_factory=asyncio.Event)
-    #: The context of the last start if it has succeeded, and whether that start has ended.
+    #: The context of the last successful start, and an event for the end of the current start.
     _last_context: PluginContext | None = None
     _start_ended: asyncio.Event = field(default_factory=asyncio.Event)
     _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(ISOLATED_CALLS_MAX))

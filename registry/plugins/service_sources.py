@@ -26,7 +26,7 @@ HOOK = "registry_service_sources"
 #: Most services that one source may list.
 SERVICES_MAX = 4096
 
-#: How many skipped services a report names, and the characters for each.
+#: Most skipped services that a report names, and most characters for each.
 REPORTED_MAX = 5
 REPORTED_CHARACTERS_MAX = 200
 

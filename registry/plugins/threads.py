@@ -28,7 +28,7 @@ WORKERS_MAX = 4
 #: A worker ends after this time without a call.
 IDLE_S = 1.0
 
-#: How many calls of one plugin may be running or waiting: a hanging plugin must not collect more.
+#: Most running or queued calls per plugin, so that calls cannot pile up behind a hanging plugin.
 OUTSTANDING_MAX = 1024
 
 #: A separate limit for calls that mostly wait, such as long polls.

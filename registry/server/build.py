@@ -307,7 +307,7 @@ def _write_steps(
 
 
 class _Core:
-    """The parts that all later steps use. It never leaves this module."""
+    """The basic parts of a server, which all later build steps use."""
 
     def __init__(
         self,

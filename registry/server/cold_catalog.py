@@ -64,7 +64,7 @@ class ColdCatalog:
         self.is_cold = self._loss.is_cold or self._must_ask.is_set()
         #: The monotonic time of the restore that made the catalog cold; None for other causes.
         self.restored_at_s: float | None = None
-        #: Not set while this server knows of a former cluster, and the leader may not.
+        #: Cleared while this server knows of a rebuild that it has not yet reported to the leader.
         self._has_told_leader = asyncio.Event()
         self._has_told_leader.set()
         self.machine.topics.listen(self._state_changed)
@@ -83,9 +83,7 @@ class ColdCatalog:
         self.is_cold = self._loss.is_cold or self._must_ask.is_set()
 
     def may_follow_loss(self) -> bool:
-        """Whether indexes may have gone back recently: by a loss of data, or a start from an old
-        disk.
-        """
+        """Whether indexes may have just gone back, by a loss of data or an old disk."""
         return time.monotonic() < self._lost_indexes_end_s
 
     def agent_called(self, hello: Hello) -> None:
@@ -102,9 +100,7 @@ class ColdCatalog:
         return cluster not in ("", cluster_identity(self.machine.reader).id)
 
     async def before_forwarding(self) -> None:
-        """Hold a read until the leader knows of a rebuild, or it would answer from an empty
-        catalog.
-        """
+        """Hold a read until the leader knows that its catalog is incomplete after a rebuild."""
         if self._has_told_leader.is_set():
             return
         if not await is_set_within(self._has_told_leader, self.forwarding.hold_timeout_s):

@@ -42,7 +42,7 @@ from registry.values import limits
 #: How many state dumps one caller may have open. Each holds a snapshot of the store open.
 DUMPS_MAX = 4
 
-#: A shorter message is decoded in about a millisecond, whatever it contains.
+#: Messages up to this size need no check or pacing: they decode in about a millisecond.
 _SMALL_BYTES = 4096
 
 

@@ -58,7 +58,7 @@ HANDOVER_SECONDS = 2.0
 #: How many heap entries are looked at in one iteration of the event loop: about a millisecond.
 _ENTRIES_MAX = 1024
 
-#: How many sessions are ended together: a small part of the log's queue, to leave room for others.
+#: Most sessions that expire in one group, to leave room for other writes in the log's queue.
 GROUP_MAX = 64
 
 #: A group is closed once its sessions hold this many locks, because all of them may be released in
@@ -185,9 +185,7 @@ class SessionExpiry:
         proposer.subscribe((SessionCreate, SessionRenew, SessionDestroy), self.observe)
 
     async def renew(self, write: Write, proceed: Proceed) -> Any:
-        """The write step for renewals: renew in memory if that is safe, otherwise through
-        the log.
-        """
+        """The write step that renews a session: in memory if safe, else through the log."""
         command = write.command
         assert isinstance(command, SessionRenew)
         began_s = time.perf_counter()

@@ -155,9 +155,7 @@ class Housekeeping:
         self._machine, self._propose, self._own_level = machine, propose, own_level
 
     async def begin(self) -> None:
-        """Give the cluster its id. This runs first, because the id keeps other clusters' agents
-        out.
-        """
+        """Give the cluster its id. This runs first, because the id keeps other clusters out."""
         if not cluster_identity(self._machine.reader).id:
             await self._propose(CreateIdentity())
         await self._raise_level()

@@ -69,9 +69,7 @@ class Migrations:
     # -- the leader --------------------------------------------------------------------------
 
     async def _migrate(self, to: str) -> MigrationReport:
-        """Run a migration. Temporary obstacles raise `ChangePending`, which
-        `Forwarding` retries.
-        """
+        """Run a migration. A temporary obstacle raises `ChangePending`, which is retried."""
         await self._driver.read_barrier(consistent=True)
         if self._target:
             kind = ChangePending if to == self._target else Rejected

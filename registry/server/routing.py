@@ -33,7 +33,7 @@ from registry.state.machine import StateMachine
 
 T = TypeVar("T")
 
-#: After a hand-over, clients need about this long to learn of the servers that take over.
+#: After a hand-over to Consul's servers, clients need about this long to find them.
 SUCCESSORS_KNOWN_S = 0.3
 
 
@@ -80,9 +80,7 @@ class WriteRouter(msgspec.Struct, frozen=True):
         return self.forwarding.to_leader(CommandCall(command=command), answer, token=token)
 
     async def _hold_while_frozen(self, before: Freeze) -> None:
-        """Hold a write until the freeze ends. Failing early would make clients back off
-        for longer.
-        """
+        """Hold a write until the freeze ends, because errors would make clients back off."""
         with suppress(TimeoutError):
             async with asyncio.timeout(self.forwarding.hold_timeout_s):
                 # A follower may not have applied the freeze yet.

@@ -210,7 +210,7 @@ async def _reject(reason: str, call: object) -> NoReturn:
     raise Rejected(reason)
 
 
-#: The answers of a server that issues no certificates.
+#: The handlers of a server without `auto_encrypt`, which issues no certificates.
 DISABLED: Final[CallHandlers] = {
     CertificateCall: partial(_reject, NO_ISSUER),
     AuthorityCall: partial(_reject, NO_ISSUER),

@@ -70,7 +70,7 @@ class Server:
     sessions: SessionExpiry
     comparer: Comparer
     key_trials: KeyTrials
-    #: Counts a request from outside, with its consistency mode. Raises `RateLimited`.
+    #: Applies the rate limits to a request with a consistency mode. Raises `RateLimited`.
     admit: Callable[[object, str], None]
     #: Replaces the plugins' contributions, after a reload.
     use_plugins: Callable[[ServerPlugins], None]

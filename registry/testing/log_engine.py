@@ -105,9 +105,7 @@ class LogEngineContract:
             yield connect
 
     async def _take_over(self, log: ExternalLog, holder: str) -> int:
-        """Try to claim the log for about three times `ttl_s`. Returns the epoch, or 0
-        on failure.
-        """
+        """Keep trying to claim the log for three times `ttl_s`. Returns the epoch, or 0."""
         for _ in range(30):
             if epoch := await log.claim(holder, _LONG_S):
                 return epoch

@@ -18,8 +18,8 @@ from itertools import count
 from pathlib import Path
 from typing import TextIO
 
-#: Below the range from which kernels choose the local ports of outgoing connections. Otherwise such
-#: a connection could take a port before the agent does.
+#: The ports for tests. They lie below the kernel's ephemeral range, so that no outgoing connection
+#: takes a port before the agent binds it.
 PORTS = range(10_000, 32_000)
 
 _TAKEN = (errno.EADDRINUSE, errno.EACCES)

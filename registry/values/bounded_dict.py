@@ -44,9 +44,7 @@ class BoundedDict(MutableMapping[K, V]):
     @overload
     def get(self, key: K, /, default: V | T) -> V | T: ...
     def get(self, key: K, /, default: object = None) -> object:
-        """Like `dict.get`. It is overridden because the inherited method is slow for a
-        missing key.
-        """
+        """Like `dict.get`. The inherited method would be slow for a missing key."""
         entry = self._entries.get(key)
         return default if entry is None else entry[0]
 

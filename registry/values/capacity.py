@@ -99,8 +99,8 @@ class ServiceState(Fact, frozen=True):
 class Triage(Fact, frozen=True):
     """The services and nodes to look at. A node is shown by the check that decides its status.
 
-    Failures are ordered by urgency, and recoveries by time, the latest first. A recovered node
-    stands for its services, except those that had an outage.
+    Failures are ordered by urgency, and recoveries by time, the latest first. The services of a
+    recovered node are not listed separately, unless they had an outage.
     """
 
     failing_services: list[ServiceState]
@@ -204,9 +204,7 @@ def ranked(services: Iterable[ServiceState]) -> list[ServiceState]:
 
 
 def triage(services: Iterable[ServiceState], nodes: Iterable[CheckState]) -> Triage:
-    """Select the services and nodes that need attention. `nodes` has one deciding check
-    per node.
-    """
+    """Select what needs attention. `nodes` has the deciding check of each node."""
     services = ranked(each for each in services if each.cause or each.recovery)
     nodes = sorted(nodes, key=lambda each: (URGENCY[each.status], each.node))
     others = [each for each in services if not each.is_failing]

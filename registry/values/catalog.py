@@ -220,11 +220,12 @@ class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
 #: Limits of metadata (compatibility.md, section 9).
 META_PAIRS_MAX, META_KEY_LENGTH_MAX, META_VALUE_LENGTH_MAX = 64, 128, 512
 META_RESERVED_PREFIX = "consul-"
-#: Metadata with further names, separated by commas, under which Eureka's clients find an instance.
+#: Metadata keys with comma-separated aliases, under which Eureka's clients find an instance.
 ALIAS_KEYS = ("eureka-vipAddress", "eureka-secureVipAddress")
-#: Metadata with the share of healthy instances below which a service fails open, such as "50%".
+#: The metadata key for failing open: below this healthy share, such as "50%", discovery also
+#: returns unhealthy instances.
 FAIL_OPEN_KEY = "registry-fail-open"
-#: Metadata with the share of healthy instances below which clients leave their own zone.
+#: The metadata key for the healthy share below which clients also use other zones.
 PREFER_ZONE_KEY = "registry-prefer-zone"
 _PERCENTS = {f"{percent}%": percent for percent in range(101)}
 _META_KEY = re.compile(r"[A-Za-z0-9_.-]+")

@@ -54,7 +54,7 @@ class ConsulReport(msgspec.Struct, rename="pascal"):
 
     #: The number of records by kind.
     taken: dict[str, int] = {}
-    #: Bookkeeping and history, which the other program does not use.
+    #: Counts of bookkeeping and history records, which the target program does not need.
     not_needed: dict[str, int] = {}
     #: Records that are taken, but with a loss or a limitation.
     warnings: list[Finding] = []

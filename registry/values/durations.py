@@ -12,7 +12,7 @@ from registry.values import limits
 NANOSECOND, MICROSECOND, MILLISECOND = 1, 1_000, 1_000_000
 SECOND, MINUTE, HOUR = 1_000 * MILLISECOND, 60_000 * MILLISECOND, 3_600_000 * MILLISECOND
 
-#: For names that end in `_ms`.
+#: Units in milliseconds, for variables whose names end in `_ms`.
 SECOND_MS, MINUTE_MS, HOUR_MS = 1_000, 60_000, 3_600_000
 
 UNITS = {

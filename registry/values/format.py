@@ -23,7 +23,7 @@ _EARLIER: Final = (
 def format_error(found: int) -> str | None:
     """Why this version cannot use data or an agent of this format, and what to do; or None.
 
-    The text follows the name of the thing, as in "the snapshot belongs to …".
+    The text continues a sentence whose subject the caller supplies, such as "the snapshot".
     """
     if found > FORMAT:
         return f"has format {found}, and this version has {FORMAT}: run the newer version"

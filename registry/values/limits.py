@@ -57,7 +57,7 @@ CHECK_NAME: Final = Limit("name or id of a check", 2048, "bytes")
 KEY: Final = Limit("key", 16 << 10, "bytes")
 DEFINITION: Final = Limit("definition of a service or check", 1 << 20, "bytes")
 LIST: Final = Limit("list or map", 1024, "items")
-#: The catalog stores a copy of a service's tags in each of its checks.
+#: Limits tags times checks, because the catalog copies a service's tags into each of its checks.
 COPIED_TAGS: Final = Limit("tags of a service times its checks", 4 << 20, "bytes")
 TRANSACTION: Final = Limit("transaction", 128, "operations")
 TOPICS: Final = Limit("stream", 100, "topics")
@@ -129,7 +129,7 @@ def validate_copied_tags(tags: Collection[str] | None, check_count: int) -> None
 
 
 def count_classes(pattern: str) -> int:
-    """Return the number of Unicode classes. RE2 expands each one before it checks any size."""
+    """Count a pattern's Unicode classes. RE2 expands them before it applies its size limit."""
     return pattern.count(r"\p") + pattern.count(r"\P")
 
 

@@ -34,9 +34,7 @@ _WEIGHT_KEY: Final = "weight"
 
 
 class Target(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """Selects the instances that match all fields, ignoring case. An empty field
-    matches anything.
-    """
+    """Selects the instances that match all non-empty fields, ignoring case."""
 
     service: str = ""
     service_id: str = ""

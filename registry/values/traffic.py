@@ -21,7 +21,7 @@ from registry.values.catalog import (
     percent_of,
 )
 
-#: Why DNS leaves out a usable instance. `registry why` does not count that as a failure.
+#: The explanation that `registry why` gives for a healthy instance outside the preferred zone.
 NOT_PREFERRED = "the service prefers the instances in the zone or region of this agent"
 
 _NOWHERE, _DEFAULT_WEIGHTS = Locality(), Weights()
@@ -95,9 +95,7 @@ def zone_percent(instances: Iterable[InstanceHealth]) -> int | None:
 def preferred(
     instances: Iterable[InstanceHealth], client: Locality, *, only_passing: bool = False
 ) -> list[InstanceHealth]:
-    """Return the instances that a client should use. `instances` must include the
-    unhealthy ones.
-    """
+    """Return the instances that a client should use. Pass the unhealthy instances too."""
     usable, others = list[InstanceHealth](), list[InstanceHealth]()
     for each in instances:
         (usable if is_healthy(each, only_passing=only_passing) else others).append(each)

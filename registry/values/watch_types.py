@@ -20,9 +20,7 @@ _SEEN_EVENTS_MAX = 2048
 
 
 class WatchType(NamedTuple):
-    """The endpoint and parameters of a type of watch. The required parameter is part of
-    the path.
-    """
+    """The endpoint and parameters of a type of watch. `required` goes into the path."""
 
     path: str  # "": the type needs the service mesh, which is not supported
     required: str = ""

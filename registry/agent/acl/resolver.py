@@ -60,7 +60,8 @@ from registry.values.recorder import NullRecorder, Recorder
 
 logger = logging.getLogger("registry.agent")
 
-#: Tokens to remember. Unknown tokens are not kept, so that guessing cannot push out valid ones.
+#: Most tokens in the cache. Unknown tokens are not cached, so that guessing cannot evict valid
+#: tokens.
 KEPT_MAX: Final = 4096
 #: Time limit of one blocking read that waits for a change of permissions.
 WAIT_MS: Final = 60_000
@@ -74,7 +75,7 @@ KNOWN_WAIT_S: Final = 1.0
 OUTAGE_S: Final = 10.0
 #: How long a request waits for a token lookup in an outage. A working server answers in this time.
 OUTAGE_WAIT_S: Final = 0.05
-#: The tokens of TTL checks are looked up at this interval, even if unused.
+#: The tokens of TTL checks are looked up at this interval, so that they are known in an outage.
 PREFETCH_INTERVAL_S: Final = 3600.0
 #: Shortest time between two warnings about the down policy.
 WARNING_INTERVAL_S: Final = 10.0
@@ -230,7 +231,7 @@ class TokenResolver:
         return self._compile(grant, token)
 
     def grant_of(self, token: str) -> tuple[Grant, float] | None:
-        """The kept grant, and the monotonic time at which a server gave it."""
+        """Return the token's cached grant and the monotonic time at which it was read, or None."""
         kept = self._kept.get(token)
         return None if kept is None else (kept.grant, kept.read_at)
 
@@ -246,9 +247,9 @@ class TokenResolver:
         return self._tokens.implicit()
 
     def forget(self, token: str) -> None:
-        """Drop the permissions of a token that has changed, and so all results cached for them.
+        """Drop the cached permissions of a changed token, which invalidates its cached results.
 
-        The new ones are asked for at once: the servers may be away at the token's next request.
+        The new permissions are fetched at once, in case the servers are down at the next request.
         """
         was_kept = self._kept.pop(token, None) is not None
         if token in self._renewing:
@@ -276,7 +277,8 @@ class TokenResolver:
             elif not await self._is_renewed_soon(token):
                 return self._while_slow(token)
         except Overloaded:
-            raise  # a client can cause this, so it must not bring the down policy into force
+            # Clients can cause an overload on purpose, so it must not trigger the down policy.
+            raise
         except Unavailable as error:
             return self._while_down(token, error)
         return self._unexpired(self._kept.get(token))
@@ -336,9 +338,9 @@ class TokenResolver:
         return self._kept.get(token)
 
     async def _without_waiting(self, token: str, kept: _Kept | None) -> Permissions | None:
-        """The permissions for a cache hit with a token that is not fresh. None if a server decides.
+        """Return permissions for a cache hit after the token's TTL, or None to ask a server.
 
-        Like views, this gives no more than was known, also with the down policy "allow".
+        They never exceed the last known permissions, even with the down policy "allow".
         """
         policy, age_s = self._acl.down_policy, self._age_in_outage_s(token)
         if self._is_server or (age_s is None and (kept is None or policy != "extend-cache")):
@@ -349,7 +351,7 @@ class TokenResolver:
         latest = self._kept.get(token)
         has_failed = latest is not None and self._clock.monotonic() < latest.down_until
         if has_ended and not has_failed:
-            # A renewal that was refused leaves the grant as it is. That is no outage.
+            # If a server refused the lookup, the grant was not renewed, and no down policy applies.
             is_renewed = latest is not None and (kept is None or latest.read_at > kept.read_at)
             return self._unexpired(latest) if is_renewed else None
         if latest is None or policy == "deny":
@@ -369,7 +371,7 @@ class TokenResolver:
 
     def _while_down(self, token: str, error: Unavailable) -> Permissions:
         if self._is_server and isinstance(error, NotServing):
-            raise error  # this is no outage: the other servers may have deleted the token
+            raise error  # no down policy: other servers work, and may have deleted the token
         policy = self._acl.down_policy
         if self._log_limiter.admits():
             logger.warning("cannot resolve tokens: down_policy=%s error=%s", policy, error)
@@ -417,7 +419,7 @@ class TokenResolver:
             if kept := self._kept.get(token):
                 until_s = self._clock.monotonic() + OUTAGE_S if is_outage else -math.inf
                 self._kept[token] = replace(kept, down_until=until_s, slow_until=-math.inf)
-        if token in self._overtaken:  # the answer may be from before that change
+        if token in self._overtaken:  # the token changed during the lookup
             self._kept.pop(token, None)
             self._renewals.put_nowait(token)
         else:

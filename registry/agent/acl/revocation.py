@@ -74,8 +74,8 @@ async def while_permissions_last(
 ) -> AsyncIterator[bytes]:
     """Yield the parts of a stream until the holder's token no longer has `permissions`.
 
-    Then a feed, which is complete after any part, ends. Any other stream raises
-    `PermissionsChanged`.
+    A feed, such as the live log, then ends normally. Any other stream would be incomplete, so it
+    raises `PermissionsChanged`.
     """
     try:
         with _following(holder, permissions) as interrupter:

@@ -85,9 +85,7 @@ class AgentTokens:
         return list(dict.fromkeys((self.dns, self.default)))
 
     def reported(self) -> dict[TokenKind, str]:
-        """Return the tokens for the leader to check, by kind, without copies of the
-        default token.
-        """
+        """Return the tokens for the leader to check, without copies of the default token."""
         own: dict[TokenKind, str] = {"agent": self.agent, "dns": self.dns}
         found = {kind: token for kind, token in own.items() if token != self.default}
         if self.default:

@@ -123,6 +123,8 @@ class AgentServices(msgspec.Struct, frozen=True):
         return LocalPermissions(actor.agent.local, await actor.permissions())
 
     def _sync_token(self) -> str:
-        """The token that writes a record to the catalog. "" would stand for the agent's own."""
+        """Return the token that syncs a record. With ACLs it is never "", which means
+        the default.
+        """
         is_checked = self._actor.agent.config.acl.enabled
         return (self._actor.current_token() or "anonymous") if is_checked else ""

@@ -136,7 +136,8 @@ class AliasRunner(BoundRunner):
         caller = self._caller()
         backend = self.context.backend.acting_as(caller.token) if caller else self.context.backend
         answer = await backend.read(NodeHealth(node=node), options)
-        if caller and not answer.value:  # a hidden node has no failing checks, and would pass
+        # Check that the node is visible: a hidden node shows no checks, and would seem to pass.
+        if caller and not answer.value:
             (await caller.permissions()).validate("node", node, "read")
         services = [fold(service.id) for found in answer.value for service in found.services]
         # A drain is no failure: it must not end a session here, or deregister a service.

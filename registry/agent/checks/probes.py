@@ -38,7 +38,7 @@ YOUNG_MAX = 64
 YOUNG_S = 0.025
 #: A run that takes this long, or its whole timeout, is slow.
 SLOW_S = 1.0
-#: A result that is later than this counts as late.
+#: A result that is delayed by more than this indicates that the agent is overloaded.
 LATE_S = 1.0
 #: After this time without a late check, an overload is over and a new one is logged again.
 CALM_S = 300.0

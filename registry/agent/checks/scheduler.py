@@ -31,7 +31,7 @@ logger = logging.getLogger("registry.agent")
 #: shorter. A service that registers itself may need a moment until it listens.
 FIRST_RUN_S = (1.0, 2.0)
 FIRST_RUN_PART = (0.05, 1.0)
-#: Time between the first runs of checks that start together, and the longest wait for that.
+#: Checks that start together are spaced by `START_GAP_S`, but wait at most `START_WAIT_S_MAX`.
 START_GAP_S, START_WAIT_S_MAX = 0.004, 10.0
 #: Runs begin at multiples of this time to share wake-ups, because a wake-up costs as much as a
 #: probe.

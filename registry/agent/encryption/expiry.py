@@ -34,7 +34,8 @@ logger = logging.getLogger("registry.agent")
 
 WARNING_S = 30 * DAY_S
 
-#: `auto_encrypt` renews with a third of the lifetime left, so less than this part means trouble.
+#: An `auto_encrypt` certificate causes a warning when only this share of its lifetime is left. It
+#: should have been renewed at a third.
 ISSUED_WARNING_PART = 1 / 4
 
 #: A warning is repeated after half of the remaining time, within these limits. The upper one also

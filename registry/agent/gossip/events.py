@@ -36,8 +36,8 @@ NEW_LEADER = "consul:new-leader"
 #: The event that `force-leave` sends if the node had announced a restart. It has the node's name.
 FORCED_LEAVE = "registry:forced-leave"
 
-#: Longest wait for an agent's own event. It arrives in the next iterations of the loop, unless the
-#: pool is stopping.
+#: How long `fire` waits for gossip to deliver the event back to this agent. That is normally
+#: instant.
 RETURN_S = 1.0
 
 EVENTS_KEPT = 256

@@ -58,7 +58,7 @@ class JoinPlan(msgspec.Struct, frozen=True):
     start: tuple[str, ...]
     retry: tuple[str, ...]
     interval_ns: int
-    attempts_max: int  # 0: no limit
+    attempts_max: int  # `retry_max`; 0: no limit
     providers: Providers = tuple
 
     @property

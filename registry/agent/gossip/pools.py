@@ -110,7 +110,8 @@ class Pools:
         own = self.local_member().name
         others = [m for m in self.members() if m.name != own and read_server(m.tags)]
         alive = [each for each in others if each.status is MemberStatus.ALIVE]
-        # A frozen server counts as failed, but reads the tag when it wakes.
+        # If no server is alive, try the failed servers: a frozen server reads the tag when it
+        # wakes.
         servers = alive or [each for each in others if each.status is MemberStatus.FAILED]
         told: list[Member] = []
         with suppress(TimeoutError):

@@ -167,7 +167,7 @@ class AntiEntropy:
         self.flushed = Publisher[str]()
         self._failures, self._logged_failure = 0, ""
         self.is_outage = False  # whether the last sync has found no leader
-        self._unanswered = 0  # syncs that no server has answered
+        self._unanswered = 0  # number of syncs that no server has answered
         #: What the servers have denied since the last full sync began: ("service", id) and so on.
         self._denied: dict[tuple[str, str], BlockedRecord] = {}
         #: The first few entries of `_denied` at the end of the last sync.
@@ -184,13 +184,13 @@ class AntiEntropy:
         self.has_caught_up = has_caught_up
 
     def begin(self) -> None:
-        """Announce whether check states were lost. Call it after `local.start`, before
-        gossip runs.
-        """
+        """Announce lost check states. Call it after `local.start`, and before gossip runs."""
         self._set_outdated(self._local.has_lost_states)
 
     async def stop(self, wait_s: float = STOP_WAIT_S) -> None:
-        """Stop writing. Call this before a leave: a later write would register the node again."""
+        """Stop syncing. Call this before a leave, or a later write would register the
+        node again.
+        """
         self._is_stopped = True
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s), self._syncing:
@@ -422,7 +422,7 @@ class AntiEntropy:
     def _mark_leftovers(self, remote: OwnRecords) -> None:
         """Mark former records of this agent for removal, also if its token cannot read them.
 
-        Hidden records of other writers stay, as with Consul.
+        As in Consul, records that other clients wrote and that the token cannot read are kept.
         """
         for check_id, service_id in remote.checks.items():
             if service_id == SERVERS_SERVICE_ID:
@@ -480,7 +480,7 @@ class AntiEntropy:
             self._local.removal_tokens.clear()
             self._local.removal_origins.clear()
         if not self._node_in_sync:
-            # First and alone: the other writes can then skip the node and run concurrently.
+            # Write the node first, so that the other writes can omit it and run concurrently.
             await self._register_node()
         await self._write_all(self._registrations())
         self._synced_version = version
@@ -537,7 +537,8 @@ class AntiEntropy:
             except Rejected as error:
                 if not self._local.config.acl.enabled:
                     raise
-                # Without write on the node, a missing record is an error that no retry can end.
+                # Do not retry: for a token without node:write, removing a missing record always
+                # fails.
                 logger.info("the catalog rejected a removal: %s=%s error=%s", kind, name, error)
             else:
                 logger.info("Deregistered %s: %s=%s", kind, kind, name)
@@ -619,9 +620,7 @@ class AntiEntropy:
                         raise
 
     async def _report_failed(self, checks: Sequence[Check]) -> None:
-        """Write critical checks with the agent token, and with texts cut to a length
-        that passes.
-        """
+        """Write the critical checks with the agent token, and with shortened texts."""
         for each in checks:
             if each.status == CRITICAL:
                 texts = {key: getattr(each, key)[:TEXT_MAX] for key in ("name", "notes", "output")}

@@ -37,7 +37,7 @@ class LocalChange(msgspec.Struct, kw_only=True):
     checks: Sequence[LocalCheck] = ()
     removed_service: str = ""
     removed_checks: Sequence[str] = ()
-    token: str = ""  # for the removals from the catalog
+    token: str = ""  # the token with which removals are written to the catalog
     origin: WriteOrigin | None = None  # the author of the change in the catalog; None: the agent
     # False: the new records are not written to disk, but stored records with their ids are deleted.
     is_stored: bool = True

@@ -117,7 +117,7 @@ class CheckStates:
             return
         wall, now = self._clock.wall(), self._clock.monotonic()
         is_same_probe = state.probe == check.probe
-        # A TTL check has its own deadline.
+        # A TTL check stays trusted, because it expires by its own deadline.
         is_recent = wall <= state.trusted_until or (is_same_probe and check.definition.ttl_ns)
         if state.boot_id != self._boot_id or state.saved_at > wall + 1 or not is_recent:
             check.status = CRITICAL
@@ -137,9 +137,7 @@ class CheckStates:
                 _extend_ttl(check, now)
 
     def expect_restart(self, grace_s: float) -> None:
-        """Keep all stored states valid for `grace_s`, because no results arrive during
-        a restart.
-        """
+        """Keep the stored states valid for `grace_s`: no results arrive during a restart."""
         self._returns_by = self._clock.wall() + grace_s
         for check_id in self._checks:
             self.note(check_id)

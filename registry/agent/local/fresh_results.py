@@ -14,9 +14,9 @@ from registry.values.catalog import CRITICAL, fold
 
 
 def demand_passes(local: LocalState, service_id: str, since: float) -> bool:
-    """Whether no check of the service is critical, and one has passed since this monotonic time.
+    """Whether a check of the service has passed since this monotonic time, and none is critical.
 
-    If not, its checks run early, and their results wake `LocalState.waiting_for_any`.
+    If not, this makes the checks run early. Their results wake `LocalState.waiting_for_any`.
     """
     checks = list(_with_aliased(local, service_id))
     witnesses = [each for each in checks if each.has_runs] or checks

@@ -37,7 +37,7 @@ logger = logging.getLogger("registry.agent")
 #: A smaller file is not rewritten: that takes two more syncs and saves little.
 REWRITE_BYTES_MIN = 256 * 1024
 
-#: The zeros that are kept for removals: enough for several hundred services with their checks.
+#: Disk space reserved so that removals work on a full disk: enough for several hundred services.
 RESERVE_BYTES = 64 * 1024
 
 _REMOVAL_END = b",null]"

@@ -272,7 +272,8 @@ class LocalState:
         if not stored.type:
             try:
                 check = self._prepare(definition, await self._plugin_runner(definition))
-            except (Rejected, DefinitionRefused) as error:  # it stays on disk, for a later start
+            # keep it on disk: it may work at a later start
+            except (Rejected, DefinitionRefused) as error:
                 check = LocalCheck(stand_in(definition, error), UNUSABLE, FROM_API)
         if check.type_name == UNUSABLE:
             logger.error("%s: check=%s", check.definition.notes, definition.id)
@@ -424,9 +425,7 @@ class LocalState:
     def _respelled(
         self, services: Iterable[ServiceDefinition], checks: Iterable[CheckDefinition]
     ) -> tuple[list[ServiceDefinition], list[CheckDefinition]]:
-        """Return the definitions with each id in the letter case in which it was
-        first registered.
-        """
+        """Return the definitions with each id in the letter case of its first registration."""
         first: dict[tuple[Spellings, str], str] = {}
 
         def canonical(ids: Spellings, given: str) -> str:
@@ -662,7 +661,7 @@ class LocalState:
         check.status = check.definition.status or CRITICAL
         if before := self.checks.get(check_id):
             if (before.definition, before.source) == (check.definition, check.source):
-                return self.mark_unsynced(before)  # a run in progress goes on
+                return self.mark_unsynced(before)  # unchanged, so let it keep running
             check.continue_from(before)
             self._unlist(before)
         elif stored := self._stored_states.get(check_id):

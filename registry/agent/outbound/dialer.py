@@ -22,7 +22,7 @@ from registry.config.values import AgentConfig
 from registry.errors import Overloaded
 from registry.runtime.tasks import is_set_within, shielded
 
-#: Names that are looked up at the same time. Each takes a thread, which cannot be interrupted.
+#: Most concurrent DNS lookups. Each takes a thread, which cannot be interrupted.
 LOOKUPS_MAX = 32
 #: The next address of a name is tried after this time without an answer (RFC 8305, section 5).
 NEXT_ADDRESS_S = 0.25

@@ -1,4 +1,4 @@
-"""Runs the programs of checks. One process, `registry.programs.reaper`, is the parent of all."""
+"""Runs the programs of script checks, as children of one helper: `registry.programs.reaper`."""
 
 from __future__ import annotations
 

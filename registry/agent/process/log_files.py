@@ -130,7 +130,7 @@ class LogFile:
             return not isinstance(error, FileNotFoundError | NotADirectoryError)
 
     def _make_room(self, more_bytes: int) -> int:
-        """Rotate the file if that is due. Returns the size of the file that gets the lines."""
+        """Rotate the file if that is due. Returns the size of the file to write to."""
         if not (size := self._size()):
             self._started_at = time.time()
             return 0

@@ -201,13 +201,14 @@ class LogTap:
     """
 
     def __init__(self) -> None:
-        #: The level that the agent logs at; None if a program around it sets the levels.
+        #: The agent's log level. None if the agent is embedded in a program that configures
+        #: logging.
         self.level: int | None = None
         self._level_before = logging.NOTSET
         self._views: list[LiveLog] = []
 
     def update_level(self) -> None:
-        """Make the logger pass what the agent logs, and what any live view shows."""
+        """Set the logger to the lowest level that the agent or any live view needs."""
         idle = self._level_before if self.level is None else self.level
         levels = [view.level for view in self._views]
         lowest = min(idle or logging.getLogger().level, *levels) if levels else idle

@@ -53,9 +53,7 @@ class EarlySignals:
 
 
 def ignore_reloads() -> None:
-    """Ignore signals such as SIGHUP, which would kill the process once Python drops
-    its handlers.
-    """
+    """Ignore signals such as SIGHUP, which would kill the process while Python shuts down."""
     for number in HANDLED:
         if number not in STOPPING:
             signal.signal(number, signal.SIG_IGN)

@@ -80,9 +80,7 @@ class AgentRole:
         """
 
     async def remember_servers(self, grace_s: float) -> None:
-        """Store the servers' addresses, so that a restart within `grace_s` need not wait for
-        gossip.
-        """
+        """Store the servers' addresses, so that a restart within `grace_s` needs no gossip."""
 
     async def take_over_log(self, force: bool) -> None:
         """See `RaftDriver.take_over`."""

@@ -149,7 +149,7 @@ class ClientRole(AgentRole):
         alive = [
             each for each in servers if each.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
         ]
-        # After a long outage, gossip needs up to half a minute to find the servers again.
+        # Pass on failed servers too: after an outage, gossip needs up to 30 s to find them again.
         failed = [each for each in servers if each.status is MemberStatus.FAILED]
         self.backend.set_servers(
             [each.rpc_address for each in alive], [each.rpc_address for each in failed]

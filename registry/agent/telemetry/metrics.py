@@ -234,9 +234,7 @@ class Metrics:
             self._gauges[series] = value
 
     def drop_gauge(self, name: str) -> None:
-        """Remove all series of a gauge, so that outdated labels do not count
-        towards `SERIES_MAX`.
-        """
+        """Remove all series of a gauge, so that old labels do not use up `SERIES_MAX`."""
         name = self._prefix + name
         self._gauges = {it: value for it, value in self._gauges.items() if it[0] != name}
         self._verdicts = {it: keeps for it, keeps in self._verdicts.items() if it[0] != name}

@@ -83,7 +83,7 @@ class ServerGauges:
             metrics.gauge("log_engine.epoch", log.epoch)
 
     def _set_health(self, metrics: Metrics) -> None:
-        """A follower shows what its leader says. Without a leader, the cluster is not healthy."""
+        """Set the health gauges. A follower copies its leader's, and no leader means unhealthy."""
         driver, health = self._server.driver, None
         if driver.is_leader:
             report = self._server.autopilot.report()

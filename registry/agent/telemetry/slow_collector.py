@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from registry.runtime.tasks import is_set_within
 
-#: A reader waits this long at most, and then gets the gauges of the measurement before.
+#: A reader of metrics waits at most this long for a measurement, and then gets the previous values.
 WAIT_S = 1.0
 
 #: The pause after a measurement is this many times its duration, however often metrics are read.

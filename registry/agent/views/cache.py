@@ -1,4 +1,4 @@
-"""What the views of servers and of client agents share: the table, and the first read."""
+"""The base class for the views of servers and client agents: their table and their first read."""
 
 from __future__ import annotations
 

@@ -175,16 +175,14 @@ class LocalViews(ViewCache[LocalView]):
         return view
 
     def _is_held(self, view: LocalView, permissions: object | None) -> bool:
-        """Whether to keep serving the last result while agents refill the catalog after
-        a restore.
-        """
+        """Whether to keep the last result while agents refill the catalog after a restore."""
         reads, before = self.server.reads, view.read_with
         if not (reads.may_lack_records(view.query) and reads.may_answer(_STALE)):
             return False
         if reads.restored_at_s is None:
             return False  # not a restore, so the view itself was read from the incomplete catalog
         if view.is_overtaken or view.outdated_at_s + AGE_S_MIN < reads.restored_at_s:
-            return False  # it had already missed a change
+            return False  # the view was outdated even before the restore
         if isinstance(permissions, ResolvedToken) and isinstance(before, ResolvedToken):
             return permissions.fingerprint() == before.fingerprint()
         return permissions is before

@@ -299,7 +299,7 @@ class OutageViews(RemoteViews):
             digest = token_digest(token)
             stored.views[digest] = old.views.get(digest, {}) | views
             if self._resolver and (found := self._resolver.grant_of(token)):
-                # A view also confirms the permissions of its token.
+                # A current view proves that its token's permissions were still valid at that time.
                 at_s = max([found[1], *(each.current_at_s for each in views.values())])
                 stored.grants[digest] = found[0], at_s
         stored.views = {digest: dict(views) for digest, views in stored.views.items() if views}

@@ -23,7 +23,7 @@ from registry.values.publisher import Publisher
 
 #: The time that a change needs at most to reach followers and views, also on a busy machine.
 SPREAD_S = 2.0
-#: If the leader takes longer, the read is answered as if there had been no change.
+#: How long a read after a local change waits for the leader, before it settles for stale data.
 LEADER_WAIT_S = 1.0
 
 #: Used as the service name of a change that may affect any service.
@@ -82,9 +82,7 @@ class OwnChanges:
     async def ask_leader(
         self, backend: Backend, query: Query, options: ReadOptions
     ) -> ReadResult | None:
-        """Send a stale read to the leader. If that fails, later reads stop trying the
-        leader first.
-        """
+        """Send a stale read to the leader. If that fails, later reads skip the leader."""
         try:
             async with asyncio.timeout(LEADER_WAIT_S):
                 result = await backend.read(query, replace(options, mode="default"))

@@ -3,7 +3,8 @@
 A view begins with an ordinary stale read. The subscription then tells the server the digest of the
 result, and gets only what has changed. It does the same for all views at the next server.
 
-It needs no other part of an agent, but a `Pool` of its own: a connection has one subscription.
+The class also works outside an agent. Each instance needs its own `Pool`, because a connection
+carries only one subscription.
 
     backend = ClientBackend(pool, count=...)
     views = RemoteViews(backend, 128 << 20, NullRecorder())     # run both in tasks
@@ -86,9 +87,7 @@ class RemoteView(CachedView):
         terms: TokenTerms | None,
         position: int,
     ) -> None:
-        """`terms` describe the token. If None, the view is served only after a server
-        confirms it.
-        """
+        """Without the token's `terms`, the view is served only after a server confirms it."""
         super().__init__(views, query, key, result)
         self.number, self.digest, self.terms = number, version.digest, terms
         self.position, self.size = position, version.size

@@ -22,9 +22,7 @@ V = TypeVar("V")
 
 
 class Source(Protocol):
-    """Tells whether a rendering's result is still valid. It is asked at each use, so keep
-    it cheap.
-    """
+    """Tells whether a rendering is still valid. It is asked at each use, so keep it cheap."""
 
     def use(self) -> bool:
         """Whether the result may still answer a read. If so, the call counts as a use."""

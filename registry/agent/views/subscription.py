@@ -22,7 +22,7 @@ from registry.values.levels import need_of
 #: elections are over by then, and not all agents move at once.
 PATIENCE_S = (4.0, 8.0)
 
-#: A server is silent if it is not heard for this long: it has not answered a ping.
+#: A server counts as silent after this time without any message, even an answer to a ping.
 SILENT_S: Final = LONG_POLL_PING_S + 2.0
 
 #: Time limit of a call, for a server that answers pings but no calls.
@@ -45,9 +45,7 @@ class Subscription:
         self._has_changes = asyncio.Event()
 
     def can_follow(self, query: Query) -> bool:
-        """Whether the server is new enough for the query. An older server would ignore
-        new fields.
-        """
+        """Whether the server is new enough to know all fields of the query."""
         return need_of(query).level <= self._connection.peer.feature_level
 
     def follow(self, view: Follow) -> None:

@@ -1,4 +1,4 @@
-"""The contract of views. These base classes keep nothing: each `open` is a stale read."""
+"""The interface of views. These base classes cache nothing: each `open` is a stale read."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ class View:
         return self.is_overtaken or not self.age_s  # in an outage, keep answering from the view
 
     async def with_own_changes(self) -> View:
-        """Return this view if the leader has the same rows or is away, else the leader's result."""
+        """Compare with the leader. Return its result if that differs, and otherwise this view."""
         name = self, self._views.own_changes.changed_at_s(self.query)
         return await self._views.calls.join(name, self._compare_with_leader)
 
@@ -152,7 +152,7 @@ class Views:
         return False
 
     def is_cacheable(self, query: Query, token: str) -> bool:
-        """Like `covers`, but also false if this query or its last result cannot be cached."""
+        """Like `covers`, but also False if the query or its last result was too large."""
         return False
 
     def has_room(self) -> bool:
@@ -164,7 +164,7 @@ class Views:
         return None
 
     def stored_grant(self, token: str) -> tuple[Grant, float] | None:
-        """The token's grant from before a restart, with its time, until a server is back."""
+        """Return the token's grant from before the restart with its time, or None."""
         return None
 
     def peek(self, query: Query, token: str) -> View | None:

@@ -119,7 +119,7 @@ def _sort(by: str, items: Interfaces) -> Interfaces:
             raise unknown("the sort key", key, _SORT_KEYS)
     if len(items) > _INSERTION_MAX:
         return sorted(items, key=cmp_to_key(partial(_compare, keys, like_go=False)))
-    # The comparison is not transitive, so the result depends on the algorithm.
+    # Sort by insertion, like Go. The comparison is not transitive, so the algorithm matters.
     result: Interfaces = []
     for item in items:
         at = len(result)

@@ -60,7 +60,8 @@ class ResponseCache:
         self._watchers: dict[tuple[CacheKey, int], int] = {}
         self._misses = 0
         self.keys = self._table.by_key.keys()
-        #: Returns the response of a key if it may be sent now. That counts as a use.
+        #: Returns the cached response for a key if it is still valid, and marks it as recently
+        #: used.
         self.find = self._table.find
         self._own_changes = agent.views.own_changes.changes
         if self._validator is not None:
@@ -68,9 +69,7 @@ class ResponseCache:
             self._own_changes.subscribe(self._drop_all)
 
     def _drop_all(self, _: None) -> None:
-        """Drop all responses after a local registration, which a follower's state may
-        still lack.
-        """
+        """Drop all responses after a local change, which a follower may not have applied."""
         self._table.clear()
 
     def close(self) -> None:
@@ -105,9 +104,7 @@ class ResponseCache:
     async def respond_from_view(
         self, request: ApiRequest, view: View, render: Render, *, is_hit: bool
     ) -> ApiResponse:
-        """Render the view's result. If `is_hit`, later requests get it without running
-        a handler.
-        """
+        """Render the view's result. If `is_hit`, later requests get it without a handler."""
         parameters = request.query.unblocked + (b"" if is_hit else _FROM_VIEW)
         key = cache_key(request.raw_target[0], parameters, request.token, request.headers)
         if (cached := self.find(key)) is not None:
@@ -151,9 +148,7 @@ class ResponseCache:
         return await self._cached_or_read(read, options)
 
     async def _cached_or_read(self, read: _Read, options: ReadOptions) -> CachedResponse:
-        """Return the cached response, or read. A consistent read has already confirmed
-        the quorum.
-        """
+        """Return the cached response, or read. The caller has done any quorum round."""
         if options.mode != "consistent":
             return self.find(read.key) or await self._read_and_store(read, options)
         entry = self._table.by_key.get(read.key)

@@ -20,7 +20,7 @@ REQUEST_BYTES_MAX: Final = 128 << 20
 #: Total memory of responses to slow readers, whose send buffer stays full between two checks.
 RESPONSE_BYTES_MAX: Final = 128 << 20
 
-#: Usual requests are smaller than this, and do not count.
+#: Requests up to this size, which is most of them, do not count against the memory budget.
 FREE_BYTES: Final = 4096
 
 
@@ -30,14 +30,13 @@ class ClientMemory:
 
     requests: Budget = field(default_factory=lambda: Budget(REQUEST_BYTES_MAX, "large requests"))
     responses: Budget = field(default_factory=lambda: Budget(RESPONSE_BYTES_MAX, "unread answers"))
-    #: The slow readers of each body, by its `id`. Thousands of watchers may share one body.
+    #: How many slow clients are reading each body, by its `id`. They share the charge for its
+    #: memory.
     readers: Counter[int] = field(default_factory=Counter)
 
 
 class ConnectionMemory:
-    """The memory that one connection holds. The `drop` callbacks must free it when it
-    is evicted.
-    """
+    """The memory that one connection holds. On eviction, a `drop` callback must free it."""
 
     def __init__(self, shared: ClientMemory, caller: CallerPath) -> None:
         self._shared, self._caller = shared, caller

@@ -45,8 +45,8 @@ from registry.values import limits
 
 logger = logging.getLogger("registry.http")
 
-#: Reading pauses while a connection holds more requests, or more bytes of unread bodies. Until then
-#: it continues, to notice when the client of a blocking query disconnects.
+#: Reading from a connection pauses above this many queued requests or unread bytes. Below that it
+#: continues during a request, so that a disconnect is noticed.
 PIPELINED_MAX = 64
 UNREAD_BYTES_MAX = 512 * 1024
 
@@ -103,7 +103,7 @@ class _Exchange(msgspec.Struct):
     timed_bytes: int = 0  # `body_bytes` when the deadline was last extended
     has_started: bool = False  # whether the head of the response is written
     is_answered: bool = False
-    held_bytes: int = 0  # its part of `ApiProtocol._queued_bytes`
+    held_bytes: int = 0  # its share of `ApiProtocol._queued_bytes`
 
 
 class ServerState(NamedTuple):
@@ -253,9 +253,7 @@ class ApiProtocol(asyncio.Protocol):
             self._memory.hold_requests(size, self._displace_requests)
 
     def _displace_requests(self) -> None:
-        """Drop the requests to free memory. Only an incomplete request is told that it
-        may retry.
-        """
+        """Drop the requests to free memory. Only an incomplete request is told to retry."""
         if self._is_parsing and list(self._queue) in ([], [self._receiving]):
             text = "Too many large requests from this address at the same time; retry later"
             self._reject(429, text, RETRY_AFTER)
@@ -392,7 +390,7 @@ class ApiProtocol(asyncio.Protocol):
         exchange, self._receiving = self._receiving, None
         self._head_bytes, self._is_parsing = 0, False
         if exchange is not None and self._queue:
-            self.deadline_s = 0.0  # a handler may take any time
+            self.deadline_s = 0.0  # the request is complete, and handlers have no deadline
             self._progress.set()
             if not exchange.keep_alive:
                 self._farewell = b""
@@ -485,7 +483,7 @@ class ApiProtocol(asyncio.Protocol):
 
     async def _serve(self, exchange: _Exchange) -> None:
         if not self._queue:
-            return  # abandoned, perhaps for a broken body; the cancellation may come later
+            return  # the request was dropped, and this task's cancellation is still to come
         try:
             if exchange.has_long_url:
                 await take_turn(len(exchange.path) + len(exchange.query))
@@ -526,7 +524,7 @@ class ApiProtocol(asyncio.Protocol):
             try:
                 await self._send_stream(exchange, response, response.stream)
             except PermissionsChanged:
-                return  # the connection closes without the last chunk
+                return  # omit the last chunk, so that the client sees an incomplete body
         elif not (exchange.has_started or self._send_at_once(response)):
             self._memory.begin_response(response)
             await self._send(exchange, response.body, response.head)
@@ -673,7 +671,7 @@ class ApiProtocol(asyncio.Protocol):
         if 0 < self._send_deadline_s < now_s:
             self.transport.abort()
         elif self.deadline_s and self._reading_paused and len(self._queue) > 1:
-            # The client cannot finish its request while it waits for earlier ones.
+            # Extend the deadline: the client is waiting for our earlier responses.
             self.deadline_s = now_s + self._deadlines.body_s
         elif 0 < self.deadline_s < now_s and not self._held:
             self.transport.close()

@@ -57,7 +57,7 @@ FORM_POST = (
     "A web page is not allowed to post a form to this API; send Content-Type: application/json"
 )
 
-#: Accepted `Host` values to remember. Clients use only a few.
+#: Most accepted `Host` values that are cached. Clients use only a few.
 _KNOWN_MAX = 100
 
 #: The longest name in DNS, which an error message may repeat. Source: RFC 1035, section 2.3.4.
@@ -123,7 +123,7 @@ class AllowedHosts:
     async def _is_ours(self, host: str) -> bool:
         name = _name(host)
         ours = (
-            "." not in name  # every public name has a dot
+            "." not in name  # a name without a dot cannot be a public domain
             or _address(name) is not None
             or name in self._names
             or name.endswith(self._endings)

@@ -179,7 +179,7 @@ async def respond(
 
 
 def headers_of(response: ApiResponse) -> list[tuple[bytes, bytes]]:
-    """Return the headers in the encoded head: the response cache keeps nothing else of them."""
+    """Parse the headers from the encoded head, because cached responses keep only that."""
     lines = (line.partition(b": ") for line in response.head.split(b"\r\n")[1:-1])
     return [(name, value.strip()) for name, _, value in lines]
 

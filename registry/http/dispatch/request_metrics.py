@@ -9,7 +9,7 @@ from registry.agent.facade import AgentFacade
 #: Most request timers that are cached, because a client can send any method to any route.
 TIMERS_MAX = 1024
 
-#: Methods with a metric of their own. The parser knows dozens more.
+#: Methods that get their own metric. All other methods are counted as "OTHER".
 _TIMED_METHODS = frozenset(("GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH"))
 
 #: The routes that also count their calls, successes and errors.

@@ -341,9 +341,7 @@ async def health_by_name(request: ApiRequest) -> ApiResponse:
 def service_health(
     local: LocalState, found: LocalService, permissions: LocalPermissions
 ) -> ServiceHealthObject:
-    """Return a service's health from its drain and all checks, even checks hidden from
-    the token.
-    """
+    """Return a service's health from its drain and all checks, including hidden checks."""
     checks = local.checks_of(found.definition.id, with_node=True)
     status = worst(
         MAINTENANCE if is_maintenance_id(check.check_id) else check.status for check in checks

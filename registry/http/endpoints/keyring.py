@@ -153,7 +153,7 @@ async def _run_in_pools(request: ApiRequest, operation: KeyOperation, key: bytes
     if not 0 <= relay_factor <= RELAY_FACTOR_MAX:
         reason = f"Relay factor must be in range: [0, {RELAY_FACTOR_MAX}]"
         raise HttpError(400, f"Bad request: Invalid relay-factor: {reason}")
-    # The parameter has no other effect: other datacenters are never queried.
+    # Only validate `local-only`. It has no effect, because other datacenters are never asked.
     if _LOCAL_ONLY.of(request) and operation is not KeyOperation.LIST:
         reason = "local-only can only be set for list requests"
         raise HttpError(400, f"Bad request: Invalid use of local-only: {reason}")

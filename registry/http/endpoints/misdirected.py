@@ -27,7 +27,7 @@ ELSEWHERE: Final = ErrorResponse(
 #: A repeated deregistration succeeds for this long, even if another node has the same id.
 REPEAT_S = 60.0
 _REMEMBERED_MAX: Final = 1024
-#: If the servers take longer, the request is answered as for an id that no node has.
+#: Time limit for looking the id up in the catalog. After it, the deregistration simply succeeds.
 _LOOKUP_S: Final = 1.0
 
 

@@ -26,7 +26,7 @@ class NeededKeyObject(ApiObject, frozen=True):
 
 
 class ServerKeysObject(ApiObject, frozen=True):
-    """`Encrypts` is the key of the server's next secret, and `Loaded` are those in its key file.
+    """The keys of one server. It encrypts with `Encrypts`, and has `Loaded` in its key file.
 
     `Missing` says why it cannot use a needed key. With an `Error`, these three are unknown.
     """

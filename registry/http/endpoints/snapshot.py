@@ -88,7 +88,7 @@ async def restore(request: ApiRequest) -> ApiResponse:
     validate_datacenter(request)
     if _STALE.of(request):
         raise _STALE_RESTORE.error()
-    # The leader checks each piece. This only keeps strangers from filling the agent's disk.
+    # The leader checks the token too. Checking here keeps strangers from filling this agent's disk.
     (await request.agent.permissions()).validate("acl", "", "write")
     # Verify the whole file, then replace the state by commands (`registry.state.backup.restore`).
     convert = consul_import(request.agent.plugins).converter_of(request.agent)

@@ -56,7 +56,7 @@ T = TypeVar("T")
 
 EVENTS_TYPE: Final = "text/event-stream"
 
-#: Longer lists are encoded in the background.
+#: Lists with more rows than this are encoded in the background.
 _LOOP_ROWS_MAX = 256
 
 #: Changes within this time are merged.

@@ -48,7 +48,7 @@ Feed = Callable[[ApiRequest, int | None], AsyncIterator[tuple[int, Item]]]
 
 
 class TopicKind(NamedTuple):
-    """A kind of topic. `everything` reads all items, `one` a single one, as the same rows."""
+    """A kind of topic. The query `everything` reads all its items, and `one` a single item."""
 
     followed: recent.RecentKind
     everything: Callable[[str], Query]

@@ -17,7 +17,7 @@ from registry.values import limits
 UNDECODABLE: Final = ErrorResponse(400, "Request decode failed: …")
 BODY_TOO_LARGE: Final = ErrorResponse(413, "Request body(… bytes) too large…")
 
-#: A body up to this size, and with this many values at most, is handled in about a millisecond.
+#: A body within these limits takes about a millisecond to decode, and need not wait for a turn.
 _SMALL_BYTES, _SMALL_VALUES = 16 << 10, 128
 
 #: For `bytes.translate`: opening brackets become 1, closing ones -1, and all else is deleted.

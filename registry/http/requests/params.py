@@ -76,7 +76,7 @@ def _absent(name: str, reason: str, *accepted: str) -> Parameter:
     return Parameter(name, about, one_of("", *accepted), errors=(invalid,))
 
 
-# Everywhere
+# Parameters of all operations
 
 PRETTY: Final = QueryFlag("pretty", "Indent the JSON of the response.")
 

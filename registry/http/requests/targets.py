@@ -66,7 +66,7 @@ _ABSENT_NAMES = frozenset(parameter.name for parameter in ABSENT)
 #: The headers that `resolve` reads. Without them, path and parameters alone decide the target.
 TARGET_HEADERS = frozenset((*_ABSENT_HEADERS, CACHE_CONTROL.name.lower()))
 
-#: Parameters that choose the target: the flags that have the name of their mode, and all others.
+#: The parameters that affect the target: first the consistency flags, then all others.
 _MODE_NAMES = frozenset((STALE.name, CONSISTENT.name))
 _TARGET_NAMES = _ABSENT_NAMES | {each.name for each in (DATACENTER, MAX_STALE, INDEX, WAIT, CACHED)}
 
@@ -131,7 +131,7 @@ def _validate_no_namespace(request: ApiRequest) -> None:
 
 
 class _Unreachable:
-    """The backend of an unknown datacenter."""
+    """The backend for an unknown datacenter: every read and write fails."""
 
     async def _fail(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise NoPath

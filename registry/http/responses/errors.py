@@ -82,9 +82,7 @@ def denial_headers(error: BaseException | None) -> list[tuple[str, str]]:
 
 
 def _rule_text(denial: errors.PermissionDenied) -> str:
-    """Return the rule behind a denial. Hide its name if it reveals a key that the caller cannot
-    read.
-    """
+    """Return the rule behind a denial, without its name if that would reveal a hidden key."""
     word, _, rest = denial.rule.partition(" ")
     name, denies, _ = rest.rpartition('" { policy = "deny" }')
     if denial.access == "write-tree" and denies and not quote(denial.name).startswith(name):

@@ -39,7 +39,7 @@ _GZIP_HEAD = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
 _PLAIN_HEADERS = (("Vary", "Accept-Encoding"),)
 _GZIP_HEADERS = (*_PLAIN_HEADERS, ("Content-Encoding", "gzip"))
 
-#: Later items of `Accept-Encoding` are ignored.
+#: Only this many items of `Accept-Encoding` are read.
 _CODINGS_MAX = 64
 
 _WEIGHT = re.compile(r"(?:0(?:\.[0-9]*)?|1(?:\.0*)?|\.[0-9]+)")

@@ -162,9 +162,7 @@ class Authorizer:
         )
 
     def for_agent(self, grant: Grant | None) -> Grant | None:
-        """Add this server's default policy to a grant, so that an agent cannot allow more
-        than it.
-        """
+        """Add this server's default policy to a grant, so that no agent allows more."""
         return grant and replace(grant, denies_by_default=self._default_policy != "allow")
 
     def admit(self, query: Query, token: str) -> ResolvedToken:

@@ -1,4 +1,4 @@
-"""A backend that sends one token with all of its requests, and may limit their rate."""
+"""Wraps a backend so that all its requests carry one token, and may be rate limited."""
 
 from __future__ import annotations
 

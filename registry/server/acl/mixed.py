@@ -41,7 +41,7 @@ class AclModeCheck:
         return (bool(self._open_ids) and not self.enforcing) or not acl_index(self._reader)
 
     def denial(self) -> PermissionDenied | None:
-        """The leader's error if the cluster has tokens and another server checks them."""
+        """Return an error if the cluster has tokens and another server enforces them, else None."""
         if not (self.enforcing and acl_index(self._reader)):
             return None
         return PermissionDenied(

@@ -67,7 +67,7 @@ class PrimaryGrants:
                 group.create_task(self._look_up(await self._to_ask.get()))
 
     def is_stored(self, secret: str) -> bool:
-        """Whether this server's state decides about the token."""
+        """Whether the token can be resolved from this server's state, without the primary."""
         if secret not in self._stored:
             token = token_with_secret(self._reader, secret or ANONYMOUS_SECRET)
             # With replication off, a stored global token is a leftover, and may have been revoked

@@ -234,9 +234,7 @@ class AgentSyncs:
         return silent_s > UNCONNECTED_S + spread_s(len(self._members))
 
     def _note_term(self) -> None:
-        """Restart the silence timers in a new term, because earlier reports went to
-        another leader.
-        """
+        """Restart the silence timers in a new term: earlier reports went to another leader."""
         if self._term != self.consensus.term:
             self._term, self._term_began_s = self.consensus.term, time.monotonic()
             self._connected.clear()

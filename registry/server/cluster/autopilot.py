@@ -141,8 +141,8 @@ def min_quorum(chosen: int, configuration: Configuration, members: Iterable[Serv
         return max(0, chosen)
     voters, expected = len(voter_ids(configuration)), expected_servers(configuration, members)
     if voters < expected:
-        # An operator has shrunk the cluster. An even number of voters survives no more failures
-        # than one voter less, so a dead server may still go when its replacement votes.
+        # An operator has shrunk the cluster. Round down to an odd number, which tolerates as many
+        # failures, so that a dead server can still be removed once its replacement votes.
         return min(expected, max(3, voters - 1 + voters % 2))
     # Keep three voters even if `bootstrap_expect` is 1, because two voters survive no failure.
     return max(expected, 3) if voters >= 3 else expected
@@ -248,7 +248,7 @@ def _dead(inputs: AutopilotInput, server: Peer) -> Removal | None:
         return Removal(server, member.name)
     if member is None:
         return None if _may_come_back(inputs, server) else Removal(server)
-    # Reconcile removes servers that have left. This is the fallback if that fails.
+    # `reconcile` normally removes servers that have left. This is the fallback.
     return Removal(server) if member.status.is_gone else None
 
 
@@ -437,7 +437,8 @@ class Autopilot:
         name = self.consensus.name_of(server.id)
         logger.info("removing a dead server: server=%s address=%s", name, server.address)
         if removal.member_name:
-            # All members must learn that it left. That event then removes it from Raft.
+            # Remove it through gossip, so that all members learn of it. `reconcile` then removes it
+            # from Raft.
             await self.pool.force_leave(removal.member_name)
             return
         index = self.consensus.configuration.index

@@ -145,7 +145,8 @@ def decide(
     for server in alive:
         if server.id != own_id and (reason := _flags_error(server, expect)):
             return Conflict(reason)
-        # A server without `expect` counts too: the first configuration would list it.
+        # Compare with servers without `expect` too, because they would be in the first
+        # configuration.
         if (answer := answers.get(server.id)) and answer.engine != engine:
             if answer.engine is None:
                 return Wait(f"{server.name} is looking for its cluster in the log engines")
@@ -289,7 +290,7 @@ class Bootstrap(Inquiry):
                 search.cancel()
         for _ in range(SEEDED_CAMPAIGNS if is_seeded(self.consensus.cluster_id) else 0):
             if self.consensus.term != SEED_TERM:
-                return  # it is not the founder, or an election has begun
+                return  # this server is not the founder, or an election has begun
             self.consensus.campaign()
             await asyncio.sleep(STAGGER_S)
 
@@ -333,9 +334,7 @@ class Bootstrap(Inquiry):
         return True
 
     async def _is_forgotten(self, answers: Mapping[str, PeersAnswer]) -> bool:
-        """Return whether the cluster treats this server as new. If not, have the old
-        entry removed.
-        """
+        """Whether the cluster treats this server as new. If not, have its old entry removed."""
         if not is_former(self.consensus.server_id, self.run_id, answers.values()):
             return True
         try:

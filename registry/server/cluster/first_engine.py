@@ -23,10 +23,10 @@ async def find_first_engine(
     other_engines: Callable[[], Sequence[str]],
     has_cluster: Callable[[str], Awaitable[bool]],
 ) -> str:
-    """Return the engine that holds the cluster, or else `configured`; "" is Raft.
+    """Return the log engine that holds the cluster's data, or else `configured`; "" is Raft.
 
-    Waits while an engine that may hold the cluster is unavailable. `other_engines` returns those
-    that have settings, without `configured`; a reload may change them.
+    If an engine cannot be reached, this waits for it. `other_engines` returns the engines that have
+    settings, apart from `configured`.
     """
     logged = ""
     while others := other_engines():

@@ -37,8 +37,8 @@ from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.server.reconcile")
 
-#: A running agent dials the servers once a second, so it has a connection after this time. It may
-#: need 3 s if the server's address has dropped packets, and not refused them, until just now.
+#: The time that a running agent needs to connect to a server: it dials once a second. If its
+#: packets were being dropped until just now, it may need 3 s.
 RECONNECT_S = 1.5
 
 #: How long an answered ping keeps a node alive: enough for its agent to change to another server.
@@ -74,7 +74,7 @@ class _Absence:
     def grace_ended(self) -> None:
         text = "member has not returned from its restart within restart_grace: member=%s"
         logger.warning(text, self.member.name)
-        self.reason = "unknown"  # a later review must not log it again
+        self.reason = "unknown"  # so that the warning is not repeated
 
     def answered(self, now: float) -> None:
         if self.reason != "no-gossip" and self.member.status is MemberStatus.FAILED:
@@ -165,7 +165,7 @@ class Liveness:
             self.pool.reconnect(known.member)
 
     def agent_reported(self, name: str) -> None:
-        """Ping a failed node again. A running agent reports whenever it reaches the leader anew."""
+        """Ping a failed node again, because its agent has just sent a sync report."""
         if (known := self._absent.get(name)) and known.verdict is MemberStatus.FAILED:
             self._review_again(known)
 

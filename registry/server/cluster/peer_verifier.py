@@ -47,8 +47,8 @@ ANSWER_S = 2.0
 TRIES = 2
 RETRY_S = 1.0
 
-#: Limit for the servers waiting to be asked, and for those that have answered. If the limit drops a
-#: server, gossip reports it again.
+#: Size limit of the lists of waiting and of verified servers. Gossip reports a dropped server
+#: again.
 ENTRIES_MAX = 1024
 
 
@@ -128,9 +128,7 @@ class PeerVerifier:
             logger.warning("a server is kept out, because %s: address=%s", reason, address)
 
     async def _may_join(self, address: str) -> bool:
-        """Whether the server is free to join. A member of another cluster would ignore
-        this leader.
-        """
+        """Whether the server can join. A member of another cluster would ignore this leader."""
         if not self.consensus.configuration.segment.name:
             return True
         try:

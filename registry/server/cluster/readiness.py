@@ -48,9 +48,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 class ReadinessProbe(msgspec.Struct, frozen=True):
-    """Asks the voters for their readiness (on the leader), and answers that question (on
-    a voter).
-    """
+    """Asks the voters whether they are ready, and answers that question for this server."""
 
     consensus: ClusterConsensus
     peers: Peers

@@ -81,7 +81,7 @@ RETRY_S = 2.0
 #: missing client agents until the first client has found it, but at most this long.
 FIRST_CLIENT_WAIT_S = 30 * 60.0
 
-#: An agent finds replaced servers within this time. Until then it cannot renew its sessions.
+#: Extra session time after all servers were replaced, because agents need this long to find them.
 FIND_SERVERS_S = 120.0
 
 #: How many members may have unhandled events. Events beyond it are dropped, and the next pass
@@ -523,9 +523,7 @@ class Reconciler:
         return now - self._no_client_since < FIRST_CLIENT_WAIT_S
 
     def grace_s(self, nodes: Iterable[str]) -> dict[str, float]:
-        """On a log engine, return extra session time for nodes that have not yet found
-        this leader.
-        """
+        """On a log engine, return extra session time for nodes that gossip does not list yet."""
         if not self.consensus.configuration.segment.name:
             return {}
         known, reader = {fold(member.name) for member in self.pool.members()}, self.machine.reader
@@ -580,9 +578,7 @@ class Reconciler:
         return True
 
     async def _revive(self, member: Member) -> None:
-        """Mark a node that answers pings as alive. Its gossip data may be outdated, and is not
-        used.
-        """
+        """Mark a node that answers pings as alive, without using its outdated gossip data."""
         reader, check = self.machine.reader, _serf_check(PASSING, ALIVE_OUTPUT)
         if command := _set_check(get_node(reader, member.name), check, reader):
             await self._write(member, command)

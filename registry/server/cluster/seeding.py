@@ -32,7 +32,7 @@ from registry.state.data_loss import MarkWarm
 from registry.state.machine import SCHEMA, StateMachine, encode_command
 from registry.storage.store import Store
 
-#: The term of the founder's state. The only entry of the others has term 1.
+#: The Raft term of the seeded state. It is above the other servers' term 1, so the founder wins.
 SEED_TERM = 2
 
 _PREFIX = "seeded-"

@@ -1,4 +1,4 @@
-"""The calls of a comparison. The first two come from operators, the others from servers."""
+"""The RPC calls with which operators and servers compare the servers' states."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class ReportCall(Call[ComparisonReport], frozen=True, array_like=True):
 
 
 class CompareCall(LeaderCall[ComparisonReport], frozen=True, array_like=True):
-    """Starts a comparison or joins the running one, unless the one with this `id` has ended.
+    """Starts a comparison or joins the running one. With `id`, it polls for that comparison.
 
     The answer has `running` if the comparison does not end within `WAIT_S`.
     """

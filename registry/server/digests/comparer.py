@@ -52,7 +52,7 @@ INTERVAL_S, RETRY_S = 3600.0, 600.0
 #: Shortest time before an automatic comparison. A new leader has more urgent work.
 PAUSE_MIN_S = 60.0
 
-#: A server is left out if it does not reach the mark, or reads no further row, within these times.
+#: A server is left out of a comparison if it lags this long, or makes no progress for this long.
 LAG_MAX_S, STALL_MAX_S = 15.0, 60.0
 
 #: Time limits of a `DigestCall` and of a `FindingsCall`. `status` waits for the second.
@@ -170,7 +170,7 @@ class Comparer:
         index, at_ms = self.local.index_of(run.id), now_ms()
         servers = self._server_ids()
         answers = await asyncio.gather(*(self._fetch(each, run) for each in servers))
-        await self._exchange()  # this leader may have missed a comparison
+        await self._exchange()  # first learn the results of earlier leaders' comparisons
         comparison = Comparison(max(index, self._known.last.number + 1), run.id, index, at_ms)
         self._learn(judge(self._known, comparison, dict(zip(servers, answers, strict=True))))
         await self._exchange(self.consensus.server_id)

@@ -56,7 +56,7 @@ class LocalDigests:
         return self._job.index if self._job is not None and self._job.id == mark_id else 0
 
     async def run(self) -> None:
-        """Compute the digests at each mark, until cancelled."""
+        """Compute the digests whenever a comparison's mark is applied, until cancelled."""
         while True:
             await self._has_new_job.wait()
             self._has_new_job.clear()

@@ -59,7 +59,7 @@ class FairTarget:
 
 
 async def continue_in_turn(request: Command | Query) -> None:
-    """Keep requests that waited together from all going on at once. Raises `WaitedTooLong`."""
+    """Wait for a turn, so that held requests do not all resume at once. Raises `WaitedTooLong`."""
     if caller := current_caller.get():
         tag = request.__struct_config__.tag
         lane = running_lanes()[Urgency.VITAL if tag in VITAL else Urgency.USUAL]

@@ -81,7 +81,7 @@ class Members:
         return servers_of(self.pool.members(), self._datacenter)
 
     def cached_servers(self) -> Sequence[ServerMember]:
-        """Like `servers`, but cached: any caller may ask, and pools are large."""
+        """Like `servers`, but cached, because any caller can trigger it and pools are large."""
         if self._servers is None:
             self._servers = self.servers()
         return self._servers

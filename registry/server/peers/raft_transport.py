@@ -116,8 +116,7 @@ class _Link:
         try:
             return self._connection.notify(METHOD, messages)
         except TooLarge as error:
-            # The sizes of entries and snapshot chunks are limited far below this. Only a wrong
-            # setting leads here.
+            # Only a wrong setting leads here: entries and snapshot chunks are normally far smaller.
             logger.error("dropped an oversized raft message: peer=%s error=%s", self.address, error)
             return True
 
@@ -210,7 +209,7 @@ class RpcTransport:
         link = self._links.get(peer)
         if link is not None and link.address != self._addresses.address_of(peer):
             self._drop(peer)
-            # Consensus must not rely on what an earlier process of the peer has acknowledged.
+            # The peer may have restarted, so make Raft probe it again.
             self._report_unreachable(peer, False)
             if peer in self._configured:
                 self._link_to(peer)

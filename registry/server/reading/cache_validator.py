@@ -24,7 +24,7 @@ if TYPE_CHECKING:  # client agents do not load the server
 #: distinct prefix length, so clients must not be able to add lengths without limit.
 PREFIX_BYTES_MAX: Final = 64
 
-#: The permissions of all tokens while access control is off.
+#: Stands in for every token's permissions while access control is off.
 _UNCHECKED: Final = object()
 
 

@@ -37,7 +37,7 @@ from registry.values.bounded_dict import BoundedDict
 #: The size of all lists together, in stored bytes. Objects and JSON need about 6 times as much.
 BYTES_MAX: Final = 4 * 1024 * 1024
 
-#: Limits of one list. It is sent in one step of the event loop, so longer lists need pages.
+#: Size limits of one cached list. It is sent without yielding, so longer lists use pages instead.
 LIST_BYTES_MAX: Final = 2 * 1024 * 1024
 ROWS_MAX: Final = 4096
 
@@ -47,7 +47,7 @@ SKIPPED_READS: Final = 100
 #: Added to the size of each row and each list, for their Python objects.
 _ROW_BYTES, _LIST_BYTES = 64, 256
 
-#: Reading the rows of one name costs as much as this number of rows in a scan.
+#: Reading one changed name costs about as much as scanning this many rows.
 _ROWS_PER_CHANGE: Final = 8
 #: Up to this many changes are always applied row by row, however short the list is.
 _CHANGES_MIN: Final = 8

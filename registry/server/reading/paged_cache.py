@@ -147,9 +147,7 @@ class PagedCache(QueryCache):
         return found
 
     def _changed_names(self, known: _Version) -> set[str] | None:
-        """Return the names changed since `known`, or None if the whole list should be
-        read again.
-        """
+        """Return the names changed since `known`, or None to read the whole list again."""
         if (len(known.pages) - 2) * PAGE_BYTES > 4 * known.size:
             return None  # deletions have left mostly small pages
         count_max = min(_CHANGES_MIN + known.rows // 2, _CHANGES_MAX)

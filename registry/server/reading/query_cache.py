@@ -23,9 +23,7 @@ class QueryCache(ABC):
 
     @property
     def kinds(self) -> tuple[type[Query], ...]:
-        """The types of queries that this cache answers. Override it if there is more
-        than `kind`.
-        """
+        """The types of queries that this cache answers. By default, only `kind`."""
         return (self.kind,)
 
     def covers(self, query: Any, permissions: Permissions) -> bool:

@@ -110,8 +110,8 @@ class Reads:
     ) -> None:
         """`access` is None while access control is off. Only then `acl_mode_check` matters.
 
-        `has_own_checks` is not set while the catalog has states of this node's checks from before a
-        reboot. It is None if there is no agent, and so is `cold`.
+        `has_own_checks` is set once the catalog no longer has this node's check states from before
+        a reboot. Without an agent, `has_own_checks` and `cold` are None.
         """
         self._access = access
         self._acl_mode_check = acl_mode_check if access is None else None
@@ -189,9 +189,7 @@ class Reads:
         return options.min_index > max(self._machine.index, self._machine.index_floor)
 
     def _has_lost_index(self, options: ReadOptions) -> bool:
-        """Whether the caller's index may date from before a loss of data. Only the leader
-        can tell.
-        """
+        """On the leader: whether the caller's index may date from before a loss of data."""
         if not (self._is_ahead(options) and self._consensus.is_leader):
             return False
         return self._cold is None or self._cold.may_follow_loss()
@@ -217,7 +215,7 @@ class Reads:
     async def _sleep(
         self, query: Query, token: str, data: Waiter, rest_s: float, deadline: float
     ) -> None:
-        """Rest, and then wait for the query's topics until the deadline."""
+        """Pause for `rest_s`, and then wait for a change of the query's topics or the deadline."""
         self.blocking += 1
         try:
             if rest_s > 0:
@@ -393,9 +391,7 @@ class Reads:
         return self._cold is not None and self._cold.is_cold and self._reads_catalog(query)
 
     async def _wait_until_warm(self) -> None:
-        """Wait until the agents have refilled the catalog. Raises `CatalogCold` after the hold
-        time.
-        """
+        """Wait until the agents have refilled the catalog. Raises `CatalogCold` on timeout."""
         ends_s = time.monotonic() + self._hold_timeout_s
         while self._cold is not None and self._cold.is_cold:
             with self._machine.topics.waiting((WARM_TOPIC,)) as changed:
@@ -405,7 +401,8 @@ class Reads:
     def _waits_while_cold(self, query: Query, options: ReadOptions) -> bool:
         if options is _SHARED:
             return False  # subscriptions hold their updates themselves
-        if isinstance(query, _OF_ONE_NODE):  # a sync reads its own node, and must not wait
+        # Agents read their own node in order to refill the catalog, so they must not wait.
+        if isinstance(query, _OF_ONE_NODE):
             return options.mode == "stale" and get_node(self._machine.reader, query.node) is None
         return True
 

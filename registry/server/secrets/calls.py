@@ -11,7 +11,7 @@ from registry.calls.base import Call, LeaderCall
 from registry.state.acl.declarations import needs
 from registry.storage.store import Reader
 
-#: How long a server may take to try its keys. A key service has 5 seconds.
+#: How long a server may take to try its keys: a little more than a key service's limit of 5 s.
 TRIAL_S: Final = 6.0
 
 

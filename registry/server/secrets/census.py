@@ -111,7 +111,7 @@ class StateCensus:
         return await self._scans.queued(recount, partial(self._read, recount))
 
     async def run(self) -> None:
-        """Finish the scans of callers that time out, so that their next call has an answer."""
+        """Finish scans whose callers have timed out, so that their next call finds a result."""
         while True:
             await self._is_wanted.wait()
             self._is_wanted.clear()

@@ -27,7 +27,7 @@ from registry.values.quote import quote
 
 #: Values per data key. Random nonces allow 2^32 (NIST SP 800-38D).
 USES_MAX: Final = 1 << 20
-#: Unwrapped data keys that stay in memory. Each start or reload of a leader adds one.
+#: Most data keys that are cached in plain form. A leader creates a key at each start or reload.
 DATA_KEYS_MAX: Final = 1024
 
 _NONCE_BYTES = 12
@@ -57,7 +57,7 @@ class Encryptor:
         return msgspec.msgpack.encode(Envelope(self._service, wrapped, nonce, ciphertext))
 
     async def reencrypt(self, key: bytes, raw: bytes) -> bytes:
-        """Return the value under the present data key; unchanged if it has that already."""
+        """Return the secret encrypted with the current data key, or unchanged if it already is."""
         plain = await self.decrypt(key, raw)
         if self._current is not None and decode_envelope(raw).wrapped_key == self._current[0]:
             return raw
@@ -114,7 +114,7 @@ class Encryptor:
             await self._named(envelope.service).unwrap(envelope.wrapped_key, self._key_file)
         )
         plain = cipher.decrypt(envelope.nonce, envelope.ciphertext, key)
-        self._ciphers[name] = cipher  # only now, so that a wrong key is not cached
+        self._ciphers[name] = cipher  # cached only after it has worked
         return plain
 
     def _named(self, name: str) -> KeyService:

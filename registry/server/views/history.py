@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from registry.server.views.messages import Piece
 from registry.server.views.rows import Content, Edit
 
-#: The steps that are remembered. Together they are also never larger than the result.
+#: Most steps in a history. Their total size is also limited to the size of the result.
 STEPS_MAX: Final = 16
 
 #: An agent decodes a piece of this size in about a millisecond. A single row may be larger.

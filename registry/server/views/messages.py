@@ -15,7 +15,7 @@ import msgspec
 from registry.rpc.faults import Fault
 from registry.server.views.rows import Edit, Version
 
-#: Views of one agent, whatever its memory allows. A server accepts no more in one subscription.
+#: Most views that one agent may have, and that a server accepts in one subscription.
 VIEWS_MAX: Final = 8192
 #: Views that one call may add.
 FOLLOWS_MAX: Final = 128

@@ -70,7 +70,7 @@ class SharedResult:
     query: Query
     memory: Claim = field(init=False)
     audiences: dict[Hashable, Audience] = field(default_factory=dict)
-    #: The audiences that lack the last change, or are new.
+    #: The audiences that need an update, because the result has changed or they are new.
     due: dict[Audience, None] = field(default_factory=dict)
     variants: dict[bytes, _Variant] = field(default_factory=dict)  # by digest
     topics: tuple[Topic, ...] = ()
@@ -92,7 +92,7 @@ class SharedResult:
 
 @dataclass(slots=True, eq=False)
 class _Variant:
-    """One content of a result. Its memory counts once, however many audiences see it."""
+    """One distinct set of rows of a result, stored once for all audiences that see it."""
 
     content: Content
     memory: Claim = field(init=False)
@@ -119,9 +119,7 @@ class Audience:
     touches_read: int = -1
 
     def reaches(self, position: int) -> bool:
-        """Whether the audience has all changes up to `position`, which the state must
-        have reached.
-        """
+        """Whether the audience has all changes up to `position`, an index already applied."""
         return self.as_of >= position or self.touches_read == self.result.touches
 
 

@@ -74,7 +74,7 @@ _CONTACT_MS_MAX: Final = 10_000
 
 #: How often a server that lags behind a view polls its index. Not every log entry would wake it.
 _BEHIND_S: Final = 1.0
-#: If a leader is behind for this long, the cluster has lost entries, as by a forced recovery.
+#: If even the leader stays behind a view this long, log entries were lost, and the view restarts.
 LOST_S: Final = 2.0
 
 #: After a change of permissions: tokens rechecked per loop iteration, and the pause after a round.
@@ -285,7 +285,7 @@ class _Subscription:
             raise view.error
         hub = self._hub
         resolved = None if hub.access is None else hub.access.admit(view.query, view.token)
-        # The terms are those of the caller, also if the query runs with a token of its own.
+        # Report the expiry of the agent's token, even if a prepared query runs with another token.
         own = None if hub.access is None else hub.access.resolved(view.token, ignores_token=True)
         if view.result is None or resolved is not view.resolved or own is not view.own:
             result = hub.results.join(view, view.query, resolved, view.token)
@@ -342,9 +342,7 @@ class Subscriptions:
     # The calls
 
     async def follow(self, caller: Caller, call: FollowCall) -> int:
-        """Remove and add views, and return how many were added. Each added view counts as
-        a read.
-        """
+        """Remove and add views, and return how many were added. Each addition counts as a read."""
         if len(call.follow) > FOLLOWS_MAX:
             raise RemoteProtocolError(f"one call may add {FOLLOWS_MAX} views at most")
         queries = [_viewed_query(each.query) for each in call.follow]

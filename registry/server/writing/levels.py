@@ -37,7 +37,7 @@ class FeatureLevels:
     async def admit(
         self, command: Command, need: Need, propose: Callable[[Command], Awaitable[object]]
     ) -> None:
-        """Validate the need of a command, and raise the level of the state if that is lower.
+        """Check that all servers support a command, and raise the state's feature level to match.
 
         The level of the state is what keeps older servers from joining, from opening the data
         directory, and from restoring a snapshot. So it must rise before the state has anything new.

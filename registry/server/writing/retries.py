@@ -9,7 +9,7 @@ from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state.acl.rechecked import OVERTAKEN
 from registry.state.base import Command
 
-#: How often a command is checked and proposed while other writes keep overtaking it.
+#: The attempts that a command gets if concurrent writes keep invalidating its permission check.
 _ATTEMPTS: Final = range(3)
 
 

@@ -41,7 +41,7 @@ class Write(msgspec.Struct, frozen=True):
 
     @property
     def team(self) -> str:
-        """The queue of this write in `registry.runtime.sandbox`."""
+        """The name of this write's queue in `registry.runtime.sandbox`, by token and client."""
         return team_of(self.token, self.command.origin.client if self.command.origin else "")
 
 
