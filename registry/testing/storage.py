@@ -36,9 +36,9 @@ from registry.storage.store import Batch, Reader, Store
 from registry.testing.storage_writer import check_whole
 from registry.values.format import FORMAT
 
-#: The longest key and value that the HTTP API accepts. A key is part of the request head, which is
-#: limited to 1 MiB; a value is limited to 512 KiB unless `limits.kv_max_value_size` changes that.
-#: The state adds far less than `EXTRA_BYTES` to either.
+#: The sizes of keys and values that the contract tests. The key is far longer than the HTTP API
+#: accepts, and the value has the default of `limits.kv_max_value_size`. The state adds far less
+#: than `EXTRA_BYTES` to either.
 KEY_BYTES_MAX, VALUE_BYTES_MAX, EXTRA_BYTES = 1 << 20, 512 << 10, 1 << 10
 
 KEYS = [b"a", b"a\x00", b"a\x00b", b"ab", b"b", b"b\xff", b"c", b"\xff", b"\xff\xff"]
