@@ -50,6 +50,7 @@ SLOW = [
 
 pytest_plugins = [
     "registry.testing.pytest_plugin",
+    "support.fixtures.processes",
     "support.runs.file_times",
     "support.plugins.installed_plugins",
     "support.runs.selection",

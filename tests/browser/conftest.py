@@ -23,6 +23,7 @@ from playwright.sync_api import (
 from registry.features.console.files import BUILT
 from registry.testing.agent_thread import AgentThread
 from registry.testing.process import AgentProcess
+from support.fixtures.options import Options
 from support.inputs import shop
 
 #: Time limit for a page to show its content. Tests in parallel open many pages at once.
@@ -61,15 +62,17 @@ def browser() -> Iterator[Browser]:
         browser.close()
 
 
+def _fill_shop(agent: AgentProcess) -> None:
+    shop.fill(agent.client)
+    shop.release(agent.client)
+
+
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
+def agent_options() -> Options:
     """An agent with the data of a shop. Files do not share one: their order varies."""
     if not (BUILT / "index.html").exists():
         pytest.skip("the web UI is not built: run `make ui`")
-    with AgentProcess(tmp_path_factory.mktemp("agent"), arguments=("-dev", "-ui")) as agent:
-        shop.fill(agent.client)
-        shop.release(agent.client)
-        yield agent
+    return {"arguments": ("-dev", "-ui"), "prepare": _fill_shop}
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ from browser.access.users import MASTER, client_of, create_token, open_as, press
 from browser.test_pages import WIDE, inspect_page
 from registry.client import Client
 from registry.testing.process import AgentProcess, wait_until
+from support.fixtures.options import Options
 from support.leaks.cluster import new_key, write_keys
 
 DEFAULT = {
@@ -24,15 +25,11 @@ DEFAULT = {
 
 
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
-    root = tmp_path_factory.mktemp("agent")
+def agent_options(tmp_path_factory: pytest.TempPathFactory) -> Options:
     tokens = {"master": MASTER, "agent": MASTER}
-    config: dict[str, object] = {
-        "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
-        "secrets": {"key_file": write_keys(root / "keys", new_key())},
-    }
-    with AgentProcess(root, arguments=("-dev", "-ui"), config=config) as agent:
-        yield agent
+    acl = {"enabled": True, "default_policy": "deny", "tokens": tokens}
+    secrets = {"key_file": write_keys(tmp_path_factory.mktemp("secrets") / "keys", new_key())}
+    return {"arguments": ("-dev", "-ui"), "config": {"acl": acl, "secrets": secrets}}
 
 
 @pytest.fixture(scope="module")

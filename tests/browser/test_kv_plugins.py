@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 from playwright.sync_api import Locator, Page, expect
@@ -10,14 +10,9 @@ from playwright.sync_api import Locator, Page, expect
 from registry.testing.process import AgentProcess
 from support.inputs import shop
 
-
-@pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
-    root = tmp_path_factory.mktemp("agent")
-    config: dict[str, object] = {"kv_versions": {"prefixes": ["own/"]}}
-    with AgentProcess(root, arguments=("-dev", "-ui"), config=config) as agent:
-        shop.fill(agent.client)
-        yield agent
+pytestmark = pytest.mark.agent(
+    config={"kv_versions": {"prefixes": ["own/"]}}, prepare=lambda agent: shop.fill(agent.client)
+)
 
 
 def write(agent: AgentProcess, key: str, *values: str) -> None:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from registry.testing.process import AgentProcess
+from support.fixtures.options import Options
 from support.platforms.client_packages import CLIENTS, INSTALL_SECONDS, install, need
 
 GO_TEST = ("test", "-buildvcs=false", "-c", "-o", "calls", ".")
@@ -19,15 +19,13 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
+def agent_options() -> Options:
     """A single server that accepts script checks from the API."""
-    with AgentProcess(
-        tmp_path_factory.mktemp("agent"),
-        arguments=("-server", "-bootstrap", "-enable-script-checks"),
-        config={"node_meta": {"rack": "r1"}, "telemetry": {"prometheus_retention_time": "10m"}},
-        name="n1",
-    ) as agent:
-        yield agent
+    return {
+        "arguments": ("-server", "-bootstrap", "-enable-script-checks"),
+        "config": {"node_meta": {"rack": "r1"}, "telemetry": {"prometheus_retention_time": "10m"}},
+        "name": "n1",
+    }
 
 
 @pytest.fixture(scope="session")

@@ -44,7 +44,7 @@ from support.log_engines.chosen_engine import ClusterOnChosenEngine, chosen_argu
 from support.runs.campaign import assert_in_time, size
 from support.runs.seeds import seed_from
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.cluster(kind=ClusterOnChosenEngine, clients=1)]
 
 ROUNDS = size(1, 20)
 SEED = seed_from("REGISTRY_ADDRESS_SEED")
@@ -58,12 +58,6 @@ PATIENCE_S = 60.0
 
 #: Maximum pause between the starts of two agents.
 START_PAUSE_MAX = 0.5
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    with ClusterOnChosenEngine(tmp_path_factory.mktemp("cluster"), clients=1) as cluster:
-        yield cluster
 
 
 def new_addresses(cluster: AgentCluster, rng: random.Random) -> list[Host]:

@@ -35,12 +35,7 @@ GET = b"GET /v1/kv/a HTTP/1.1\r\nHost: x\r\n"
 PUT = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\n"
 VALUE_BYTES_MAX = 512 * 1024
 
-
-@pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
-    root = tmp_path_factory.mktemp("agent")
-    with AgentProcess(root, arguments=("-dev", "-enable-script-checks")) as running:
-        yield running
+pytestmark = pytest.mark.agent(arguments=("-dev", "-enable-script-checks"))
 
 
 @pytest.fixture(autouse=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import dns.exception
 import dns.message
@@ -18,8 +18,6 @@ from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.log_engines.chosen_engine import ClusterOnChosenEngine, needs_raft_quorum
 
-pytestmark = pytest.mark.slow
-
 CONFIG = {
     "node_meta": {"rack": "r1"},
     "log_level": "DEBUG",
@@ -30,18 +28,20 @@ CHECK = {"id": "up", "ttl": "1h"}
 WEB = {"service": {"name": "web", "port": 8080, "tags": ["v1.2"], "check": CHECK}}
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    root = tmp_path_factory.mktemp("cluster")
-    with ClusterOnChosenEngine(root, servers=3, clients=1, config=CONFIG) as running:
-        client = running.clients[0]
-        client.write_config("web.json", WEB)
-        client.client.put("/v1/agent/reload")
-        client.client.put("/v1/agent/check/pass/up")
-        for agent in running.agents:
-            wait_until(gives(agent, 1), f"{agent.name} knows web")
-            wait_until(gives(agent, 3, "consul.service.consul"), f"{agent.name} knows the servers")
-        yield running
+def add_web(cluster: AgentCluster) -> None:
+    client = cluster.clients[0]
+    client.write_config("web.json", WEB)
+    client.client.put("/v1/agent/reload")
+    client.client.put("/v1/agent/check/pass/up")
+    for agent in cluster.agents:
+        wait_until(gives(agent, 1), f"{agent.name} knows web")
+        wait_until(gives(agent, 3, "consul.service.consul"), f"{agent.name} knows the servers")
+
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.cluster(kind=ClusterOnChosenEngine, clients=1, config=CONFIG, prepare=add_web),
+]
 
 
 def ask(

@@ -37,6 +37,7 @@ from registry.state.kv import KvSet
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from registry.values.catalog import Check, Service
+from support.fixtures.options import Options
 from support.runs.campaign import IS_LONG, assert_in_time, size
 from support.timing.turns import LoopProbe, fill_store
 
@@ -63,17 +64,16 @@ def content() -> Iterator[Command]:
         )
 
 
-@pytest.fixture(scope="module", params=[3, 1] if IS_LONG else [3], ids="{} servers".format)
-def cluster(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[AgentCluster]:
-    cluster = AgentCluster(tmp_path_factory.mktemp("cluster"), servers=request.param)
+def fill_stores(cluster: AgentCluster) -> None:
     first, *others = [server.data_dir for server in cluster.servers]
     fill_store(first, content())
     for other in others:
         shutil.copytree(first, other)
-    with cluster:
-        yield cluster
+
+
+@pytest.fixture(scope="module", params=[3, 1] if IS_LONG else [3], ids="{} servers".format)
+def cluster_options(request: pytest.FixtureRequest) -> Options:
+    return {"servers": request.param, "before_start": fill_stores}
 
 
 def term_of(cluster: AgentCluster) -> str:

@@ -13,7 +13,7 @@ import os
 import random
 import statistics
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
 
@@ -25,8 +25,6 @@ from support.loads.kv_load import KvLoad
 from support.log_engines.chosen_engine import CHOSEN, ClusterOnChosenEngine
 from support.runs.campaign import assert_in_time, size
 from support.runs.seeds import seed_from
-
-pytestmark = pytest.mark.slow
 
 KILLS = size(2, 50)
 RESTARTS = size(1, 10)
@@ -58,13 +56,14 @@ def say(capsys: pytest.CaptureFixture[str]) -> Say:
     return say
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    timing = {"performance": {"raft_multiplier": MULTIPLIER}}
-    with ClusterOnChosenEngine(
-        tmp_path_factory.mktemp("cluster"), clients=1, config=timing
-    ) as cluster:
-        yield cluster
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.cluster(
+        kind=ClusterOnChosenEngine,
+        clients=1,
+        config={"performance": {"raft_multiplier": MULTIPLIER}},
+    ),
+]
 
 
 def test_four_agents_quickly_agree_on_the_members(tmp_path: Path, say: Say) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from itertools import count, product
 from typing import Any
 
@@ -30,6 +30,7 @@ from schemathesis.specs.openapi.checks import (
 )
 
 from registry.testing.process import AgentProcess
+from support.fixtures.options import Options
 from support.runs.campaign import size
 from support.runs.seeds import seed_from
 
@@ -77,15 +78,13 @@ CALLS: Mapping[str, str] = {
 
 
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
+def agent_options() -> Options:
     # Blocking queries must time out quickly, or the run would take too long.
-    times: dict[str, object] = {"default_query_time": "5ms", "max_query_time": "10ms"}
-    with AgentProcess(tmp_path_factory.mktemp("agent"), config=times) as running:
-        register(running)
-        yield running
+    times = {"default_query_time": "5ms", "max_query_time": "10ms"}
+    return {"config": times, "prepare": create_known_objects}
 
 
-def register(agent: AgentProcess) -> None:
+def create_known_objects(agent: AgentProcess) -> None:
     """Create objects with the names in `KNOWN`."""
     client, check = agent.client, {"CheckID": "ttl", "TTL": "1h", "Status": "passing"}
     service = {"Name": "web", "ID": "web-1", "Check": check}

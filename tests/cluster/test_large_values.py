@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import random
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -19,8 +18,6 @@ from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from registry.values.value_room import LARGEST
-
-pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(300)]
 
 RAISED = {"kv_max_value_size": LARGEST.value_bytes, "txn_max_req_len": LARGEST.txn_bytes}
 
@@ -38,10 +35,12 @@ def holds(server: AgentProcess, key: str, value: bytes) -> bool:
     return found.body == value
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    with AgentCluster(tmp_path_factory.mktemp("all"), clients=1, config={"limits": RAISED}) as made:
-        yield made
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.alone,
+    pytest.mark.timeout(300),
+    pytest.mark.cluster(clients=1, config={"limits": RAISED}),
+]
 
 
 def test_each_agent_writes_reads_lists_and_watches(cluster: AgentCluster) -> None:

@@ -22,8 +22,6 @@ from registry.testing.process import AgentProcess, wait_until
 from registry.values import limits
 from support.inputs.largest_requests import Shape, costliest_filter, send, shapes_of, tiny_chunks
 
-pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(900)]
-
 MASTER = "5f0c1f0e-9b1d-4c57-8a55-0d3f6c2b7e41"
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": MASTER, "agent": MASTER}}
 
@@ -38,14 +36,17 @@ def client_of(agent: AgentProcess) -> Client:
     return Client(Settings(address=agent.http_address, token=MASTER))
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    root = tmp_path_factory.mktemp("cluster")
-    made = AgentCluster(root, config={"acl": ACL})
-    for agent in made.agents:
+def use_tokens(cluster: AgentCluster) -> None:
+    for agent in cluster.agents:
         agent.client = client_of(agent)
-    with made:
-        yield made
+
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.alone,
+    pytest.mark.timeout(900),
+    pytest.mark.cluster(config={"acl": ACL}, before_start=use_tokens),
+]
 
 
 def memory_bytes(agent: AgentProcess, field: str) -> int:

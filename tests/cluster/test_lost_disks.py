@@ -20,7 +20,7 @@ import random
 import shutil
 import time
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 import pytest
@@ -33,8 +33,6 @@ from support.log_engines.chosen_engine import ClusterOnChosenEngine
 from support.runs.campaign import size
 from support.runs.seeds import seed_from
 from support.timing.waiting import until
-
-pytestmark = pytest.mark.slow
 
 ROUNDS = size(1, 50)
 SEED = seed_from("REGISTRY_LOST_DISK_SEED")
@@ -56,13 +54,15 @@ QUICK = {
 }
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    cluster = ClusterOnChosenEngine(tmp_path_factory.mktemp("cluster"), config=QUICK)
-    # One server keeps its id after a wipe, so the cluster must first remove the old one.
+def fix_one_id(cluster: AgentCluster) -> None:
+    """One server keeps its id after a wipe, so the cluster must first remove the old one."""
     cluster.servers[-1].write_config("20-own.json", {"node_id": str(uuid.uuid4())})
-    with cluster:
-        yield cluster
+
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.cluster(kind=ClusterOnChosenEngine, config=QUICK, before_start=fix_one_id),
+]
 
 
 class Watch:

@@ -15,7 +15,7 @@ from registry.testing.process import AgentProcess, wait_until
 from support.http_api.mirror import Mirror
 from support.log_engines.chosen_engine import ClusterOnChosenEngine, needs_raft_quorum
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.cluster(kind=ClusterOnChosenEngine, clients=1)]
 
 TOPICS = ("prefix:", "services", "nodes", "checks")
 
@@ -65,12 +65,6 @@ class Follower:
 
     def __str__(self) -> str:
         return f"the client of {self.agent.name} is up to date"
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    with ClusterOnChosenEngine(tmp_path_factory.mktemp("cluster"), clients=1) as cluster:
-        yield cluster
 
 
 @pytest.fixture(scope="module")

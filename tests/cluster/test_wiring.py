@@ -11,7 +11,6 @@ import re
 import stat
 import threading
 from base64 import b64encode
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -34,23 +33,21 @@ QUICK = {
     "suspicion_mult": 20,
 }
 
-pytestmark = pytest.mark.slow
+
+CONFIG = {
+    "encrypt": KEY,
+    "gossip_lan": QUICK,
+    "gossip_wan": QUICK,
+    "performance": {"raft_multiplier": 5, "leave_drain_time": "200ms"},
+    "telemetry": {"prometheus_retention_time": "1h"},
+    "autopilot": {"server_stabilization_time": "1s"},
+}
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    root = tmp_path_factory.mktemp("cluster")
-    config = {
-        "encrypt": KEY,
-        "gossip_lan": QUICK,
-        "gossip_wan": QUICK,
-        "performance": {"raft_multiplier": 5, "leave_drain_time": "200ms"},
-        "telemetry": {"prometheus_retention_time": "1h"},
-        "autopilot": {"server_stabilization_time": "1s"},
-    }
-    made = ClusterOnChosenEngine(root, servers=3, clients=2, config=config)
-    heard = ["sh", "-c", f"cat >> {root / 'heard'}"]
-    made.clients[0].write_config(
+def add_watch(cluster: AgentCluster) -> None:
+    client = cluster.clients[0]
+    heard = ["sh", "-c", f"cat >> {client.root.parent / 'heard'}"]
+    client.write_config(
         "20-own.json",
         {
             "service": {"name": "web", "tags": ["blue"]},
@@ -58,9 +55,22 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
             "enable_script_checks": True,
         },
     )
-    with made:
-        wait_until(lambda: all(map(is_settled, made.servers)), "the WAN pool and the catalog")
-        yield made
+
+
+def wait_until_settled(cluster: AgentCluster) -> None:
+    wait_until(lambda: all(map(is_settled, cluster.servers)), "the WAN pool and the catalog")
+
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.cluster(
+        kind=ClusterOnChosenEngine,
+        clients=2,
+        config=CONFIG,
+        before_start=add_watch,
+        prepare=wait_until_settled,
+    ),
+]
 
 
 def is_settled(server: AgentProcess) -> bool:

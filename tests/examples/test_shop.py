@@ -33,6 +33,8 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8 on loopback"),
     pytest.mark.skipif(not shutil.which("curl"), reason="needs curl"),
+    # A stalled agent does not fail its instances.
+    pytest.mark.cluster(clients=1, config={"gossip_lan": {"suspicion_mult": 1000}}),
 ]
 
 
@@ -175,13 +177,6 @@ def test_an_agent_that_cannot_start_says_why(tmp_path: Path) -> None:
         demo = f"python examples/shop/run.py --host={loopback_address()}"
         reader.run(demo, ["…mine.json…", "The agent did not start."], status=1)
         reader.run("make run RUN_ARGS=-nonsense", ["==> …-nonsense…"], status=2)
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    config = {"gossip_lan": {"suspicion_mult": 1000}}  # a stalled agent does not fail its instances
-    with AgentCluster(tmp_path_factory.mktemp("cluster"), clients=1, config=config) as started:
-        yield started
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from registry.client import Client, key_path
 from registry.testing.agent_thread import agent_thread
 from registry.testing.plain_http import plain_client
 from registry.testing.process import wait_until
-from support.access.guarded import guarded_agent
+from support.access.guarded import Guarded
 from support.inputs.hostile_names import HOSTILE_NAMES
 
 each_name = pytest.mark.parametrize("name", HOSTILE_NAMES)
@@ -246,16 +246,15 @@ def test_agent_and_catalog_agree_that_the_case_of_an_id_does_not_matter(client: 
     assert ports() == ([], [])
 
 
-async def test_another_spelling_does_not_take_over_a_foreign_id() -> None:
-    async with guarded_agent() as agent:
-        token = await agent.token(service="=mine:write")
-        register = "PUT /v1/agent/service/register"
-        theirs = {"ID": "db", "Name": "db", "Check": {"CheckID": "up", "TTL": "1h"}}
-        assert (await agent.send(register, body=theirs)).status_code == 200
-        for more in ({"ID": "DB"}, {"Check": {"CheckID": "UP", "TTL": "1h"}}):
-            assert (await agent.send(register, token, {"Name": "mine", **more})).status_code == 403
-        for path in ("service/deregister/DB", "check/deregister/UP", "check/pass/UP"):
-            assert await agent.status(f"PUT /v1/agent/{path}", token) == 403
+async def test_another_spelling_does_not_take_over_a_foreign_id(agent: Guarded) -> None:
+    token = await agent.token(service="=mine:write")
+    register = "PUT /v1/agent/service/register"
+    theirs = {"ID": "db", "Name": "db", "Check": {"CheckID": "up", "TTL": "1h"}}
+    assert (await agent.send(register, body=theirs)).status_code == 200
+    for more in ({"ID": "DB"}, {"Check": {"CheckID": "UP", "TTL": "1h"}}):
+        assert (await agent.send(register, token, {"Name": "mine", **more})).status_code == 403
+    for path in ("service/deregister/DB", "check/deregister/UP", "check/pass/UP"):
+        assert await agent.status(f"PUT /v1/agent/{path}", token) == 403
 
 
 def test_an_empty_name_does_not_select_the_whole_node(client: Client) -> None:

@@ -16,7 +16,7 @@ from registry.state.catalog.commands import Register
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvSet
 from registry.values.catalog import Check, Service
-from support.access.guarded import AS_ROOT, guarded_agent
+from support.access.guarded import AS_ROOT, Guarded
 from support.agents.state import Replica, newest_replica
 
 OWN = " ".join(f'{each}_prefix "own" {{ policy = "read" }}' for each in ("key", "node", "service"))
@@ -58,23 +58,22 @@ def test_a_right_guess_costs_the_same_as_a_wrong_one(
     assert calls_of(right, permissions, replica) == calls_of(wrong, permissions, replica)
 
 
-async def test_another_case_does_not_show_the_entries_of_a_hidden_service() -> None:
-    async with guarded_agent() as agent:
+async def test_another_case_does_not_show_the_entries_of_a_hidden_service(agent: Guarded) -> None:
 
-        async def put(path: str, **body: Any) -> None:
-            (await agent.http.put(path, json=body, headers=AS_ROOT)).raise_for_status()
+    async def put(path: str, **body: Any) -> None:
+        (await agent.http.put(path, json=body, headers=AS_ROOT)).raise_for_status()
 
-        async def seen(path: str, name: str, headers: Any) -> object:
-            response = await agent.http.get(f"/v1/{path}/{name}", headers=headers)
-            is_filtered = response.headers.get("X-Consul-Results-Filtered-By-ACLs")
-            return response.status_code, response.text.replace(name, ""), is_filtered
+    async def seen(path: str, name: str, headers: Any) -> object:
+        response = await agent.http.get(f"/v1/{path}/{name}", headers=headers)
+        is_filtered = response.headers.get("X-Consul-Results-Filtered-By-ACLs")
+        return response.status_code, response.text.replace(name, ""), is_filtered
 
-        await put("/v1/config", Kind="ingress-gateway", Name="hidden")
-        holder = await agent.issue(
-            'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
-            'service "hidden" { policy = "deny" }'
-        )
-        path = "config/ingress-gateway"
-        for headers in (holder.headers, AS_ROOT):
-            hidden, missing = [await seen(path, each, headers) for each in ("HIDDEN", "NONE")]
-            assert (hidden != missing) == (headers is AS_ROOT)
+    await put("/v1/config", Kind="ingress-gateway", Name="hidden")
+    holder = await agent.issue(
+        'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
+        'service "hidden" { policy = "deny" }'
+    )
+    path = "config/ingress-gateway"
+    for headers in (holder.headers, AS_ROOT):
+        hidden, missing = [await seen(path, each, headers) for each in ("HIDDEN", "NONE")]
+        assert (hidden != missing) == (headers is AS_ROOT)

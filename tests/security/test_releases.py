@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,12 +17,11 @@ from registry.features.appconfig.releases.retention import STORED_BYTES_MAX
 from registry.features.appconfig.store.releases import RELEASES
 from registry.state.acl.tables import TOKENS
 from registry.state.base import Transaction, WriteOrigin
-from support.access.guarded import Guarded, guarded_agent, rules
+from support.access.guarded import Guarded, rules
 from support.access.issuer import Issuer
 from support.agents.state import Replica, newest_replica
 from support.inputs.release_api import APPLY, PLAN, apply, read, rollback, setting, states
 from support.inputs.releases import release_of
-from support.leaks.cluster import new_key, write_keys
 
 APPROVAL = "rollout: {approval: [prod]}"
 WEB = {"web/default.yaml": "a: 1", "web/dev.yaml": "a: 2", "web/prod.yaml": "a: 3"}
@@ -35,13 +32,6 @@ GROUPS = {
     "web.yml": "a: base",
     "web-db.yml": "a: old",
 }
-
-
-@pytest.fixture
-async def agent(tmp_path: Path) -> AsyncIterator[Guarded]:
-    secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
-    async with guarded_agent(secrets=secrets) as running:
-        yield running
 
 
 async def state_of(agent: Guarded, **body: Any) -> str:

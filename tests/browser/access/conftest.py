@@ -11,6 +11,7 @@ from browser.access.users import MASTER, client_of
 from browser.test_pages import PHONE, UNREACHABLE, WIDE, assert_accessible
 from registry.client import Client
 from registry.testing.process import AgentProcess
+from support.fixtures.options import Options
 from support.inputs import shop
 
 PLUGIN = """
@@ -31,18 +32,15 @@ def registry_ui_panels():
 
 
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
-    root = tmp_path_factory.mktemp("agent")
-    (root / "plugins").mkdir()
-    (root / "plugins" / "pager.py").write_text(PLUGIN)
+def agent_options(tmp_path_factory: pytest.TempPathFactory) -> Options:
+    plugins = tmp_path_factory.mktemp("plugins")
+    (plugins / "pager.py").write_text(PLUGIN)
     tokens = {"master": MASTER, "agent": MASTER}
-    config: dict[str, object] = {
-        "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
+    return {
+        "arguments": ("-dev", "-ui", "-plugin-dir", str(plugins)),
+        "config": {"acl": {"enabled": True, "default_policy": "deny", "tokens": tokens}},
+        "prepare": lambda agent: shop.fill(client_of(agent)),
     }
-    arguments = ("-dev", "-ui", "-plugin-dir", str(root / "plugins"))
-    with AgentProcess(root, arguments=arguments, config=config) as agent:
-        shop.fill(client_of(agent))
-        yield agent
 
 
 @pytest.fixture

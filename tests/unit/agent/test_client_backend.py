@@ -41,8 +41,8 @@ from support.agents.servers import (
     LocalCluster,
     LocalServer,
     client_of,
-    cluster_of,
 )
+from support.fixtures.options import Options
 from support.runs.campaign import assert_in_time
 from support.timing.waiting import until
 
@@ -58,10 +58,8 @@ def hold_s() -> float:
 
 
 @pytest.fixture
-async def cluster(hold_s: float) -> AsyncIterator[LocalCluster]:
-    async with cluster_of(3, hold_timeout_s=hold_s) as cluster:
-        await cluster.leader()
-        yield cluster
+def cluster_options(hold_s: float) -> Options:
+    return {"hold_timeout_s": hold_s, "prepare": LocalCluster.leader}
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from registry.errors import LeaderRateLimited, RateLimited
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.access.guarded import AS_ROOT, guarded_agent
-from support.agents.servers import LocalServer, client_of, cluster_of
+from support.access.guarded import AS_ROOT, Guarded
+from support.agents.servers import LocalCluster, LocalServer, client_of, cluster_of
 
 READ, WRITE = KvGet(key=b"a"), KvSet(key=b"a", value=b"1")
 STALE = ReadOptions(mode="stale")
@@ -87,14 +87,13 @@ async def test_a_server_limits_its_own_clients_until_a_reload() -> None:
         assert await statuses("GET") == [200] * 4
 
 
-async def test_a_server_that_takes_nothing_can_be_inspected_and_repaired() -> None:
-    async with guarded_agent() as agent:
-        await reload_with(agent.agent, mode="enforcing", read_rate=0, write_rate=0)
-        for path in ("status/leader", "operator/raft/configuration", "snapshot", "agent/metrics"):
-            assert (await agent.http.get(f"/v1/{path}", headers=AS_ROOT)).status_code == 200, path
-        assert (await agent.http.get("/v1/catalog/nodes", headers=AS_ROOT)).status_code == 429
-        await reload_with(agent.agent, mode="permissive")
-        assert (await agent.http.get("/v1/catalog/nodes", headers=AS_ROOT)).status_code == 200
+async def test_a_server_that_takes_nothing_can_be_inspected_and_repaired(agent: Guarded) -> None:
+    await reload_with(agent.agent, mode="enforcing", read_rate=0, write_rate=0)
+    for path in ("status/leader", "operator/raft/configuration", "snapshot", "agent/metrics"):
+        assert (await agent.http.get(f"/v1/{path}", headers=AS_ROOT)).status_code == 200, path
+    assert (await agent.http.get("/v1/catalog/nodes", headers=AS_ROOT)).status_code == 429
+    await reload_with(agent.agent, mode="permissive")
+    assert (await agent.http.get("/v1/catalog/nodes", headers=AS_ROOT)).status_code == 200
 
 
 def close(*servers: LocalServer) -> None:
@@ -104,19 +103,20 @@ def close(*servers: LocalServer) -> None:
         server.limit = RequestLimits(config, Metrics(), lambda: 0.0).admit
 
 
-async def test_a_client_agent_tries_the_other_servers_until_the_hold_time_ends() -> None:
-    async with cluster_of(3) as cluster:
-        await cluster.leader()
-        servers = {server.address: server for server in cluster.members}
-        async with client_of(list(servers)) as client:
-            first, second, last = (servers[each] for each in client.servers.servers)
-            close(first, second)
-            await client.ask(DatacentersCall())
-            assert client.servers.current == last.address
-            close(last)
-            client._hold_timeout_s = 0.1  # all connections are open now
-            with pytest.raises(RateLimited, match=ELSEWHERE):
-                await client.read(READ, STALE)
+async def test_a_client_agent_tries_the_other_servers_until_the_hold_time_ends(
+    cluster: LocalCluster,
+) -> None:
+    await cluster.leader()
+    servers = {server.address: server for server in cluster.members}
+    async with client_of(list(servers)) as client:
+        first, second, last = (servers[each] for each in client.servers.servers)
+        close(first, second)
+        await client.ask(DatacentersCall())
+        assert client.servers.current == last.address
+        close(last)
+        client._hold_timeout_s = 0.1  # all connections are open now
+        with pytest.raises(RateLimited, match=ELSEWHERE):
+            await client.read(READ, STALE)
 
 
 async def test_the_leader_counts_what_a_follower_forwards() -> None:

@@ -6,7 +6,6 @@ import asyncio
 import base64
 import re
 import shutil
-from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from datetime import timedelta
 from pathlib import Path
@@ -38,6 +37,7 @@ from support.access.authorities import VERIFY, FileAuthority
 from support.access.guarded import ACL, ROOT, Guarded, guarded_agent
 from support.access.issuer import Issuer
 from support.access.secure_agents import member
+from support.fixtures.options import Options
 from support.timing.waiting import until
 
 PATH = "operator/findings"
@@ -72,9 +72,8 @@ def plugin(monkeypatch: pytest.MonkeyPatch) -> Plugin:
 
 
 @pytest.fixture
-async def agent(plugin: Plugin) -> AsyncIterator[Guarded]:
-    async with guarded_agent({"mine": plugin}) as running:
-        yield running
+def agent_options(plugin: Plugin) -> Options:
+    return {"plugins": {"mine": plugin}, "secrets": {}}
 
 
 def fill_disk(monkeypatch: pytest.MonkeyPatch, percent: int) -> None:

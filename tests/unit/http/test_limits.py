@@ -6,7 +6,7 @@ import asyncio
 import json
 import logging
 import re
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from importlib.resources import files
 from typing import Any
 
@@ -18,21 +18,18 @@ from registry.errors import ConfigError, TooLarge
 from registry.http.api import HttpError
 from registry.http.endpoints import agent_services
 from registry.http.requests.bodies import decode_json
-from registry.testing.in_process import InProcessAgent, agent_in_process
+from registry.testing.in_process import agent_in_process
 from registry.values import limits
+from support.access.guarded import Guarded
 from support.inputs.largest_requests import Shape, send, tiny_chunks
 
 REGISTER = "/v1/agent/service/register"
 NAME, KEY, LIST = limits.NAME.maximum, limits.KEY.maximum, limits.LIST.maximum
 
-
-@pytest.fixture
-async def agent() -> AsyncIterator[InProcessAgent]:
-    async with agent_in_process() as running:
-        yield running
+pytestmark = pytest.mark.agent(acl={})
 
 
-async def sent(agent: InProcessAgent, method: str, shape: Shape) -> tuple[int, bytes]:
+async def sent(agent: Guarded, method: str, shape: Shape) -> tuple[int, bytes]:
     address = "127.0.0.1", agent.http.base_url.port or 0
     return await asyncio.to_thread(send, address, method, shape)
 
@@ -55,7 +52,7 @@ SERVICES: dict[str, tuple[int, Callable[[int], dict[str, Any]]]] = {
 }
 
 
-async def test_the_limits_of_a_service_are_equal_on_each_way(agent: InProcessAgent) -> None:
+async def test_the_limits_of_a_service_are_equal_on_each_way(agent: Guarded) -> None:
     await agent.http.put("/v1/catalog/register", json={"Node": "n", "Address": "a"})
     for what, (most, fields) in SERVICES.items():
         for size, status in ((most, 200), (most + 1, 413)):
@@ -79,7 +76,7 @@ async def test_the_limits_of_a_service_are_equal_on_each_way(agent: InProcessAge
     assert "service:" + "i" * NAME in [each["CheckID"] for each in checks]
 
 
-async def test_the_limit_of_a_key_is_equal_on_each_way(agent: InProcessAgent) -> None:
+async def test_the_limit_of_a_key_is_equal_on_each_way(agent: Guarded) -> None:
     for size, status in ((KEY, 200), (KEY + 1, 413)):
         for url in ("k" * size, "%6b" * size, "k" * size + "?cas=0"):
             assert (await agent.http.put(f"/v1/kv/{url}")).status_code == status
@@ -87,7 +84,7 @@ async def test_the_limit_of_a_key_is_equal_on_each_way(agent: InProcessAgent) ->
         assert (await agent.http.put("/v1/txn", json=operations)).status_code == status
 
 
-async def test_a_service_with_hundreds_of_tags_and_checks(agent: InProcessAgent) -> None:
+async def test_a_service_with_hundreds_of_tags_and_checks(agent: Guarded) -> None:
     tags = [f"traefik.http.routers.r{at}.tls=true" for at in range(300)]
     body = {"Name": "web", "Tags": tags, "Checks": [{"TTL": "1h"}] * 300}
     assert (await agent.http.put(REGISTER, json=body)).status_code == 200
@@ -98,7 +95,7 @@ async def test_a_service_with_hundreds_of_tags_and_checks(agent: InProcessAgent)
 
 
 async def test_longer_names_from_a_snapshot_of_consul_stay_usable(
-    agent: InProcessAgent, monkeypatch: pytest.MonkeyPatch
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     name, http = "n" * 30_000, agent.http
     with monkeypatch.context() as imported:
@@ -117,14 +114,14 @@ async def test_longer_names_from_a_snapshot_of_consul_stay_usable(
     assert (await http.get(f"/v1/health/service/{name}")).json() == []
 
 
-async def test_a_read_does_not_wait_for_a_name_that_cannot_exist(agent: InProcessAgent) -> None:
+async def test_a_read_does_not_wait_for_a_name_that_cannot_exist(agent: Guarded) -> None:
     for path, most in (("health/service", NAME), ("catalog/node", NAME), ("kv", KEY)):
         url = f"/v1/{path}/{{}}?index=999999&wait=1ms"
         assert (await agent.http.get(url.format("n" * most))).status_code in (200, 404)
         assert (await agent.http.get(url.format("n" * (most + 1)))).status_code == 413
 
 
-async def test_the_limits_of_a_head(agent: InProcessAgent) -> None:
+async def test_the_limits_of_a_head(agent: Guarded) -> None:
     path = "/v1/status/leader?"
     url = path.ljust(limits.URL.maximum, "a")
     parameters = path + "a&" * (limits.PARAMETERS.maximum - 1) + "a"
@@ -143,7 +140,7 @@ async def test_the_limits_of_a_head(agent: InProcessAgent) -> None:
         assert status == 200 or text.startswith(b"Too large: %b; use" % shape.name.encode())
 
 
-async def test_values_with_many_lines_or_chunks_arrive_whole(agent: InProcessAgent) -> None:
+async def test_values_with_many_lines_or_chunks_arrive_whole(agent: Guarded) -> None:
     lines = b"".join(b"%07d\n" % at for at in range(1 << 16))
     chunked = Shape("", "/v1/kv/a", "Transfer-Encoding: chunked\r\n", tiny_chunks(50_000))
     for shape, value in ((Shape("", "/v1/kv/a", body=lines), lines), (chunked, b" " * 50_000)):
@@ -153,7 +150,8 @@ async def test_values_with_many_lines_or_chunks_arrive_whole(agent: InProcessAge
 
 async def test_a_denied_caller_s_checks_are_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
     acl = {"enabled": True, "default_policy": "deny"}
-    async with agent_in_process(config={"acl": acl}) as agent:
+    async with agent_in_process(config={"acl": acl}) as running:
+        agent = Guarded(running)
         monkeypatch.setattr(agent_services, "read_service", None)  # a call would be a 500
         for count, status in ((320_000, 413), (50_000, 413), (LIST + 1, 413), (LIST, 403)):
             body = b'{"Name":"web","Checks":[%b{"TTL":"1s"}]}' % (b'{"TTL":"1s"},' * (count - 1))
@@ -174,7 +172,7 @@ def test_values_and_levels_are_counted_outside_of_texts() -> None:
         decode_json(b"[" * (depth + 1) + b"]" * (depth + 1))
 
 
-async def test_costly_regular_expressions_are_refused(agent: InProcessAgent) -> None:
+async def test_costly_regular_expressions_are_refused(agent: Guarded) -> None:
     many = " or ".join(f"Node matches `a{{1000}}{at}`" for at in range(60))
     for expression in (many, "Node matches `%s`" % (r"\pN" * 33)):
         response = await agent.http.get("/v1/catalog/nodes", params={"filter": expression})
@@ -184,7 +182,7 @@ async def test_costly_regular_expressions_are_refused(agent: InProcessAgent) -> 
     assert (await agent.http.post("/v1/query", json=query)).status_code == 413
 
 
-async def test_the_names_of_cached_reads_count_as_memory(agent: InProcessAgent) -> None:
+async def test_the_names_of_cached_reads_count_as_memory(agent: Guarded) -> None:
     async def read(number: int) -> str:
         url = f"/v1/catalog/services?cached&node-meta={number}:{'n' * 20_000}"
         return (await agent.http.get(url)).headers["X-Cache"]
@@ -200,9 +198,7 @@ def test_an_error_in_a_definition_is_cut_before_it_is_escaped() -> None:
     assert len(str(caught.value)) < 5 * limits.MESSAGE.maximum
 
 
-async def test_errors_repeat_little(
-    agent: InProcessAgent, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_errors_repeat_little(agent: Guarded, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
     by_path = await agent.http.put(f"/v1/agent/check/pass/{'n' * 60_000}")
     by_body = await agent.http.put("/v1/catalog/register", json={"\x1b[2J" * 50_000: 1})

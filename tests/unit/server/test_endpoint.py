@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -26,7 +26,7 @@ from registry.server.digests.calls import CompareCall, DigestCall, FindingsCall
 from registry.server.peers import peer_authenticator
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import encode_command, encode_query
-from support.agents.servers import LocalCluster, cluster_of
+from support.agents.servers import LocalCluster
 from support.strangers.server_port import server_methods
 
 EXTREMES = (0, 1, -1, 2**31, 2**63 - 1, -(2**63), 2**64 - 1)
@@ -80,11 +80,7 @@ def methods() -> list[str]:
     return server_methods()
 
 
-@pytest.fixture
-async def cluster() -> AsyncIterator[LocalCluster]:
-    async with cluster_of(3, hold_timeout_s=0.5) as cluster:
-        await cluster.leader()
-        yield cluster
+pytestmark = pytest.mark.cluster(hold_timeout_s=0.5, prepare=LocalCluster.leader)
 
 
 async def ask(connection: Connection, method: str, body: bytes) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -17,7 +16,7 @@ from registry.server.consensus import log_status
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
-from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, client_of, cluster_of
+from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, client_of
 from support.timing.waiting import until
 
 KEY, STALE = KvGet(key=b"a"), ReadOptions(mode="stale")
@@ -42,13 +41,15 @@ class Access:
         return Log()
 
 
-@pytest.fixture
-async def cluster() -> AsyncIterator[LocalCluster]:
-    async with cluster_of(3, engine="one", hold_timeout_s=LONG_HOLD_S) as cluster:
-        for member in cluster.members:
-            member.engines = {"one": Access(cluster.engines["one"])}
-        await write(cluster, b"first")
-        yield cluster
+async def give_each_its_access(cluster: LocalCluster) -> None:
+    for member in cluster.members:
+        member.engines = {"one": Access(cluster.engines["one"])}
+    await write(cluster, b"first")
+
+
+pytestmark = pytest.mark.cluster(
+    engine="one", hold_timeout_s=LONG_HOLD_S, prepare=give_each_its_access
+)
 
 
 async def write(cluster: LocalCluster, value: bytes) -> None:

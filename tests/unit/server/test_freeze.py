@@ -16,7 +16,7 @@ from registry.state.kv import KvSet, get_entry
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.agents.servers import cluster_of
+from support.agents.servers import LocalCluster
 
 FREEZE = "/v1/operator/freeze"
 
@@ -110,16 +110,15 @@ async def test_a_write_waits_for_the_end_of_a_short_freeze() -> None:
         assert (await write).is_success
 
 
-async def test_the_freeze_outlasts_an_election() -> None:
-    async with cluster_of(3) as cluster:
-        first = await cluster.leader()
-        await first.server.write(SetFreeze(stage="handed-over"))
-        await cluster.kill(first)
-        follower = (await cluster.follower()).server
-        with pytest.raises(NoLeader, match="frozen"):
-            await follower.write(KvSet(key=b"a", value=b""))
-        await follower.write(SetFreeze(stage="none"))
-        assert await (await cluster.leader()).server.write(KvSet(key=b"a", value=b""))
+async def test_the_freeze_outlasts_an_election(cluster: LocalCluster) -> None:
+    first = await cluster.leader()
+    await first.server.write(SetFreeze(stage="handed-over"))
+    await cluster.kill(first)
+    follower = (await cluster.follower()).server
+    with pytest.raises(NoLeader, match="frozen"):
+        await follower.write(KvSet(key=b"a", value=b""))
+    await follower.write(SetFreeze(stage="none"))
+    assert await (await cluster.leader()).server.write(KvSet(key=b"a", value=b""))
 
 
 async def test_the_tasks_of_the_leader_pause_and_start_again() -> None:

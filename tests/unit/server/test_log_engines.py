@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from unittest.mock import AsyncMock, patch
 
 import pytest
@@ -26,12 +26,9 @@ SHORT_LOG = RaftSettings(
     compaction_interval_ms=20,
 )
 
-
-@pytest.fixture
-async def cluster() -> AsyncIterator[LocalCluster]:
-    async with cluster_of(3, engine="one", raft=SHORT_LOG, hold_timeout_s=2) as cluster:
-        await write(cluster, b"first")
-        yield cluster
+pytestmark = pytest.mark.cluster(
+    engine="one", raft=SHORT_LOG, hold_timeout_s=2, prepare=lambda cluster: write(cluster, b"first")
+)
 
 
 def log_of(cluster: LocalCluster) -> LogInMemory:

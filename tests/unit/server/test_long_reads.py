@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from itertools import pairwise
 
@@ -29,7 +29,7 @@ from registry.state.kv import KvSet
 from registry.state.pages import PAGE_BYTES, Pages, encode_pages
 from registry.testing.consensus import AlwaysLeader
 from registry.values.catalog import Check, Service
-from support.agents.servers import LocalCluster, cluster_of
+from support.agents.servers import LocalCluster
 from support.agents.state import Replica
 
 ROWS = 100
@@ -42,23 +42,23 @@ def every_read_is_long() -> Iterator[None]:
         yield
 
 
-@pytest.fixture
-async def cluster() -> AsyncIterator[LocalCluster]:
-    async with cluster_of(3) as cluster:
-        leader = (await cluster.leader()).server
-        async with asyncio.TaskGroup() as group:
-            for number in range(ROWS):
-                value = bytes(PAGE_BYTES // 10)
-                command = KvSet(key=b"t/%04d/x" % number, value=value)
-                group.create_task(leader.write(command))
-                register = Register(
-                    node=f"n{number}",
-                    address="10.0.0.1",
-                    service=Service(id="web", name="web", port=number),
-                    checks=(Check(check_id="up", name="up", status="passing", service_id="web"),),
-                )
-                group.create_task(leader.write(register))
-        yield cluster
+async def write_rows(cluster: LocalCluster) -> None:
+    leader = (await cluster.leader()).server
+    async with asyncio.TaskGroup() as group:
+        for number in range(ROWS):
+            value = bytes(PAGE_BYTES // 10)
+            command = KvSet(key=b"t/%04d/x" % number, value=value)
+            group.create_task(leader.write(command))
+            register = Register(
+                node=f"n{number}",
+                address="10.0.0.1",
+                service=Service(id="web", name="web", port=number),
+                checks=(Check(check_id="up", name="up", status="passing", service_id="web"),),
+            )
+            group.create_task(leader.write(register))
+
+
+pytestmark = pytest.mark.cluster(prepare=write_rows)
 
 
 QUERIES = [

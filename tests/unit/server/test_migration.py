@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from unittest.mock import AsyncMock, patch
 
 import pytest
@@ -15,14 +14,8 @@ from registry.errors import EngineUnavailable, PermissionDenied, RegistryError, 
 from registry.raft.membership import Seal
 from registry.raft.shell.reports import FollowerView, LogStatus
 from registry.testing.memory_engine import MemoryEngine
-from support.agents.servers import LocalCluster, cluster_of
+from support.agents.servers import LocalCluster
 from support.timing.waiting import until
-
-
-@pytest.fixture
-async def cluster() -> AsyncIterator[LocalCluster]:
-    async with cluster_of(3) as cluster:
-        yield cluster
 
 
 async def engines_of(cluster: LocalCluster) -> set[str]:

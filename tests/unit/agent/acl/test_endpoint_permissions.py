@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 
 import pytest
 
@@ -17,13 +16,11 @@ REGISTER = "PUT /v1/agent/service/register"
 LIMIT_S = 20
 TOKENS = {"agent": ROOT, "agent_master": "secret-towel", "replication": "secret-copier"}
 
-
-@pytest.fixture
-async def agent() -> AsyncIterator[Guarded]:
-    service = {"name": "payroll", "id": "s1", "token": ROOT, "check": {"ttl": "1h"}}
-    check = {"name": "disk", "ttl": "1h"}
-    async with guarded_agent(tokens=TOKENS, service=service, check=check) as agent:
-        yield agent
+pytestmark = pytest.mark.agent(
+    tokens=TOKENS,
+    service={"name": "payroll", "id": "s1", "token": ROOT, "check": {"ttl": "1h"}},
+    check={"name": "disk", "ttl": "1h"},
+)
 
 
 def test_an_endpoint_of_the_agent_cannot_omit_its_permission() -> None:

@@ -199,13 +199,14 @@ async def test_a_denied_service_holds_up_no_other(
     ],
     ids=json.dumps,
 )
-async def test_an_alias_check_sees_what_its_token_may_read(alias: dict[str, str]) -> None:
-    async with guarded_agent() as agent:
-        await agent.ok(REGISTER, body={"Name": "db"})
-        blind = await agent.token(service="=blind:write")
-        await agent.send(REGISTER, blind, {"Name": "blind", "Check": alias})
-        await agent.ok(REGISTER, body={"Name": "seeing", "Check": alias})
-        checks = await agent.until(
-            "/v1/agent/checks", lambda found: all(each["Output"] for each in found.values())
-        )
-        assert [each["Status"] for each in checks.values()] == ["critical", "passing"]
+async def test_an_alias_check_sees_what_its_token_may_read(
+    agent: Guarded, alias: dict[str, str]
+) -> None:
+    await agent.ok(REGISTER, body={"Name": "db"})
+    blind = await agent.token(service="=blind:write")
+    await agent.send(REGISTER, blind, {"Name": "blind", "Check": alias})
+    await agent.ok(REGISTER, body={"Name": "seeing", "Check": alias})
+    checks = await agent.until(
+        "/v1/agent/checks", lambda found: all(each["Output"] for each in found.values())
+    )
+    assert [each["Status"] for each in checks.values()] == ["critical", "passing"]

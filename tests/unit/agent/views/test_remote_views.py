@@ -453,12 +453,12 @@ async def test_a_first_read_is_not_older_than_the_position_of_the_agent() -> Non
 # Access control
 
 
-@pytest.fixture
-async def agent() -> AsyncIterator[Guarded]:
-    async with guarded_agent() as agent:
-        for key in "ab":
-            await agent.ok(f"PUT kv/{key}", body=1)
-        yield agent
+async def write_two_keys(agent: Guarded) -> None:
+    for key in "ab":
+        await agent.ok(f"PUT kv/{key}", body=1)
+
+
+pytestmark = pytest.mark.agent(prepare=write_two_keys)
 
 
 def views_of(agent: Guarded, acl: Acl | None = None) -> Any:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from support.access.guarded import AS_ROOT, ROOT, guarded_agent
+from support.access.guarded import AS_ROOT, ROOT, Guarded, guarded_agent
 
 READ = 'key_prefix "app/" { policy = "read" }'
 RULES = f"""{READ}
@@ -47,28 +47,27 @@ async def test_a_denial_names_resource_access_token_and_rule() -> None:
             }
 
 
-async def test_explain_decides_for_a_token_and_for_rules_to_try() -> None:
-    async with guarded_agent() as agent:
-        holder = await agent.issue(RULES)
-        own, more = holder.headers, 'key "app/a" { policy = "write" }'
-        writes = [{"Resource": "key", "Name": key, "Access": "write"} for key in ("app/a", "tmp/a")]
+async def test_explain_decides_for_a_token_and_for_rules_to_try(agent: Guarded) -> None:
+    holder = await agent.issue(RULES)
+    own, more = holder.headers, 'key "app/a" { policy = "write" }'
+    writes = [{"Resource": "key", "Name": key, "Access": "write"} for key in ("app/a", "tmp/a")]
 
-        async def ask(headers: dict[str, str], **body: Any) -> Any:
-            body = {"Requests": writes, **body}
-            answer = await agent.http.post("/v1/acl/explain", json=body, headers=headers)
-            if answer.is_error:
-                return answer.status_code
-            return [each["Allowed"] for each in answer.json()["Decisions"]]
+    async def ask(headers: dict[str, str], **body: Any) -> Any:
+        body = {"Requests": writes, **body}
+        answer = await agent.http.post("/v1/acl/explain", json=body, headers=headers)
+        if answer.is_error:
+            return answer.status_code
+        return [each["Allowed"] for each in answer.json()["Decisions"]]
 
-        assert await ask({}) == [False, False]
-        assert await ask(own) == await ask(AS_ROOT, AccessorID=holder.accessor) == [False, True]
-        assert await ask(own, Rules=more) == [True, False]
-        assert await ask(own, Rules=more, AccessorID=holder.accessor) == [True, True]
-        assert await ask({}, AccessorID=holder.accessor) == 403
-        assert await ask(AS_ROOT, AccessorID="nobody") == 403
-        assert await ask(own, Rules="key {") == 400
-        for wrong in (writes * 200, [{"Resource": "node", "Access": "list"}], [{}], [None], 7):
-            assert await ask(own, Requests=wrong) == 400
+    assert await ask({}) == [False, False]
+    assert await ask(own) == await ask(AS_ROOT, AccessorID=holder.accessor) == [False, True]
+    assert await ask(own, Rules=more) == [True, False]
+    assert await ask(own, Rules=more, AccessorID=holder.accessor) == [True, True]
+    assert await ask({}, AccessorID=holder.accessor) == 403
+    assert await ask(AS_ROOT, AccessorID="nobody") == 403
+    assert await ask(own, Rules="key {") == 400
+    for wrong in (writes * 200, [{"Resource": "node", "Access": "list"}], [{}], [None], 7):
+        assert await ask(own, Requests=wrong) == 400
 
 
 async def test_the_command_line_explains(

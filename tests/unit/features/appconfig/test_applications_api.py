@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from support.access.guarded import Guarded, guarded_agent
-from support.leaks.cluster import new_key, write_keys
+from support.access.guarded import Guarded
 
 RELEASE = {
     "Message": "first",
@@ -23,12 +20,11 @@ RELEASE = {
 }
 
 
-@pytest.fixture
-async def agent(tmp_path: Path) -> AsyncIterator[Guarded]:
-    secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
-    async with guarded_agent(secrets=secrets) as started:
-        await started.ok("PUT release/apply", body=RELEASE)
-        yield started
+async def apply_release(agent: Guarded) -> None:
+    await agent.ok("PUT release/apply", body=RELEASE)
+
+
+pytestmark = pytest.mark.agent(prepare=apply_release)
 
 
 def profiles(listed: list[dict[str, Any]]) -> dict[str, list[str]]:

@@ -2,23 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-
 import pytest
 
 from registry.calls.base import with_token
 from registry.calls.state import CommandCall
 from registry.errors import Rejected
-from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.access.guarded import ROOT, Guarded
 from support.inputs.releases import release_of
 
 OFF = "is off on the leader, test-node: remove appconfig from plugins.disable there"
 
-
-@pytest.fixture
-async def agent() -> AsyncIterator[Guarded]:
-    async with guarded_agent(selection={"disable": ["appconfig"]}) as started:
-        yield started
+pytestmark = pytest.mark.agent(selection={"disable": ["appconfig"]})
 
 
 async def test_what_the_leader_must_prepare_is_refused(agent: Guarded) -> None:

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from base64 import b64decode
-from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
 
 from support.access.guarded import AS_ROOT, Guarded, guarded_agent
-from support.leaks.cluster import new_key, write_keys
 
 FILES = {
     "web/default.yaml": 'zone: a\ndb: {pool: 5, pools: 2, hosts: [a, b, c], pw: }\n"q\\"\\t": x',
@@ -21,12 +18,11 @@ FILES = {
 ROOT = "_appconfig/web/prod,eu/web-1/"
 
 
-@pytest.fixture
-async def agent(tmp_path: Path) -> AsyncIterator[Guarded]:
-    secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
-    async with guarded_agent(secrets=secrets) as running:
-        await running.ok("PUT release/apply", body={"Files": FILES})
-        yield running
+async def release_files(agent: Guarded) -> None:
+    await agent.ok("PUT release/apply", body={"Files": FILES})
+
+
+pytestmark = pytest.mark.agent(prepare=release_files)
 
 
 async def values(agent: Guarded, folder: str, rest: str = "?recurse") -> list[tuple[str, object]]:

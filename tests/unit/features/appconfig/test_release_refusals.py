@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -16,7 +15,7 @@ from registry.features.appconfig.releases.applying import ApplyRelease
 from registry.features.appconfig.releases.proposals import Assignment, Proposal
 from registry.features.appconfig.releases.uploads import BYTES_MAX, PATHS_MAX, Upload, pack
 from registry.runtime.sandbox import in_sandbox
-from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.access.guarded import ROOT, Guarded
 from support.inputs.releases import release_of
 
 
@@ -26,11 +25,11 @@ def body(**counts: int) -> dict[str, Any]:
     return {"Files": {f"web/{name}.json": json.dumps(each) for name, each in layers.items()}}
 
 
-@pytest.fixture
-async def agent() -> AsyncIterator[Guarded]:
-    async with guarded_agent() as started:
-        await started.ok("PUT release/apply", body=body(default=6, prod=1))
-        yield started
+async def apply_first_release(agent: Guarded) -> None:
+    await agent.ok("PUT release/apply", body=body(default=6, prod=1))
+
+
+pytestmark = pytest.mark.agent(secrets={}, prepare=apply_first_release)
 
 
 async def test_proposals_of_a_hostile_agent_are_refused(agent: Guarded) -> None:

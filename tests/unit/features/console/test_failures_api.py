@@ -7,7 +7,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from support.access.guarded import ROOT, Guarded, guarded_agent, guarded_thread
+from support.access.guarded import ROOT, Guarded, guarded_thread
 from support.agents.commands import command
 
 
@@ -18,18 +18,17 @@ async def only_group(agent: Guarded) -> Any:
     return group
 
 
-async def test_a_drained_node_or_zone_is_one_group() -> None:
-    async with guarded_agent() as agent:
-        node = {"Node": "n1", "Address": "10.0.0.1", "NodeMeta": {"zone": "north"}}
-        for name in "ab":
-            await agent.ok("PUT catalog/register", body=node | {"Service": {"Service": name}})
-        for kind, name in ("node", "n1"), ("zone", "north"):
-            await agent.ok("PUT drains?force", body={kind.title(): name})
-            group = await only_group(agent)
-            assert (group["Kind"], group["Name"], len(group["Services"])) == (kind, name, 2)
-            (group,) = (await agent.ok("GET internal/ui/health/triage?service=b"))["Failures"]
-            assert group["Services"][0]["Name"] == "b"
-            await agent.ok(f"DELETE drains?{kind}={name}")
+async def test_a_drained_node_or_zone_is_one_group(agent: Guarded) -> None:
+    node = {"Node": "n1", "Address": "10.0.0.1", "NodeMeta": {"zone": "north"}}
+    for name in "ab":
+        await agent.ok("PUT catalog/register", body=node | {"Service": {"Service": name}})
+    for kind, name in ("node", "n1"), ("zone", "north"):
+        await agent.ok("PUT drains?force", body={kind.title(): name})
+        group = await only_group(agent)
+        assert (group["Kind"], group["Name"], len(group["Services"])) == (kind, name, 2)
+        (group,) = (await agent.ok("GET internal/ui/health/triage?service=b"))["Failures"]
+        assert group["Services"][0]["Name"] == "b"
+        await agent.ok(f"DELETE drains?{kind}={name}")
 
 
 def test_why_shows_the_last_releases_beside_a_failing_instance_and_blames_none(

@@ -2,28 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
 from typing import Any
 
 import dns.asyncquery
 import dns.message
 import pytest
 
-from registry.testing.in_process import InProcessAgent, agent_in_process
+from support.access.guarded import Guarded
 
 #: By node. Its first letter is its zone.
 ADDRESSES = {"a1": "10.0.0.1", "a2": "10.0.0.2", "b1": "10.0.0.3", "u1": "10.0.0.4"}
 HEALTH = "/v1/health/service/web"
 
 
-async def put(agent: InProcessAgent, path: str, **body: Any) -> None:
+async def put(agent: Guarded, path: str, **body: Any) -> None:
     response = await agent.http.put(path, json=body)
     assert response.status_code == 200, response.text
 
 
-async def register(
-    agent: InProcessAgent, node: str, status: str = "passing", zone: str = ""
-) -> None:
+async def register(agent: Guarded, node: str, status: str = "passing", zone: str = "") -> None:
     await put(
         agent,
         "/v1/catalog/register",
@@ -35,28 +32,28 @@ async def register(
     )
 
 
-@pytest.fixture
-async def agent() -> AsyncIterator[InProcessAgent]:
-    async with agent_in_process(config={"locality": {"region": "eu", "zone": "a"}}) as agent:
-        for node in ADDRESSES:
-            await register(agent, node)
-        await agent.http.post("/v1/query", json={"Name": "web", "Service": {"Service": "web"}})
-        yield agent
+async def fill(agent: Guarded) -> None:
+    for node in ADDRESSES:
+        await register(agent, node)
+    await agent.http.post("/v1/query", json={"Name": "web", "Service": {"Service": "web"}})
 
 
-async def by_dns(agent: InProcessAgent, name: str, rdtype: str = "A") -> str:
-    question, port = dns.message.make_query(name, rdtype), agent.node.config.ports.dns
+pytestmark = pytest.mark.agent(acl={}, locality={"region": "eu", "zone": "a"}, prepare=fill)
+
+
+async def by_dns(agent: Guarded, name: str, rdtype: str = "A") -> str:
+    question, port = dns.message.make_query(name, rdtype), agent.ports.dns
     words = str(await dns.asyncquery.tcp(question, "127.0.0.1", port=port)).split()
     return " ".join(node for node, address in ADDRESSES.items() if address in words)
 
 
-async def by_http(agent: InProcessAgent, path: str) -> str:
+async def by_http(agent: Guarded, path: str) -> str:
     found = (await agent.http.get(path)).json()
     rows = found if isinstance(found, list) else found["Nodes"]
     return " ".join(sorted(row["Node"]["Node"] for row in rows))
 
 
-async def answers(agent: InProcessAgent) -> set[str]:
+async def answers(agent: Guarded) -> set[str]:
     """The distinct answers of all front ends. A question that is repeated gets a kept answer."""
     explained = (await agent.http.get("/v1/internal/dns/explain?name=web")).json()["Instances"]
     paths = [f"{HEALTH}?prefer", f"{HEALTH}?prefer&passing&cached"] * 2 + ["/v1/query/web/execute"]
@@ -68,7 +65,7 @@ async def answers(agent: InProcessAgent) -> set[str]:
     }
 
 
-async def test_traffic_spills_over_and_returns(agent: InProcessAgent) -> None:
+async def test_traffic_spills_over_and_returns(agent: Guarded) -> None:
     assert await answers(agent) == {"a1 a2"}
     await register(agent, "a1", "critical")
     assert await answers(agent) == {"a2 b1"}
@@ -79,7 +76,7 @@ async def test_traffic_spills_over_and_returns(agent: InProcessAgent) -> None:
     assert await answers(agent) == {"a1"}
 
 
-async def test_drains_and_preference_agree_on_the_zone(agent: InProcessAgent) -> None:
+async def test_drains_and_preference_agree_on_the_zone(agent: Guarded) -> None:
     service = {"Service": "web", "Meta": {"zone": "b"}}
     await put(agent, "/v1/catalog/register", Node="a1", SkipNodeUpdate=True, Service=service)
     await put(
@@ -90,14 +87,14 @@ async def test_drains_and_preference_agree_on_the_zone(agent: InProcessAgent) ->
     assert await answers(agent) == {"b1 u1"}
 
 
-async def test_a_zone_of_the_other_family_empties_no_answer(agent: InProcessAgent) -> None:
+async def test_a_zone_of_the_other_family_empties_no_answer(agent: Guarded) -> None:
     service = {"Service": "web", "Address": "fd00::1"}
     for node in ("a1", "a2"):
         await put(agent, "/v1/catalog/register", Node=node, SkipNodeUpdate=True, Service=service)
     assert [await by_dns(agent, f"web.{it}.consul") for it in ("service", "query")] == ["b1"] * 2
 
 
-async def test_a_client_gets_the_nearest_of_what_it_asks_for(agent: InProcessAgent) -> None:
+async def test_a_client_gets_the_nearest_of_what_it_asks_for(agent: Guarded) -> None:
     assert await by_dns(agent, "u1.web.service.consul") == "u1"
     expected = {
         "passing": "a1 a2 b1 u1",

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import io
 import json
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -23,8 +22,8 @@ from registry.state.acl.setup import BUILTIN_RULES
 from registry.state.acl.tables import TOKENS
 from registry.state.authority import AUTHORITY_KEY, AgentAuthority, CreateAuthority
 from registry.state.backup.dump import StateDump, read_dump
-from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values.acl import HIDDEN, MANAGEMENT_POLICY_ID, READ_ONLY_POLICY_ID
+from support.access.guarded import ROOT, Guarded, guarded_agent
 from support.agents.state import Replica
 from support.from_consul.consul_archives import key, write_records, write_state
 
@@ -32,22 +31,20 @@ DATA = Path(__file__).with_name("testdata")
 SAMPLE = DATA / "consul-1.8.4.snap"
 ANSWERS = json.loads((DATA / "answers.json").read_text())
 
-OWN_TOKEN, THEIR_TOKEN = "own-management", "11111111-2222-3333-4444-555555555555"
+THEIR_TOKEN = "11111111-2222-3333-4444-555555555555"
 #: A token that ends on 2026-12-26. From then on the leader deletes it.
 EXPIRING = "009b1421-d5ee-b764-e013-3947310d1000"
 LEADER_SESSION = "eae8b785-8e7b-3f05-8d1b-daede03fc175"
 
 
-@pytest.fixture
-async def agent() -> AsyncIterator[InProcessAgent]:
-    acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": OWN_TOKEN}}
-    config = {"acl": acl}
-    async with agent_in_process(config=config) as agent:
-        agent.http.headers["X-Consul-Token"] = OWN_TOKEN
-        yield agent
+async def use_root_token(agent: Guarded) -> None:
+    agent.http.headers["X-Consul-Token"] = ROOT
 
 
-async def restore(agent: InProcessAgent, path: Path = SAMPLE) -> tuple[int, str]:
+pytestmark = pytest.mark.agent(tokens={}, prepare=use_root_token)
+
+
+async def restore(agent: Guarded, path: Path = SAMPLE) -> tuple[int, str]:
     answer = await agent.http.put("/v1/snapshot", content=await asyncio.to_thread(path.read_bytes))
     return answer.status_code, answer.text
 
@@ -59,7 +56,7 @@ def is_compared(item: Any) -> bool:
     node = item.get("Node")
     return not (
         "test-node" in (node, isinstance(node, dict) and node["Node"])
-        or OWN_TOKEN in (item.get("SecretID"), item.get("ID"))
+        or ROOT in (item.get("SecretID"), item.get("ID"))
         or item.get("ID") == READ_ONLY_POLICY_ID
         or item.get("AccessorID") == EXPIRING
     )
@@ -69,7 +66,7 @@ def without_own(body: Any) -> Any:
     return list(filter(is_compared, body)) if isinstance(body, list) else body
 
 
-async def test_each_recorded_body_is_answered_equally(agent: InProcessAgent) -> None:
+async def test_each_recorded_body_is_answered_equally(agent: Guarded) -> None:
     assert await restore(agent) == (200, "")
     for path, recorded in ANSWERS.items():
         if path in ("/v1/connect/intentions", f"/v1/acl/token/{EXPIRING}"):
@@ -88,7 +85,7 @@ async def test_each_recorded_body_is_answered_equally(agent: InProcessAgent) -> 
         assert ours == theirs, path
 
 
-async def test_a_change_replaces_consuls_hash_and_keeps_the_times(agent: InProcessAgent) -> None:
+async def test_a_change_replaces_consuls_hash_and_keeps_the_times(agent: Guarded) -> None:
     await restore(agent)
     http = agent.http
     http.headers["X-Consul-Token"] = THEIR_TOKEN
@@ -109,7 +106,7 @@ async def test_a_change_replaces_consuls_hash_and_keeps_the_times(agent: InProce
     assert (await http.get(legacy)).json()["Hash"] != before["Hash"]
 
 
-async def test_the_order_of_tokens_tells_a_reader_nothing_of_secrets(agent: InProcessAgent) -> None:
+async def test_the_order_of_tokens_tells_a_reader_nothing_of_secrets(agent: Guarded) -> None:
     await restore(agent)
     http = agent.http
     http.headers["X-Consul-Token"] = THEIR_TOKEN
@@ -130,7 +127,7 @@ def test_the_token_with_an_end_is_converted_on_any_date(tmp_path: Path) -> None:
     # Replication compares this hash with that of a datacenter whose version drops the two fields.
 
 
-async def test_restored_records_work(agent: InProcessAgent) -> None:
+async def test_restored_records_work(agent: Guarded) -> None:
     http = agent.http
 
     async def status(method: str, path: str, token: str) -> int:
@@ -172,7 +169,7 @@ async def test_restored_records_work(agent: InProcessAgent) -> None:
     assert (await http.put("/v1/snapshot", content=saved.content)).status_code == 200
 
 
-async def test_a_failed_restore_changes_nothing(agent: InProcessAgent, tmp_path: Path) -> None:
+async def test_a_failed_restore_changes_nothing(agent: Guarded, tmp_path: Path) -> None:
     await agent.http.put("/v1/kv/mine", content=b"kept")
     refused = write_records(tmp_path / "a", [key("a"), (27, {"Name": "sso", "Type": "aws-iam"})])
     assert await restore(agent, refused) == (
@@ -190,16 +187,14 @@ async def test_a_failed_restore_changes_nothing(agent: InProcessAgent, tmp_path:
     assert (await agent.http.get("/v1/kv/?keys")).json() == ["mine"]
 
 
-async def test_the_index_rises_above_any_of_the_source(
-    agent: InProcessAgent, tmp_path: Path
-) -> None:
+async def test_the_index_rises_above_any_of_the_source(agent: Guarded, tmp_path: Path) -> None:
     assert await restore(agent, write_records(tmp_path / "a", [], index=1 << 50)) == (200, "")
     assert int((await agent.http.get("/v1/kv/a")).headers["X-Consul-Index"]) > 1 << 50
     assert (await agent.http.put("/v1/acl/bootstrap")).status_code == 403
 
 
 async def test_without_the_feature_only_our_own_snapshots_are_restored() -> None:
-    async with agent_in_process(config={"plugins": {"disable": ["from_consul"]}}) as agent:
+    async with guarded_agent(acl={}, selection={"disable": ["from_consul"]}) as agent:
         await agent.http.put("/v1/kv/own", content=b"1")
         assert await restore(agent) == (
             400,
@@ -211,7 +206,7 @@ async def test_without_the_feature_only_our_own_snapshots_are_restored() -> None
         assert (await agent.http.put("/v1/snapshot", content=own)).status_code == 200
 
 
-async def test_the_cluster_keeps_its_authority(agent: InProcessAgent) -> None:
+async def test_the_cluster_keeps_its_authority(agent: Guarded) -> None:
     own = Replica()
     own.apply(CreateAuthority(authority=AgentAuthority(certificate="c", key="k")))
     dump = StateDump(1, 1, iter([own.dump()]), lambda: None)

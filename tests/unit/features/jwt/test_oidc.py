@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from typing import Any
 from urllib.parse import parse_qsl
 
 import httpx
 import pytest
-import pytest_asyncio
 
 from registry.calls.base import with_token
 from registry.calls.state import QueryCall
@@ -26,15 +25,14 @@ from registry.hooks import LoginRefused
 from registry.plugins.browser_login import LoginCallback, LoginStart
 from registry.state.base import ReadOptions
 from registry.testing.command_line import Stub
-from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.access.guarded import Guarded
+from support.access.guarded import AS_ROOT, ROOT, Guarded
 from support.access.issuer import Issuer
+from support.fixtures.options import Options
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 ISSUER = Issuer()
 SECRET, REDIRECT = "the-client-secret", "https://registry.example/ui/oidc/callback"
-ROOT = {"X-Consul-Token": "root"}
 CONFIG = {
     "OIDCDiscoveryURL": "https://provider.example",
     "OIDCClientID": "registry",
@@ -244,28 +242,24 @@ async def test_an_invalid_setting_is_named(login: OidcLogin, name: str, value: A
         await login.value_names(CONFIG | {name: value})
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def agent(provider: Provider) -> AsyncIterator[InProcessAgent]:
-    acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": "root"}}
-    async with agent_in_process(config={"acl": acl}) as agent:
-        for kind, body in [
-            ("auth-method", {"Name": "ci", "Type": "jwt", "Config": ISSUER.config}),
-            (
-                "auth-method",
-                {"Name": "sso", "Type": "oidc", "DisplayName": "Staff", "Config": provider.config},
-            ),
-            ("binding-rule", {"AuthMethod": "sso", "BindType": "node", "BindName": "a"}),
-        ]:
-            (await agent.http.put(f"/v1/acl/{kind}", json=body, headers=ROOT)).raise_for_status()
-        yield agent
+@pytest.fixture(scope="module")
+def agent_options(provider: Provider) -> Options:
+    async def add_methods(agent: Guarded) -> None:
+        ci = {"Name": "ci", "Type": "jwt", "Config": ISSUER.config}
+        sso = {"Name": "sso", "Type": "oidc", "DisplayName": "Staff", "Config": provider.config}
+        rule = {"AuthMethod": "sso", "BindType": "node", "BindName": "a"}
+        for kind, body in ("auth-method", ci), ("auth-method", sso), ("binding-rule", rule):
+            await agent.ok(f"PUT acl/{kind}", body=body)
+
+    return {"tokens": {}, "prepare": add_methods}
 
 
-async def test_an_anonymous_client_logs_in(agent: InProcessAgent, provider: Provider) -> None:
+async def test_an_anonymous_client_logs_in(shared_agent: Guarded, provider: Provider) -> None:
     async def post(path: str, **body: Any) -> httpx.Response:
         body, expired = {"AuthMethod": "SSO", **body}, {"X-Consul-Token": "of the last login"}
-        return await agent.http.post(f"/v1/acl/{path}", json=body, headers=expired)
+        return await shared_agent.http.post(f"/v1/acl/{path}", json=body, headers=expired)
 
-    methods = await agent.http.get("/v1/acl/oidc/methods")
+    methods = await shared_agent.http.get("/v1/acl/oidc/methods")
     assert methods.json() == [{"Name": "sso", "DisplayName": "Staff"}]
     assert "not have the type oidc" in (await post("oidc/auth-url", AuthMethod="ci")).text
     assert "takes no bearer token" in (await post("login", BearerToken=ISSUER.token())).text
@@ -279,13 +273,17 @@ async def test_an_anonymous_client_logs_in(agent: InProcessAgent, provider: Prov
     assert token["ExpirationTime"] > token["CreateTime"]
 
 
-async def test_only_acl_write_shows_the_client_secret(agent: InProcessAgent) -> None:
+async def test_only_acl_write_shows_the_client_secret(shared_agent: Guarded) -> None:
     body = {"Policies": [{"Name": "builtin/global-read-only"}]}
-    reader = (await agent.http.put("/v1/acl/token", json=body, headers=ROOT)).json()["SecretID"]
-    for token, shown in ("root", SECRET), (reader, "<hidden>"):
-        method = await agent.http.get("/v1/acl/auth-method/sso", headers={"X-Consul-Token": token})
+    reader = (await shared_agent.http.put("/v1/acl/token", json=body, headers=AS_ROOT)).json()[
+        "SecretID"
+    ]
+    for token, shown in (ROOT, SECRET), (reader, "<hidden>"):
+        method = await shared_agent.http.get(
+            "/v1/acl/auth-method/sso", headers={"X-Consul-Token": token}
+        )
         assert method.json()["Config"]["OIDCClientSecret"] == shown
-    async with Guarded(agent).rpc() as server:
+    async with shared_agent.rpc() as server:
         listed = await QueryCall(query=ListAuthMethods(), options=ReadOptions()).send(
             with_token(server, reader)
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -35,10 +35,7 @@ class Frozen:
         return [KvValidator(name="frozen", validate=validate, prefix="config/v/")]
 
 
-@pytest.fixture
-async def agent() -> AsyncIterator[Guarded]:
-    async with guarded_agent({"frozen": Frozen()}, tokens={}) as running:
-        yield running
+pytestmark = pytest.mark.agent(plugins={"frozen": Frozen()}, tokens={})
 
 
 async def put(agent: Guarded, target: str, value: Any) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -18,7 +17,7 @@ from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch
-from support.agents.servers import LocalCluster, LocalServer, cluster_of
+from support.agents.servers import LocalCluster, LocalServer
 from support.timing.waiting import until
 
 
@@ -129,10 +128,7 @@ async def test_a_blank_server_does_not_remove_an_original_that_it_cannot_reach()
     remove.assert_awaited_once_with("b:8300")
 
 
-@pytest.fixture
-async def cluster() -> AsyncIterator[LocalCluster]:
-    async with cluster_of(3, raft=RaftSettings(election_timeout_ms=200)) as cluster:
-        yield cluster
+pytestmark = pytest.mark.cluster(raft=RaftSettings(election_timeout_ms=200))
 
 
 def copy_of(store: MemoryStore) -> MemoryStore:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import Awaitable
 from typing import Any
 from unittest.mock import AsyncMock, patch
 
@@ -47,18 +47,9 @@ from support.timing.waiting import until
 HOLD_S = 3.0
 
 #: For tests that wait until the hold time is over.
-short_hold = pytest.mark.parametrize("hold_s", [HOLD_S], ids=["short hold"])
+short_hold = pytest.mark.cluster(hold_timeout_s=HOLD_S)
 
-
-@pytest.fixture
-def hold_s() -> float:
-    return LONG_HOLD_S
-
-
-@pytest.fixture
-async def cluster(hold_s: float) -> AsyncIterator[LocalCluster]:
-    async with cluster_of(3, hold_timeout_s=hold_s) as cluster:
-        yield cluster
+pytestmark = pytest.mark.cluster(hold_timeout_s=LONG_HOLD_S)
 
 
 async def outcome(work: Awaitable[Any]) -> Any:

@@ -413,16 +413,15 @@ def checksums(cluster: LocalCluster) -> set[str]:
     return {checksum(machine.reader) for machine in machines}
 
 
-async def test_a_restarted_server_catches_up_from_the_log() -> None:
-    async with cluster_of(3) as cluster:
-        follower = await cluster.follower()
-        await cluster.kill(follower)
-        await write_many(cluster, 50, 10)
-        cluster.restart(follower)
-        await caught_up(cluster)
-        assert len(checksums(cluster)) == 1
-        stale = await follower.server.read(KvGet(key=b"k/49"), ReadOptions(mode="stale"))
-        assert stale.value is not None
+async def test_a_restarted_server_catches_up_from_the_log(cluster: LocalCluster) -> None:
+    follower = await cluster.follower()
+    await cluster.kill(follower)
+    await write_many(cluster, 50, 10)
+    cluster.restart(follower)
+    await caught_up(cluster)
+    assert len(checksums(cluster)) == 1
+    stale = await follower.server.read(KvGet(key=b"k/49"), ReadOptions(mode="stale"))
+    assert stale.value is not None
 
 
 async def test_a_server_far_behind_gets_a_snapshot() -> None:
@@ -445,13 +444,12 @@ async def test_a_server_far_behind_gets_a_snapshot() -> None:
         assert int(follower.driver.statistics()["last_snapshot_index"]) > 200
 
 
-async def test_servers_can_be_restarted_one_after_the_other() -> None:
-    async with cluster_of(3) as cluster:
-        for turn, member in enumerate(cluster.members):
-            await cluster.leader()
-            await cluster.kill(member)
-            leader = await cluster.leader()
-            await leader.server.write(KvSet(key=b"%d" % turn, value=b""))
-            cluster.restart(member)
-            await caught_up(cluster)
-        assert len(checksums(cluster)) == 1
+async def test_servers_can_be_restarted_one_after_the_other(cluster: LocalCluster) -> None:
+    for turn, member in enumerate(cluster.members):
+        await cluster.leader()
+        await cluster.kill(member)
+        leader = await cluster.leader()
+        await leader.server.write(KvSet(key=b"%d" % turn, value=b""))
+        cluster.restart(member)
+        await caught_up(cluster)
+    assert len(checksums(cluster)) == 1

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 
 import pytest
 
@@ -13,7 +13,7 @@ from registry.server.host import ServerPlugins
 from registry.state.base import ReadOptions, Refused, WriteOrigin
 from registry.state.kv import KvGet, KvSet
 from registry.state.sessions import SessionRenew
-from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
+from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer
 from support.timing.waiting import until
 
 
@@ -39,10 +39,7 @@ class Validators:
         member.server.use_plugins(ServerPlugins(validators=[validator]))
 
 
-@pytest.fixture
-async def cluster() -> AsyncIterator[LocalCluster]:
-    async with cluster_of(3, hold_timeout_s=LONG_HOLD_S) as cluster:
-        yield cluster
+pytestmark = pytest.mark.cluster(hold_timeout_s=LONG_HOLD_S)
 
 
 async def test_only_the_leader_validates(cluster: LocalCluster) -> None:

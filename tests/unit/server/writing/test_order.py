@@ -10,7 +10,7 @@ import os
 import re
 import sys
 from base64 import b64encode
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from pathlib import Path
 from threading import Event
@@ -28,6 +28,7 @@ from registry.plugin_api import Rule
 from registry.raft.shell.driver import RaftDriver
 from registry.state.acl.rechecked import OVERTAKEN, Rechecked
 from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.fixtures.options import Options
 from support.plugins.acting_plugin import ActingPlugin
 from support.timing.waiting import until
 
@@ -76,9 +77,8 @@ def log(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
 
 
 @pytest.fixture
-async def agent(witness: Witness, log: list[bytes]) -> AsyncIterator[Guarded]:
-    async with guarded_agent({"witness": witness}) as started:
-        yield started
+def agent_options(witness: Witness, log: list[bytes]) -> Options:
+    return {"plugins": {"witness": witness}}
 
 
 def operation(key: str, value: str) -> dict[str, Any]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -16,15 +15,15 @@ from registry.features.appconfig.rollouts.attesting import Attester
 from registry.features.appconfig.rollouts.confirmations import AskedChecks, ConfirmChecks
 from registry.state.base import ReadOptions
 from support.access.configured import get, release
-from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.access.guarded import ROOT, Guarded
 from support.timing.waiting import until
 
 
-@pytest.fixture
-async def agent() -> AsyncIterator[Guarded]:
-    async with guarded_agent(tokens={}) as started:  # its own token has no rights
-        await release(started, {"web/default.yaml": "pool: 1"})
-        yield started
+async def release_web(agent: Guarded) -> None:
+    await release(agent, {"web/default.yaml": "pool: 1"})
+
+
+pytestmark = pytest.mark.agent(tokens={}, prepare=release_web)  # its own token has no rights
 
 
 async def try_on_instance(agent: Guarded, bake: str, **check: object) -> None:

@@ -21,7 +21,6 @@ from registry.runtime.sandbox import in_sandbox
 from registry.server.reading.cache_validator import CacheValidator
 from support.access.configured import after, client_of, get, override, release
 from support.access.guarded import Guarded, guarded_agent, rules
-from support.leaks.cluster import new_key, write_keys
 from support.timing.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -35,20 +34,13 @@ WEB = {
 }
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def server(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Guarded]:
-    key_file = write_keys(tmp_path_factory.mktemp("secrets") / "keys", new_key())
-    async with guarded_agent(secrets={"key_file": key_file}) as agent:
-        yield agent
-
-
 @pytest_asyncio.fixture(loop_scope="module")
-async def agent(server: Guarded, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Guarded]:
+async def agent(shared_agent: Guarded, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Guarded]:
     """It sends no reports, whose wait for instances would count as a blocking read."""
     monkeypatch.setattr(reading, "_report", lambda *_: None)
-    await release(server, WEB)
-    yield server
-    await server.ok("PUT release/apply", body={"Remove": "default"})
+    await release(shared_agent, WEB)
+    yield shared_agent
+    await shared_agent.ok("PUT release/apply", body={"Remove": "default"})
 
 
 @pytest.fixture

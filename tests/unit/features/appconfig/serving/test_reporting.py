@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gzip
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -18,7 +17,8 @@ from registry.features.appconfig.serving.recording import APPLICATIONS_MAX, Stor
 from registry.features.appconfig.serving.reporting import Outbox
 from registry.state.base import Refused
 from support.access.configured import after, client_of, get, release
-from support.access.guarded import AS_ROOT, ROOT, Guarded, guarded_agent
+from support.access.guarded import AS_ROOT, ROOT, Guarded
+from support.fixtures.options import Options
 from support.timing.waiting import until
 
 
@@ -28,12 +28,10 @@ def files(pool: int, services: str = "front") -> dict[str, str]:
 
 
 @pytest.fixture
-async def agent(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Guarded]:
+def agent_options(monkeypatch: pytest.MonkeyPatch) -> Options:
     monkeypatch.setattr(reporting, "LINGER_S", 0)
     monkeypatch.setattr(reporting, "KEPT_MAX", 48)
-    async with guarded_agent() as started:
-        await release(started, files(1))
-        yield started
+    return {"prepare": lambda agent: release(agent, files(1))}
 
 
 @pytest.fixture
