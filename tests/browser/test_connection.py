@@ -8,6 +8,7 @@ from pathlib import Path
 from playwright.sync_api import Page, expect
 
 from registry.testing.process import AgentProcess
+from support.agents.services import register
 
 #: Browsers log each failed request.
 NO_AGENT = "net::ERR_"
@@ -17,7 +18,7 @@ def test_a_page_reconnects_after_a_restart_of_its_agent(
     open_window: Callable[..., Page], problems: list[str], tmp_path: Path
 ) -> None:
     with AgentProcess(tmp_path, arguments=("-server", "-bootstrap", "-ui")) as agent:
-        agent.client.put("/v1/agent/service/register", json_body={"Name": "before"})
+        register(agent.client, "before")
         page = open_window(agent)
         page.goto("services")
         services = page.get_by_role("list", name="Services")
@@ -29,7 +30,7 @@ def test_a_page_reconnects_after_a_restart_of_its_agent(
         expect(services).to_contain_text("before")
 
         agent.start()
-        agent.client.put("/v1/agent/service/register", json_body={"Name": "afterwards"})
+        register(agent.client, "afterwards")
         expect(services).to_contain_text("afterwards")
         expect(page.get_by_text("The agent does not answer")).to_be_hidden()
         expect(page.get_by_text("Live", exact=True)).to_be_visible()

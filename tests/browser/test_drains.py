@@ -10,6 +10,7 @@ from playwright.sync_api import Locator, Page, expect
 
 from browser.test_pages import PHONE, WIDE, assert_accessible
 from registry.testing.agent_thread import AgentThread, agent_thread
+from support.agents.services import register
 
 PATH = "/v1/drains"
 
@@ -78,7 +79,7 @@ def test_an_instance_is_drained_and_keeps_its_weight(
 def test_maintenance_is_in_the_same_list_and_an_undrain_names_it(
     page: Page, site: AgentThread, take_picture: Callable[[Page, str], None]
 ) -> None:
-    site.client.put("/v1/agent/service/register", json_body={"Name": "web", "ID": "own"})
+    register(site.client, "web", ID="own")
     site.client.put("/v1/agent/service/maintenance/own", {"enable": "true", "reason": "new disk"})
     site.client.put(PATH, json_body={"Service": "web", "ServiceID": "own"})
     page.goto("overview")

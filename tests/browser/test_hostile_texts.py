@@ -17,6 +17,7 @@ from playwright.sync_api import Page, expect
 
 from registry.client import key_path
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.services import register
 from support.inputs.hostile_names import HOSTILE_NAMES
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -140,7 +141,7 @@ def test_the_copied_curl_command_is_only_that(
     open_window: Callable[..., Page], agent: AgentProcess
 ) -> None:
     name = "../x'&id&'"
-    agent.client.put("/v1/agent/service/register", json_body={"Name": name})
+    register(agent.client, name)
     page = open_window(permissions=["clipboard-read", "clipboard-write"])
     page.goto("services")
     page.get_by_role("link", name=name).click()

@@ -8,6 +8,7 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from registry.testing.process import AgentProcess
+from support.agents.services import register
 from support.http_api.reverse_proxy import reverse_proxy
 
 PLUGIN = """
@@ -49,7 +50,7 @@ def test_pages_streams_writes_and_panels(
 
         page.get_by_role("navigation").get_by_role("link", name="Services").click()
         expect(page.get_by_role("list", name="Services")).to_contain_text("consul")
-        agent.client.put("/v1/agent/service/register", json_body={"Name": "arrives"})
+        register(agent.client, "arrives")
         page.get_by_role("link", name="arrives").click()
         expect(page).to_have_url(f"{ui}dc1/services/arrives")
         page.reload()

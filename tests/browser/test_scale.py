@@ -51,10 +51,10 @@ def content() -> Iterator[Command]:
         key = b"big/%d/%d/%06d" % (number % 10, number // 10 % 100, number)
         yield KvSet(key=key, value=b"value %d" % number)
     for number in range(INSTANCES):
-        yield register(number, "passing")
+        yield registration(number, "passing")
 
 
-def register(number: int, status: str) -> Register:
+def registration(number: int, status: str) -> Register:
     service = f"service-{number % SERVICES:04}"
     name = f"{service}-{number // SERVICES}"
     return Register(

@@ -13,6 +13,7 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.services import register_node
 
 pytestmark = pytest.mark.slow
 
@@ -40,15 +41,6 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         yield Scene(server, client, with_cache, far)
 
 
-def register(
-    server: AgentProcess, node: str, address: str, name: str, status: str = "passing", **more: Any
-) -> None:
-    service = {"Service": name, **more}
-    check = {"Name": "up", "Status": status}
-    body = {"Node": node, "Address": address, "Service": service, "Check": check}
-    server.client.put("/v1/catalog/register", json_body=body)
-
-
 def prepare(server: AgentProcess, name: str, service: dict[str, Any], **more: Any) -> str:
     body = {"Name": name, "Service": service, **more}
     return str(server.client.request("POST", "/v1/query", json_body=body).json()["ID"])
@@ -74,7 +66,7 @@ def expect(agent: AgentProcess, expected: dict[str, str]) -> None:
 
 def test_an_answer_that_is_cut_says_so(scene: Scene) -> None:
     for number in range(111):
-        register(scene.server, f"many-{number}", f"10.9.0.{number}", "many", Port=80)
+        register_node(scene.server.client, f"many-{number}", f"10.9.0.{number}", "many", Port=80)
     wait_until(lambda: answer(scene.client, "many.service/SRV").count("many-") == 111, "all")
     query = dns.message.make_query("many.service.consul", "SRV", payload=4096)
     reply = dns.query.udp(query, scene.client.address, 30, scene.client.ports["dns"])
@@ -84,17 +76,17 @@ def test_an_answer_that_is_cut_says_so(scene: Scene) -> None:
 
 def test_a_service_with_a_dot_does_not_take_the_name_of_a_tag(scene: Scene) -> None:
     server, client = scene.server, scene.client
-    register(server, "ours", "10.1.0.1", "pay", Tags=["main"])
-    register(server, "theirs", "10.1.0.2", "main.pay")
+    register_node(server.client, "ours", "10.1.0.1", "pay", Tags=["main"])
+    register_node(server.client, "theirs", "10.1.0.2", "main.pay")
     expect(client, {"_main.pay._tcp.service": "10.1.0.2", "main.pay.service": "10.1.0.1"})
     explained = client.client.get("/v1/internal/dns/explain?name=main.pay").json()
     assert 'the service "pay" with the tag "main"' in explained["Problems"][0]
-    register(server, "ours", "10.1.0.1", "pay", "critical", Tags=["main"])
+    register_node(server.client, "ours", "10.1.0.1", "pay", "critical", Tags=["main"])
     expect(server, {"main.pay.service": "NXDOMAIN"})
 
 
 def test_a_name_that_no_question_can_have_is_logged(scene: Scene) -> None:
-    register(scene.server, "odd", "10.2.0.1", "a..b")
+    register_node(scene.server.client, "odd", "10.2.0.1", "a..b")
     prepare(scene.client, "c..d", {"Service": "db"})
     wait_until(lambda: "too long: name='a..b'" in scene.server.log_tail(50_000), "a warning")
     wait_until(lambda: "too long: name='c..d'" in scene.client.log_tail(50_000), "a warning")
@@ -125,16 +117,26 @@ def move_to(scene: Scene, number: int) -> None:
     server, here = scene.server, f"10.0.0.{number}"
     ports = [{"Name": "query", "Port": 80, "Default": True}, {"Name": "admin", "Port": 81}]
     tagged = {"lan_ipv6": {"Address": f"fd00::{number}"}}
-    register(
-        server, "h.rack", here, "db", Tags=["v1.2", "x.port"], Ports=ports, TaggedAddresses=tagged
+    register_node(
+        server.client,
+        "h.rack",
+        here,
+        "db",
+        Tags=["v1.2", "x.port"],
+        Ports=ports,
+        TaggedAddresses=tagged,
     )
-    register(server, "h.rack", here, "com.acme.sales", Tags=["eu"])
-    register(server, "h.rack", here, "self", Address="self.service.consul")
-    register(
-        server, "six", f"FD00:0:0:0:0:0:0:a{number}", "mapped", Address=f"::ffff:10.0.4.{number}"
+    register_node(server.client, "h.rack", here, "com.acme.sales", Tags=["eu"])
+    register_node(server.client, "h.rack", here, "self", Address="self.service.consul")
+    register_node(
+        server.client,
+        "six",
+        f"FD00:0:0:0:0:0:0:a{number}",
+        "mapped",
+        Address=f"::ffff:10.0.4.{number}",
     )
-    register(server, "alias", "db.query.consul", "alias")
-    register(scene.far, "f", f"10.0.2.{number}", "far")
+    register_node(server.client, "alias", "db.query.consul", "alias")
+    register_node(scene.far.client, "f", f"10.0.2.{number}", "far")
 
 
 UNKNOWN = "none.query any-none.query none.node none.service x.db.service db.service.dc9"

@@ -42,7 +42,7 @@ def send(agent: AgentProcess, method: str, path: str, body: object = None) -> An
     return response.raise_for_status()
 
 
-def register(agent: AgentProcess, app: str, name: str) -> None:
+def register_by_eureka(agent: AgentProcess, app: str, name: str) -> None:
     fields = {"hostName": name, "ipAddr": "192.0.2.1", "vipAddress": app, "metadata": {"a.b": "c"}}
     lease = {"leaseInfo": {"durationInSecs": 3600}}
     send(agent, "POST", f"apps/{app}", {"instance": fields | lease})
@@ -63,7 +63,7 @@ def test_instances_belong_to_no_agent(tmp_path: Path, stack: ExitStack) -> None:
     first, second = (stack.enter_context(client_of(server, name)) for name in "xy")
     expected = {f"i{number}": "UP" for number in range(300)}
     for name in expected:
-        register(first, "shop", name)
+        register_by_eureka(first, "shop", name)
     send(second, "PUT", "apps/shop/i0")
     send(second, "PUT", f"apps/shop/i0/status?value={OUT}")
     expected["i0"] = OUT

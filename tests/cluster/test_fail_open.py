@@ -12,6 +12,7 @@ import pytest
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.services import register
 
 pytestmark = pytest.mark.slow
 
@@ -30,12 +31,15 @@ def answers(agent: AgentProcess, service: str) -> set[tuple[int, bool]]:
     return found
 
 
-def register(agent: AgentProcess, service: str, meta: dict[str, str], database: str) -> None:
+def add_ten_instances(
+    agent: AgentProcess, service: str, meta: dict[str, str], database: str
+) -> None:
     check = {"TCP": database, "Interval": "1s"}
-    shared = {"Name": service, "Tags": ["v1"], "Meta": meta, "Check": check}
+    shared = {"Tags": ["v1"], "Meta": meta, "Check": check}
     for number in range(10):
-        body = shared | {"ID": f"{service}{number}", "Address": f"192.0.2.{number}"}
-        agent.client.put("/v1/agent/service/register", json_body=body)
+        register(
+            agent.client, service, ID=f"{service}{number}", Address=f"192.0.2.{number}", **shared
+        )
     query = {"Name": service, "Service": {"Service": service}}
     agent.client.request("POST", "/v1/query", json_body=query)
 
@@ -52,8 +56,8 @@ def test_only_a_service_that_asks_fails_open(tmp_path: Path) -> None:
 
         host, (port,) = client.address, free_ports(1, client.address)
         with socket.create_server((host, port), backlog=4096):
-            register(client, "open", {"registry-fail-open": "50%"}, f"{host}:{port}")
-            register(client, "closed", {}, f"{host}:{port}")
+            add_ten_instances(client, "open", {"registry-fail-open": "50%"}, f"{host}:{port}")
+            add_ten_instances(client, "closed", {}, f"{host}:{port}")
             expect("open", 10)
             expect("closed", 10)
         expect("closed", 0)

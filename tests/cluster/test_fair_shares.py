@@ -17,6 +17,7 @@ from registry.testing.agent_cluster import AgentCluster
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES, AgentProcess, wait_until
 from support.access.authorities import FileAuthority
+from support.agents.services import register
 
 STATUS = b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
@@ -136,6 +137,6 @@ def test_blocking_reads_at_one_agent_lock_nobody_out(
         for agent in cluster.agents:
             assert agent.client.put("/v1/kv/a", body=bytes(400_000), timeout=60).json() is True
             agent.client.get("/v1/kv/a", {"index": "999999", "wait": "10ms"})
-        attacked.client.put("/v1/agent/service/register", json_body={"Name": "web"})
+        register(attacked.client, "web")
         catalog = cluster.servers[0].client
         wait_until(lambda: "web" in catalog.get("/v1/catalog/services").json(), "anti-entropy")

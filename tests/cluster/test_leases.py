@@ -17,7 +17,7 @@ from support.agents.commands import command
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-def register(agent: AgentProcess, number: int, name: str = "web", ttl: str = "1h") -> None:
+def take_lease(agent: AgentProcess, number: int, name: str = "web", ttl: str = "1h") -> None:
     service = {"Service": name, "ID": str(number), "Address": f"10.0.0.{number}"}
     body = {"Service": service, "TTL": ttl}
     agent.client.put("/v1/lease/register", body=json.dumps(body).encode())
@@ -59,10 +59,10 @@ def test_leases_outlast_the_server_and_its_data(tmp_path: Path) -> None:
         server.stop()
         shutil.copytree(server.data_dir, tmp_path / "copy")
         start()
-        register(client, 1)
-        register(server, 2)
+        take_lease(client, 1)
+        take_lease(server, 2)
         send(client, "renew", 2)
-        register(client, 3)
+        take_lease(client, 3)
         send(server, "deregister", 3)
 
         with always(2, [client], over_dns, over_http):

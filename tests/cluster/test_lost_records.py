@@ -14,17 +14,14 @@ from registry.testing.agent_cluster import AgentCluster, rpc_address
 from registry.testing.process import AgentProcess, wait_until
 from support.agents.answers import always, over_dns, over_http, read
 from support.agents.commands import command
+from support.agents.services import register
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 #: No periodic sync repairs anything.
 RARE_SYNCS = {"ae_interval": "1h"}
+PASSING = {"TTL": "1h", "Status": "passing"}
 ROOT = "11111111-2222-3333-4444-555555555555"
-
-
-def register(client: Client, service_id: str, name: str = "web") -> None:
-    body = {"ID": service_id, "Name": name, "Check": {"TTL": "1h", "Status": "passing"}}
-    client.put("/v1/agent/service/register", body=json.dumps(body).encode())
 
 
 def wait_for_passing(agent: AgentProcess, *ids: str) -> None:
@@ -38,15 +35,15 @@ def wait_for_passing(agent: AgentProcess, *ids: str) -> None:
 def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
     with AgentCluster(tmp_path, servers=1, clients=2, config=RARE_SYNCS) as cluster:
         server, a, b = cluster.agents
-        register(a.client, "dead")
+        register(a.client, "web", ID="dead", Check=PASSING)
         wait_for_passing(server, "dead")
         command(server, "snapshot", "save", str(tmp_path / "snapshot"))
         server.stop()
         shutil.copytree(server.data_dir, tmp_path / "copy")
         server.start()
         a.client.put("/v1/agent/service/deregister/dead")
-        register(a.client, "a")
-        register(b.client, "b")
+        register(a.client, "web", ID="a", Check=PASSING)
+        register(b.client, "web", ID="b", Check=PASSING)
         wait_for_passing(server, "a", "b")
 
         with always(2, cluster.agents, over_dns, over_http):
@@ -106,7 +103,7 @@ def test_a_blank_server_that_has_lost_a_token(tmp_path: Path) -> None:
         agent.write_config("tokens.json", {"acl": {"tokens": {"default": secret}}})
         agent.client.put("/v1/agent/reload")
         agent.client = plain
-        register(agent.client, "a")
+        register(agent.client, "web", ID="a", Check=PASSING)
         with always(1, [agent], over_dns):
             server.kill()
             shutil.rmtree(server.data_dir)
@@ -142,7 +139,7 @@ def test_followers_deny_nothing_after_a_restore(tmp_path: Path) -> None:
     with AgentCluster(tmp_path, clients=1, config=RARE_SYNCS) as cluster:
         command(cluster.clients[0], "snapshot", "save", str(tmp_path / "snapshot"))
         for agent in cluster.agents:
-            register(agent.client, agent.name)
+            register(agent.client, "web", ID=agent.name, Check=PASSING)
         with always(4, cluster.agents, over_dns, over_http):
             command(cluster.clients[0], "snapshot", "restore", str(tmp_path / "snapshot"))
 
@@ -170,7 +167,7 @@ def test_a_dead_service_leaves_without_its_token(tmp_path: Path) -> None:
         agent.client.put("/v1/agent/token/agent", body=body)
         team = Client(Settings(address=agent.http_address, token=token["SecretID"]))
         for name in ("fails", "rests", "stays"):
-            register(team, name)
+            register(team, "web", ID=name, Check=PASSING)
         command(server, "snapshot", "save", str(tmp_path / "snapshot"))
         in_file = {"id": "goes", "name": "web", "token": token["SecretID"]}
         file = agent.write_config("web.json", {"service": in_file})
@@ -193,7 +190,7 @@ def test_a_dead_service_leaves_without_its_token(tmp_path: Path) -> None:
 
         agent.client.put("/v1/agent/service/deregister/rests")
         for name in ("fails", "stays"):
-            register(agent.client, name)
+            register(agent.client, "web", ID=name, Check=PASSING)
         wait_for_passing(server, "fails", "stays")
         wait_until(lambda: not blocked(), "no blocked record", seconds=60)
 

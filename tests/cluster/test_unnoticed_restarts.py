@@ -14,6 +14,7 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.services import register
 
 pytestmark = pytest.mark.slow
 
@@ -32,9 +33,9 @@ def is_healthy(agent: AgentProcess) -> bool:
     return statuses(agent) == {"serfHealth": "passing", "service:web": "passing"}
 
 
-def register(agent: AgentProcess, listener: socket.socket) -> None:
+def register_until_stored(agent: AgentProcess, listener: socket.socket) -> None:
     check = {"TCP": f"127.0.0.1:{listener.getsockname()[1]}", "Interval": "30m"}
-    agent.client.put("/v1/agent/service/register", json_body={"Name": "web", "Check": check})
+    register(agent.client, "web", Check=check)
     path = agent.data_dir / "check-states"
     wait_until(lambda: path.exists() and b"passing" in path.read_bytes(), "a stored result")
 
@@ -67,12 +68,12 @@ def test_a_crash_of_a_client_changes_nothing_in_the_catalog(tmp_path: Path) -> N
         socket.create_server(("127.0.0.1", 0)) as listener,
     ):
         server, client = cluster.agents
-        register(client, listener)
+        register_until_stored(client, listener)
         wait_until(lambda: is_healthy(server), "a healthy service")
         before = server.client.get("/v1/health/checks/web")
         client.kill()
         client.start()
-        client.client.put("/v1/agent/service/register", json_body={"Name": "synced"})
+        register(client.client, "synced")
         after = server.client.get("/v1/health/checks/web")
         assert (after.json(), after.index) == (before.json(), before.index)
 
@@ -81,7 +82,7 @@ def test_a_dead_service_is_not_healthy_when_its_client_returns(tmp_path: Path) -
     with AgentCluster(tmp_path, servers=1, clients=1, config=FAST_GOSSIP) as cluster:
         server, client = cluster.agents
         with socket.create_server(("127.0.0.1", 0)) as listener:
-            register(client, listener)
+            register_until_stored(client, listener)
         wait_until(lambda: is_healthy(server), "a healthy service")
         reboot(client)
         wait_until(lambda: statuses(server)["serfHealth"] == "critical", "a failed node")
@@ -94,7 +95,7 @@ def test_a_dead_service_is_not_healthy_when_its_client_returns(tmp_path: Path) -
 def test_a_dead_service_is_not_healthy_when_its_server_returns(tmp_path: Path) -> None:
     with AgentProcess(tmp_path) as server:
         with socket.create_server(("127.0.0.1", 0)) as listener:
-            register(server, listener)
+            register_until_stored(server, listener)
         wait_until(lambda: is_healthy(server), "a healthy service")
         reboot(server)
         server.start(wait=False)

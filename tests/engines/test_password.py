@@ -14,6 +14,7 @@ import pytest
 from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.services import register_node
 from support.log_engines.chosen_engine import skip_without
 from support.log_engines.engines import running_engine
 
@@ -27,11 +28,6 @@ def addresses(agent: AgentProcess) -> list[str]:
     query = dns.message.make_query("web.service.consul", "A")
     found = dns.query.udp(query, agent.address, timeout=30, port=agent.ports["dns"])
     return [record.to_text() for records in found.answer for record in records]
-
-
-def register(agent: AgentProcess, address: str) -> None:
-    node = {"Node": "shop", "Address": address, "Service": {"Service": "web"}}
-    agent.client.put("/v1/catalog/register", json_body=node)
 
 
 def accepts(agent: AgentProcess, token: str) -> bool:
@@ -68,7 +64,8 @@ def test_a_follower_with_the_old_password_is_current_and_unhealthy(
             leader = cluster.leader()
             follower = next(each for each in cluster.servers if each is not leader)
             token = leader.client.put("/v1/acl/token", ROOT, json_body={}).json()
-            register(leader, "10.0.0.1")  # a follower that has this has the token too
+            # A follower that has this has the token too.
+            register_node(leader.client, "shop", "10.0.0.1", "web", status=None)
             wait_until(lambda: addresses(follower) == ["10.0.0.1"], "the first address")
             assert accepts(follower, token["SecretID"])
 
@@ -84,7 +81,7 @@ def test_a_follower_with_the_old_password_is_current_and_unhealthy(
             wait_until(has_problem, "the leader knows the follower's problem", seconds=60)
             wait_until(lambda: is_available(leader), "the leader uses the new password")
             leader.client.delete(f"/v1/acl/token/{token['AccessorID']}", ROOT)
-            register(leader, "10.0.0.2")
+            register_node(leader.client, "shop", "10.0.0.2", "web", status=None)
             wait_until(lambda: addresses(follower) == ["10.0.0.2"], "the second address")
             assert not accepts(follower, token["SecretID"])
             assert not state_of(follower)["Healthy"]

@@ -11,6 +11,7 @@ from registry_consul_move.to_consul.client_back import PATH
 
 from registry.testing.agent_cluster import AgentCluster, alive_seen_by
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.services import register
 from support.from_consul.consul import ConsulAgent, consul_version, the_consul
 
 pytestmark = pytest.mark.slow
@@ -147,4 +148,4 @@ def test_a_client_stays_while_the_bridge_is_off(tmp_path: Path) -> None:
         assert "The bridge is off" in client.run("to-consul", "check", status=3)
         assert client.client.put(PATH).json()["Written"]
         assert "accepts registrations" in client.run("to-consul", "abort")
-        client.client.put("/v1/agent/service/register", json_body={"Name": "web"})
+        register(client.client, "web")

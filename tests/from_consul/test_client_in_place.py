@@ -6,11 +6,11 @@ import base64
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.services import register
 from support.from_consul.consul import (
     MASTER_TOKEN,
     ConsulAgent,
@@ -68,10 +68,6 @@ def consul(
         yield agent
 
 
-def register(agent: AgentProcess, name: str, *checks: dict[str, Any]) -> None:
-    agent.client.put("/v1/agent/service/register", json_body={"Name": name, "Checks": checks})
-
-
 def wait_for_healthy(server: AgentProcess, *names: str) -> None:
     """Wait until the client has exactly these services, and all its checks pass."""
 
@@ -103,8 +99,9 @@ def test_forward_back_and_forward_again(
 ) -> None:
     url = f"http://{server.http_address}/v1/status/leader"
     http = {"CheckID": "http", "HTTP": url, "Interval": "1s", "SuccessBeforePassing": 5}
-    register(consul, "web", http | {"Status": "passing"}, {"CheckID": "ttl", "TTL": "1h"})
-    register(consul, "old")
+    checks = [http | {"Status": "passing"}, {"CheckID": "ttl", "TTL": "1h"}]
+    register(consul.client, "web", Checks=checks)
+    register(consul.client, "old")
     consul.client.put("/v1/agent/check/pass/ttl", {"note": "fine"})
     wait_for_healthy(server, "filed", "web", "old")
     rotate_key(server, security.client()["encrypt"], NEW_KEY)
@@ -119,7 +116,7 @@ def test_forward_back_and_forward_again(
     before = files_of(consul)
     with ours:
         ours.client.put("/v1/agent/service/deregister/old")
-        register(ours, "new")
+        register(ours.client, "new")
         wait_for_healthy(server, "filed", "web", "new")
         assert ours.client.get(f"/v1/session/info/{session}").json()
         assert ours.client.get("/v1/agent/checks").json()["ttl"]["Output"] == "fine"
@@ -144,12 +141,12 @@ def test_forward_back_and_forward_again(
         assert checks["ttl"]["Output"] == "still fine"
         assert checks["_service_maintenance:new"]["Notes"] == "why"
         consul.client.put("/v1/agent/service/maintenance/new", {"enable": "false"})
-        register(consul, "later")
+        register(consul.client, "later")
         wait_for_healthy(server, "filed", "web", "new", "later")
         assert server.client.get(f"/v1/session/info/{session}").json()
         session = server.client.put("/v1/session/create", json_body=bound).json()["ID"]
     consul.kill()
     with ours:
-        register(ours, "last")
+        register(ours.client, "last")
         wait_for_healthy(server, "filed", "web", "new", "later", "last")
         assert ours.client.get(f"/v1/session/info/{session}").json()

@@ -12,6 +12,7 @@ import pytest
 from registry.features.from_consul.server.consul_log import PROGRAM_FILE, PROGRAM_VARIABLE
 from registry.testing.agent_cluster import alive_seen_by, loopback_address
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.services import register
 from support.from_consul.consul import (
     MASTER_TOKEN,
     ConsulAgent,
@@ -56,7 +57,7 @@ def successor(monkeypatch: pytest.MonkeyPatch) -> Iterator[Successor]:
 def hold_lock(agent: AgentProcess) -> str:
     """Return a session that ends if the node or its service is critical or missing for a moment."""
     check = {"CheckID": "db", "TCP": agent.http_address, "Interval": "1h", "Status": "passing"}
-    agent.client.put("/v1/agent/service/register", json_body={"Name": "db", "Check": check})
+    register(agent.client, "db", Check=check)
     path = f"/v1/health/node/{agent.name}"
     wait_until(lambda: len(agent.client.get(path).json()) == 2, "both checks")
     body = {"Checks": ["serfHealth", "db"]}

@@ -12,6 +12,7 @@ import pytest
 
 from registry.client import ApiError
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.services import register_node
 from support.from_consul.bridge_calls import FULL_PROXY
 from support.from_consul.consul import (
     MASTER_TOKEN,
@@ -45,11 +46,6 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
         assert "Traceback" not in server.log_path.read_text()
 
 
-def register(server: AgentProcess, service: str, node: str, address: str = "10.0.0.1") -> None:
-    body = {"Node": node, "Address": address, "Service": {"Service": service}}
-    server.client.put("/v1/catalog/register", json_body=body)
-
-
 def without_empty(value: Any) -> Any:
     """Protobuf cannot tell an empty map from none."""
     if isinstance(value, dict):
@@ -74,7 +70,7 @@ def without_empty(value: Any) -> Any:
 def test_streams_equal_plain_queries(pair: Pair, path: str, options: Any, count: int) -> None:
     server, consul = pair
     server.client.put("/v1/catalog/register", json_body=FULL_PROXY)
-    register(server, "proxy", "plain")
+    register_node(server.client, "plain", "10.0.0.1", "proxy", status=None)
     plain = consul.client.get(f"/v1/health/{path}", options).json()
     assert len(plain) == count
     for mode in ({"cached": ""}, {"index": "1", "wait": "2s"}):
@@ -109,12 +105,12 @@ def test_watchers_and_dns_follow_changes_and_a_restart(pair: Pair) -> None:
         assert reply.answer
         return {each.address for each in reply.answer[0]}
 
-    register(server, "db", "one")
+    register_node(server.client, "one", "10.0.0.1", "db", status=None)
     assert resolved() == {"10.0.0.1"}
     index = consul.client.get(path, {"cached": ""}).index
     with ThreadPoolExecutor() as pool:
         watcher = pool.submit(consul.client.get, path, {"index": str(index)})
-        register(server, "db", "two", "10.0.0.2")
+        register_node(server.client, "two", "10.0.0.2", "db", status=None)
         assert len(watcher.result().json()) == 2
     server.stop()
     assert len(consul.client.get(path, {"cached": ""}).json()) == 2

@@ -8,6 +8,7 @@ import pytest
 
 from registry.client import ApiError
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.services import register
 from support.upgrades.stored import level_of_state
 from support.upgrades.versions import (
     NEW_QUERY,
@@ -43,8 +44,8 @@ def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Pa
                 for name, request in requests:
                     with pytest.raises(ApiError, match=f"server server[23] is too old for {name}"):
                         send(agent, request)
-        client.client.put("/v1/agent/service/register", json_body={"Name": "web", "Keeper": "bob"})
-        client.client.put("/v1/agent/service/register", json_body={"Name": "plain"})
+        register(client.client, "web", Keeper="bob")
+        register(client.client, "plain")
         assert "sync blocked by an older server: service=web" in client.log_path.read_text()
         assert [keepers(first, name) for name in ("kept", "web", "plain")] == [[], [], [None]]
         assert_equal_stores(cluster.servers)

@@ -17,6 +17,7 @@ from registry.client import ApiError
 from registry.server.leader import REAP_INTERVAL_SECONDS
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.services import register
 from support.loads.history_load import HistoryLoad, wait_for_equal_state
 from support.loads.kv_load import RetryingClient
 from support.runs.campaign import IS_LONG, size
@@ -110,7 +111,7 @@ class Upgrade:
             agent.client.put(f"/v1/agent/service/deregister/{min(names)}")
             names.remove(min(names))
         for name in (f"a{self.restarts}", f"b{self.restarts}"):
-            agent.client.put("/v1/agent/service/register", json_body={"Name": name})
+            register(agent.client, name)
             names.add(name)
 
     def _start(self, agent: AgentProcess) -> None:

@@ -78,7 +78,7 @@ async def test_watchers_share_the_conversion_of_a_list() -> None:
     assert len(converted) == 50_001
 
 
-async def register(bridge: Bridge, node: str, status: str, **service: Any) -> None:
+async def register_as_1_19(bridge: Bridge, node: str, status: str, **service: Any) -> None:
     """Register as an agent of 1.19 does, with the fields that 1.7 lacks."""
     proxy = {"Mode": "", "EnvoyExtensions": None, "AccessLogs": {"Enabled": False, "Path": ""}}
     service |= {"ID": "web", "Service": "web", "PeerName": "", "Locality": None, "Proxy": proxy}
@@ -91,9 +91,11 @@ async def register(bridge: Bridge, node: str, status: str, **service: Any) -> No
 
 async def test_calls_of_later_versions() -> None:
     async with bridged() as bridge:
-        await register(bridge, "a", "passing", Tags=None, Meta={"Value": "", "Timeout": "soon"})
-        await register(bridge, "b", "warning", Tags=[])
-        await register(bridge, "c", "critical", Address="10.0.0.9")
+        await register_as_1_19(
+            bridge, "a", "passing", Tags=None, Meta={"Value": "", "Timeout": "soon"}
+        )
+        await register_as_1_19(bridge, "b", "warning", Tags=[])
+        await register_as_1_19(bridge, "c", "critical", Address="10.0.0.9")
         for wanted, nodes in enumerate(("abc", "ab", "a")):
             reply = await bridge.call(
                 "Health.ServiceNodes", ServiceName="web", HealthFilterType=wanted

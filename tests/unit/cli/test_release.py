@@ -21,6 +21,7 @@ from registry.cli.release.directory import remote_name
 from registry.testing.command_line import RunCommand, command_process
 from registry.testing.process import AgentProcess, wait_until
 from support.access.guarded import ROOT, guarded_thread
+from support.agents.services import register
 
 
 @pytest.fixture
@@ -421,7 +422,7 @@ def test_rollouts_on_a_program_under_exec(registry: RunCommand, agent: AgentProc
         return agent.client.get("/v1/release/status/tried").json()["Instances"][0].get("Release")
 
     first = json.loads(apply(1, "-format=json").out)["Number"]
-    agent.client.put("/v1/agent/service/register", json_body={"Name": "tried"})
+    register(agent.client, "tried")
     Path("pool").touch()
     words = ["appconfig", "exec", "tried", "-instance=tried", "-settle=0"]
     words += ["-env=POOL", "-cache=off", "--", "sh", "-c", "echo $POOL >pool; exec sleep 600"]

@@ -19,6 +19,7 @@ from registry.testing.agent_thread import agent_thread
 from registry.testing.command_line import RunCommand
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES, wait_until
+from support.agents.services import register
 
 
 @pytest.fixture(scope="module")
@@ -118,7 +119,7 @@ def test_a_preferred_zone_is_no_failure(run: RunCommand, client: Client) -> None
 @pytest.fixture
 def own(client: Client) -> Iterator[str]:
     """Registers the service `own` at the agent. Returns the name of the agent's node."""
-    client.put("/v1/agent/service/register", json_body={"Name": "own"})
+    register(client, "own")
     yield client.get("/v1/agent/self").json()["Config"]["NodeName"]
     client.put("/v1/agent/service/deregister/own")
     client.put("/v1/agent/maintenance", {"enable": "false"})
@@ -225,7 +226,7 @@ def test_bad_input_gets_one_line(run: RunCommand, client: Client, line: str, tex
 
 
 def test_the_agent_shows_a_drain_as_maintenance(run: RunCommand, client: Client) -> None:
-    client.put("/v1/agent/service/register", json_body={"Name": "own"})
+    register(client, "own")
     health = partial(client.get, "/v1/agent/health/service/id/own", accept=(200, 503))
     run("drain own -force")
     wait_until(lambda: health().json()["AggregatedStatus"] == "maintenance", "the drain")

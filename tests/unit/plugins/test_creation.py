@@ -40,7 +40,7 @@ def refuse_slowly(definition: object) -> None:
     raise ValueError("a port is needed")
 
 
-async def register(agent: InProcessAgent, kind: str, body: object) -> httpx.Response:
+async def try_register(agent: InProcessAgent, kind: str, body: object) -> httpx.Response:
     return await agent.http.put(f"/v1/agent/{kind}/register", json=body)
 
 
@@ -58,7 +58,7 @@ async def first_output(agent: InProcessAgent) -> str:
 @pytest.mark.parametrize(("kind", "body"), [("check", CHECK), ("service", SERVICE)])
 async def test_a_slowly_created_check_follows(kind: str, body: object) -> None:
     async with agent_in_process({"mine": Kinds(SlowFollower)}) as agent:
-        assert (await register(agent, kind, body)).status_code == 200
+        assert (await try_register(agent, kind, body)).status_code == 200
         assert await first_output(agent) == "follow"
 
 
@@ -77,14 +77,14 @@ async def test_a_slowly_created_check_follows_after_a_restart(tmp_path: Path) ->
 
     stored: dict[str, Any] = {"arguments": ("-server", "-bootstrap"), "data_dir": tmp_path}
     async with agent_in_process({"mine": Kinds(SlowFollower)}, **stored) as agent:
-        assert (await register(agent, "check", CHECK)).status_code == 200
+        assert (await try_register(agent, "check", CHECK)).status_code == 200
     async with agent_in_process({"mine": Kinds(Restored)}, **stored):
         assert await asyncio.to_thread(followed.wait, 10)
 
 
 async def test_a_slow_refusal_reaches_the_client() -> None:
     async with agent_in_process({"mine": Kinds(refuse_slowly)}) as agent:
-        response = await register(agent, "check", CHECK)
+        response = await try_register(agent, "check", CHECK)
         assert response.is_error
         assert "a port is needed" in response.text
         assert (await agent.http.get("/v1/agent/checks")).json() == {}
@@ -110,9 +110,11 @@ async def test_other_registrations_do_not_wait_for_the_plugin() -> None:
         return SlowFollower(definition)
 
     async with agent_in_process({"mine": Kinds(create)}) as agent, asyncio.TaskGroup() as group:
-        slow = group.create_task(register(agent, "check", CHECK))
+        slow = group.create_task(try_register(agent, "check", CHECK))
         await asyncio.to_thread(has_begun.wait, 10)
-        assert (await register(agent, "check", {"name": "other", "ttl": "1h"})).status_code == 200
+        assert (
+            await try_register(agent, "check", {"name": "other", "ttl": "1h"})
+        ).status_code == 200
         assert not slow.done()
         go_on.set()
     assert slow.result().status_code == 200
@@ -122,7 +124,7 @@ async def test_a_creation_that_hangs_is_refused(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(isolation, "CREATE_LIMIT_S", 0.01)
     go_on = threading.Event()
     async with agent_in_process({"mine": Kinds(lambda definition: go_on.wait())}) as agent:
-        response = await register(agent, "check", CHECK)
+        response = await try_register(agent, "check", CHECK)
         go_on.set()
         assert response.is_error
         assert "plugin mine failed in registry_check_types" in response.text

@@ -41,11 +41,11 @@ UNKNOWN = "11111111-2222-3333-4444-555555555555"
 def replica() -> Replica:
     """A replica with the node n1 and its passing check c."""
     replica = Replica()
-    register(replica, "n1", "passing")
+    set_node_check(replica, "n1", "passing")
     return replica
 
 
-def register(replica: Replica, node: str, status: str, check: str = "c") -> None:
+def set_node_check(replica: Replica, node: str, status: str, check: str = "c") -> None:
     checks = (Check(check_id=check, name=check, status=status),)
     assert replica.apply(Register(node=node, address="1.2.3.4", checks=checks)) is True
 
@@ -120,7 +120,7 @@ def test_stamping_replaces_the_id_of_the_client() -> None:
 def test_an_invalid_session_is_refused(
     replica: Replica, fields: dict[str, object], reason: str
 ) -> None:
-    register(replica, "sick", "critical")
+    set_node_check(replica, "sick", "critical")
     refused = replica.apply(SessionCreate(**{"node": "n1", **fields}))  # type: ignore[arg-type]
     assert refused == Refused(reason)
     assert replica.ask(SessionList()) == []
@@ -203,7 +203,7 @@ def test_events_that_end_a_session(
 
 def test_a_session_without_checks_ends_only_with_its_node(replica: Replica) -> None:
     session = create(replica, node_checks=())
-    register(replica, "n1", "critical")
+    set_node_check(replica, "n1", "critical")
     assert exists(replica, session)
     replica.apply(Deregister(node="n1"))
     assert not exists(replica, session)

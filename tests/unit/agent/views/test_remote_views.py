@@ -118,7 +118,7 @@ def server(member: LocalServer) -> Server:
     return member.server
 
 
-async def register(server: Server, node: str, port: int) -> None:
+async def write_instance(server: Server, node: str, port: int) -> None:
     service = Service(id="web", name="web", port=port)
     await server.write(Register(node=node, address="10.0.0.1", service=service))
 
@@ -168,7 +168,7 @@ async def test_views_of_each_shape_follow_the_state(member: LocalServer, server:
 
         for port, command in enumerate([KvSet(key=b"b", value=b"2"), KvDelete(key=b"a")], 1):
             await server.write(command)
-            await register(server, f"n{port}", port)
+            await write_instance(server, f"n{port}", port)
             await until(are_equal)
         assert [views.find(query, "") for query in queries] == opened
 
@@ -207,14 +207,14 @@ async def test_a_costly_result_rests_but_delays_no_other_view_or_new_follower(
     monkeypatch.setattr(Reads, "read_as", read_slowly)
     monkeypatch.setattr(AllHealth, "rest_factor", AllHealth.rest_factor * 10**9)
     monkeypatch.setattr("registry.server.views.results.PAUSE_S_MAX", 0)
-    await register(server, "n1", 1)
+    await write_instance(server, "n1", 1)
     async with views_at([member.address]) as views, views_at([member.address]) as others:
         costly = await followed(views, AllHealth())
         cheap = await followed(views, ServiceHealth(name="web"))
         first = costly.result
         for port in range(2, 6):
             index = cheap.result.index
-            await register(server, f"n{port}", port)
+            await write_instance(server, f"n{port}", port)
             await cheap.changed(index)
         assert len(cheap.result.value) == 5
         assert costly.result is first

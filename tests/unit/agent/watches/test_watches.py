@@ -275,7 +275,7 @@ async def test_mesh_watches_are_ignored_with_a_warning(
     assert "connect_roots" in caplog.text
 
 
-async def register(backend: Backend, status: str, tags: tuple[str, ...] = ("t",)) -> None:
+async def write_web(backend: Backend, status: str, tags: tuple[str, ...] = ("t",)) -> None:
     check = Check(check_id="c", name="c", status=status, service_id="web")
     await backend.write(
         Register(
@@ -290,7 +290,7 @@ async def register(backend: Backend, status: str, tags: tuple[str, ...] = ("t",)
 async def test_data_of_the_catalogs_types(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
 ) -> None:
-    await register(backend, "passing")
+    await write_web(backend, "passing")
     expected: dict[str, Callable[[Any], bool]] = {
         "services": lambda data: data == {"web": ["t"]},
         "nodes": lambda data: [each["Node"] for each in data] == ["n2"],
@@ -324,7 +324,7 @@ async def test_a_filter_hides_other_items_and_their_changes(
     async with running(watches):
         await until(lambda: recorder.data)
         await backend.write(replace(other, node="n4"))
-        await register(backend, "critical", ("new",))
+        await write_web(backend, "critical", ("new",))
         await until(lambda: len(recorder.data) > 1)
     assert list(map(len, recorder.data)) == [0, 1]
     assert "old" not in str(recorder.data)
@@ -369,7 +369,7 @@ async def test_removals_call_the_handler(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock,
     definition: WatchDefinition, gone: dict[str, str],
 ) -> None:  # fmt: skip
-    await register(backend, "passing")
+    await write_web(backend, "passing")
     watches.replace(await watches.prepare([definition]))
     async with running(watches):
         await clock.settle()
@@ -392,11 +392,11 @@ async def test_a_service_with_its_checks(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock,
     fields: dict[str, Any], shown: list[str],
 ) -> None:  # fmt: skip
-    await register(backend, "passing")
+    await write_web(backend, "passing")
     watches.replace(await watches.prepare([watch("service", service="web", **fields)]))
     async with running(watches):
         await clock.settle()
-        await register(backend, "critical")
+        await write_web(backend, "critical")
         await clock.settle()
     found = [each["Service"]["Service"] for data in recorder.data for each in data]
     assert found == shown
@@ -409,7 +409,7 @@ async def test_checks_by_state_or_service(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock,
     fields: dict[str, str], count: int,
 ) -> None:  # fmt: skip
-    await register(backend, "passing")
+    await write_web(backend, "passing")
     watches.replace(await watches.prepare([watch("checks", **fields)]))
     async with running(watches):
         await clock.settle()

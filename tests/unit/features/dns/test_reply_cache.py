@@ -39,7 +39,9 @@ WEB = "web.service.consul."
 COUNT = 12
 
 
-async def register(server: Server, number: int, status: str = "passing", address: str = "") -> None:
+async def write_instance(
+    server: Server, number: int, status: str = "passing", address: str = ""
+) -> None:
     tags = ("odd" if number % 2 else "even",)
     service = Service(
         id="web", name="web", port=80, tags=tags, address=address, weights=Weights(9, 2)
@@ -54,7 +56,7 @@ async def server() -> AsyncIterator[Server]:
     async with cluster_of(1) as cluster:
         server = (await cluster.leader()).server
         for number in range(COUNT):
-            await register(server, number, address="" if number % 3 else f"10.1.0.{number}")
+            await write_instance(server, number, address="" if number % 3 else f"10.1.0.{number}")
         yield server
 
 
@@ -123,7 +125,7 @@ async def test_kept_replies_equal_those_of_the_leader(
     names = [WEB, f"odd.{WEB}", f"no.{WEB}", "_web._even.consul", "n1.node.consul"]
     questions = list(itertools.product(names, ["A", "AAAA", "SRV"]))
     for status in ("passing", "warning", "critical"):
-        await register(server, 1, status)
+        await write_instance(server, 1, status)
         for name, rdtype in questions * 2:
             spelled = "".join(rng.choice([each, each.upper()]) for each in name)
             cookie = dns.edns.GenericOption(dns.edns.OptionType.COOKIE, rng.randbytes(8))
@@ -145,7 +147,7 @@ async def test_kept_replies_equal_those_of_the_leader(
 async def test_a_write_shows_in_the_next_answer(server: Server) -> None:
     client = Client(server)
     for status, weight in {"passing": 9, "warning": 2}.items():
-        await register(server, 50, status)
+        await write_instance(server, 50, status)
         assert f"1 {weight} 80 n50.node.dc1.consul." in await client.data(WEB, "SRV")
     assert (await client.ask("new.service.consul")).rcode() == Rcode.NXDOMAIN
     await server.write(Register(node="x", address="10.2.0.1", service=Service(id="x", name="new")))
@@ -290,7 +292,7 @@ async def test_a_reply_does_not_keep_an_old_result_alive(server: Server) -> None
     client = Client(server)
     await client.ask()
     old = weakref.ref((await client.views.open(ServiceHealth(name="web"), "")).result)
-    await register(server, 1, "warning")
+    await write_instance(server, 1, "warning")
     await client.ask(WEB, "SRV")
     gc.collect()
     assert old() is None

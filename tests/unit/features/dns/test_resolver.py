@@ -21,7 +21,7 @@ from support.agents.state import Replica
 SOA = f"consul. 0 SOA ns.consul. hostmaster.consul. {NOW_S} 3600 600 86400 0"
 
 
-def register(replica: Replica, node: str, address: str, *services: Service, **more: Any) -> None:
+def add_node(replica: Replica, node: str, address: str, *services: Service, **more: Any) -> None:
     """Register a node with services. Each has a check with the status given in its notes."""
     replica.apply(Register(node=node, address=address, **more))
     for service in services:
@@ -41,13 +41,13 @@ def web(**more: Any) -> Service:
 def replica() -> Replica:
     replica = Replica()
     meta = {"rack": "r1"}
-    register(replica, "n1", "10.0.0.1", web(tags=("v1.0", "blue")), node_meta=meta)
-    register(replica, "n2", "10.0.0.2", web(tags=("v2",), weights=Weights(10, 3)))
-    register(replica, "n3", "2001:db8::3", web(name="six"))
-    register(replica, "n4", "10.0.0.4", web(name="own", address="10.9.9.9", port=8080))
-    register(replica, "alias", "web.service.consul")
-    register(replica, "outside", "host.example.com", web(name="far"))
-    register(replica, "my_host", "10.0.0.7", web(name="my_svc"))
+    add_node(replica, "n1", "10.0.0.1", web(tags=("v1.0", "blue")), node_meta=meta)
+    add_node(replica, "n2", "10.0.0.2", web(tags=("v2",), weights=Weights(10, 3)))
+    add_node(replica, "n3", "2001:db8::3", web(name="six"))
+    add_node(replica, "n4", "10.0.0.4", web(name="own", address="10.9.9.9", port=8080))
+    add_node(replica, "alias", "web.service.consul")
+    add_node(replica, "outside", "host.example.com", web(name="far"))
+    add_node(replica, "my_host", "10.0.0.7", web(name="my_svc"))
     return replica
 
 
@@ -180,8 +180,8 @@ def test_srv_target_of_an_instance_with_its_own_address(core: DnsCore) -> None:
 def test_metadata_records_have_the_name_of_the_node(replica: Replica) -> None:
     """The metadata belongs to the node, even if the SRV target has another name."""
     meta = {"rack": "r1"}
-    register(replica, "n5", "10.0.0.5", web(name="x", address="10.9.9.8"), node_meta=meta)
-    register(replica, "n6", "10.0.0.6", web(name="y", address="y.example.com"), node_meta=meta)
+    add_node(replica, "n5", "10.0.0.5", web(name="x", address="10.9.9.8"), node_meta=meta)
+    add_node(replica, "n6", "10.0.0.6", web(name="y", address="y.example.com"), node_meta=meta)
     core = DnsCore(replica)
     for name, node in {"x": "n5", "y": "n6"}.items():
         found = core.additional(f"{name}.service.consul", "SRV")
@@ -214,9 +214,9 @@ def test_srv_target_of_an_instance_with_a_host_name(core: DnsCore) -> None:
 )
 def test_named_ports(replica: Replica, name: str, found: dict[int, int]) -> None:
     both = (ServicePort("http", 8080, default=True), ServicePort("metrics", 9090))
-    register(replica, "n1", "10.0.0.1", web(name="api", port=8080, ports=both))
+    add_node(replica, "n1", "10.0.0.1", web(name="api", port=8080, ports=both))
     one = (ServicePort("http", 8081, default=True),)
-    register(replica, "n2", "10.0.0.2", web(name="api", port=8081, ports=one))
+    add_node(replica, "n2", "10.0.0.2", web(name="api", port=8081, ports=one))
     core, name = DnsCore(replica), f"{name}.service.consul"
     servers = [f"{name}. 0 SRV 1 1 {port} n{node}.node.dc1.consul." for node, port in found.items()]
     assert sorted(core.answer(name, "SRV")) == (servers or ["NXDOMAIN"])
@@ -225,13 +225,13 @@ def test_named_ports(replica: Replica, name: str, found: dict[int, int]) -> None
 
 
 def test_srv_uses_the_address_if_the_node_name_is_invalid(replica: Replica) -> None:
-    register(replica, "n" * 64, "10.0.0.5", web(name="long"))
+    add_node(replica, "n" * 64, "10.0.0.5", web(name="long"))
     answer = DnsCore(replica).answer("long.service.consul", "SRV")
     assert answer == ["long.service.consul. 0 SRV 1 1 80 0a000005.addr.dc1.consul."]
 
 
 def test_addresses_are_shuffled_and_distinct(replica: Replica) -> None:
-    register(replica, "n1", "10.0.0.1", web(id="other", port=81, weights=Weights(10)))
+    add_node(replica, "n1", "10.0.0.1", web(id="other", port=81, weights=Weights(10)))
     name = "web.service.consul"
     orders = {tuple(DnsCore(replica, seed=seed).answer(name)) for seed in range(20)}
     one, two = f"{name}. 0 A 10.0.0.1", f"{name}. 0 A 10.0.0.2"
@@ -247,7 +247,7 @@ def test_the_a_record_limit_applies_to_addresses_only(replica: Replica) -> None:
 
 def test_at_most_one_record_above_the_limit_is_returned(replica: Replica) -> None:
     for number in range(20):
-        register(replica, f"m{number}", f"10.3.0.{number}", web(name="many"))
+        add_node(replica, f"m{number}", f"10.3.0.{number}", web(name="many"))
     core = DnsCore(replica)
     for rdtype in ("A", "SRV", "ANY"):
         assert len(core.answer("many.service.consul", rdtype, records_max=3)) == 4
@@ -271,7 +271,7 @@ def test_health_determines_weight_and_presence(
     node_status: str, status: str, only_passing: bool, weight: int | None
 ) -> None:
     replica = Replica()
-    register(replica, "n1", "10.0.0.1", web(weights=Weights(10, 3)))
+    add_node(replica, "n1", "10.0.0.1", web(weights=Weights(10, 3)))
     check(replica, "n1", node_status)
     check(replica, "n1", status, "web")
     core = DnsCore(replica).configured(only_passing=only_passing)
@@ -299,7 +299,7 @@ def test_times_to_live(core: DnsCore) -> None:
 
 
 def test_an_alias_in_our_domain_is_followed(core: DnsCore) -> None:
-    register(core.replica, "n2", "10.0.0.2", web())  # equal weights
+    add_node(core.replica, "n2", "10.0.0.2", web())  # equal weights
     answer = core.answer("alias.node.consul")
     assert answer[0] == "alias.node.consul. 0 CNAME web.service.consul."
     assert sorted(answer[1:]) == [f"web.service.consul. 0 A 10.0.0.{each}" for each in (1, 2)]
@@ -344,21 +344,21 @@ def test_cname_questions(core: DnsCore, name: str, answer: list[str]) -> None:
 
 
 def test_addresses_are_preferred_to_aliases(replica: Replica) -> None:
-    register(replica, "n1", "10.0.0.1", web(id="n", address="host.example.com"))
+    add_node(replica, "n1", "10.0.0.1", web(id="n", address="host.example.com"))
     answers = {each.split()[2] for each in DnsCore(replica).answer("web.service.consul")}
     assert answers == {"A"}
 
 
 def test_an_alias_cycle_ends(replica: Replica) -> None:
-    register(replica, "a", "b.node.consul")
-    register(replica, "b", "a.node.consul")
+    add_node(replica, "a", "b.node.consul")
+    add_node(replica, "b", "a.node.consul")
     answer = DnsCore(replica).answer("a.node.consul")
     assert [line.split()[0] for line in answer] == ["a.node.consul.", "b.node.consul."] * 2
 
 
 @pytest.mark.parametrize("address", ["", "no name", "a..b", "x" * 70])
 def test_invalid_addresses(replica: Replica, address: str) -> None:
-    register(replica, "bad", "10.0.0.6", web(name="bad", address=address))
+    add_node(replica, "bad", "10.0.0.6", web(name="bad", address=address))
     for rdtype in ("A", "SRV", "ANY"):
         DnsCore(replica).answer("bad.service.consul", rdtype)
 
@@ -414,7 +414,7 @@ def test_only_prepared_queries_depend_on_the_subnet(replica: Replica) -> None:
 def servers(replica: Replica, count: int) -> None:
     for number in range(count):
         server = Service(id="consul", name="consul", port=8300)
-        register(replica, f"s{number}", f"10.1.0.{number}", server)
+        add_node(replica, f"s{number}", f"10.1.0.{number}", server)
 
 
 def test_name_servers(replica: Replica) -> None:
@@ -475,7 +475,7 @@ def test_another_datacenter(core: DnsCore) -> None:
     outside = ServiceAddress("203.0.113.9", 99)
     tagged = {"wan": "203.0.113.8"}
     ports = (ServicePort("http", 80, default=True), ServicePort("metrics", 9090))
-    register(
+    add_node(
         there,
         "far",
         "10.2.0.1",
@@ -498,7 +498,7 @@ def test_another_datacenter(core: DnsCore) -> None:
 
 
 def test_another_team_does_not_get_the_name_of_a_vacant_tag(core: DnsCore) -> None:
-    register(core.replica, "theirs", "10.6.6.6", web(name="red.web"), web(name="com.acme.web"))
+    add_node(core.replica, "theirs", "10.6.6.6", web(name="red.web"), web(name="com.acme.web"))
     core.config = {"acl": Acl(enabled=True)}
     assert core.answer("red.web.service.consul") == ["NXDOMAIN"]
     for name in ("_red.web._tcp.service.consul", "com.acme.web.service.consul"):

@@ -20,11 +20,10 @@ async def put(agent: Guarded, path: str, **body: Any) -> None:
     assert response.status_code == 200, response.text
 
 
-async def register(agent: Guarded, node: str, status: str = "passing", zone: str = "") -> None:
-    await put(
-        agent,
-        "/v1/catalog/register",
-        Node=node,
+async def set_instance(agent: Guarded, node: str, status: str = "passing", zone: str = "") -> None:
+    await agent.register(
+        node,
+        "web",
         Address=ADDRESSES[node],
         Locality={"Region": "us" if node == "u1" else "eu", "Zone": zone or node[0]},
         Service={"Service": "web", "Tags": [node], "Meta": {"registry-prefer-zone": "60%"}},
@@ -34,7 +33,7 @@ async def register(agent: Guarded, node: str, status: str = "passing", zone: str
 
 async def fill(agent: Guarded) -> None:
     for node in ADDRESSES:
-        await register(agent, node)
+        await set_instance(agent, node)
     await agent.http.post("/v1/query", json={"Name": "web", "Service": {"Service": "web"}})
 
 
@@ -67,12 +66,12 @@ async def answers(agent: Guarded) -> set[str]:
 
 async def test_traffic_spills_over_and_returns(agent: Guarded) -> None:
     assert await answers(agent) == {"a1 a2"}
-    await register(agent, "a1", "critical")
+    await set_instance(agent, "a1", "critical")
     assert await answers(agent) == {"a2 b1"}
-    await register(agent, "a2", "critical")
+    await set_instance(agent, "a2", "critical")
     assert await answers(agent) == {"b1 u1"}
-    await register(agent, "a1")
-    await register(agent, "a2", "critical", zone="b")
+    await set_instance(agent, "a1")
+    await set_instance(agent, "a2", "critical", zone="b")
     assert await answers(agent) == {"a1"}
 
 

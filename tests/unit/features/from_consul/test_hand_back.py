@@ -74,7 +74,7 @@ def server(data_dir: Path) -> AbstractAsyncContextManager[InProcessAgent]:
     return agent_in_process(arguments=("-server", "-bootstrap"), data_dir=data_dir)
 
 
-async def register(agent: InProcessAgent, name: str, **check: Any) -> bool:
+async def try_register(agent: InProcessAgent, name: str, **check: Any) -> bool:
     body = {"Name": name, "Checks": [check] if check else []}
     return (await agent.http.put(REGISTER, json=body)).is_success
 
@@ -96,12 +96,12 @@ async def test_the_files_have_exactly_the_acknowledged_services(tmp_path: Path) 
 
     async def keep_registering(prefix: str) -> None:
         for number in range(1000):
-            if not await register(agent, name := f"{prefix}{number}"):
+            if not await try_register(agent, name := f"{prefix}{number}"):
                 return
             acknowledged.add(name)
 
     async with client(tmp_path) as agent:
-        await register(agent, "first")
+        await try_register(agent, "first")
         await asyncio.gather(*map(keep_registering, "abcd"), agent.http.put(PATH))
         assert not (await agent.http.put("/v1/agent/service/deregister/first")).is_success
     assert services_in(tmp_path) == {"first", *acknowledged}
@@ -129,15 +129,15 @@ async def test_consul_cannot_read_half_of_the_files(
 async def test_a_restart_an_undo_and_a_run_of_consul(data_dir: Path) -> None:
     async with client(data_dir) as agent:
         node_id = agent.node.node_id
-        await register(agent, "web", TTL="1h")
-        await register(agent, "udp", UDP="127.0.0.1:1", Interval="1h")
+        await try_register(agent, "web", TTL="1h")
+        await try_register(agent, "udp", UDP="127.0.0.1:1", Interval="1h")
         assert (await agent.http.put(PATH)).json()["Written"]
     async with client(data_dir) as agent:
-        assert not await register(agent, "refused")
+        assert not await try_register(agent, "refused")
         await agent.http.put("/v1/agent/check/warn/service:web")
         await until(lambda: contents(data_dir / "checks/state")[0]["Status"] == "warning")
         await agent.http.delete(PATH)
-        assert await register(agent, "new")
+        assert await try_register(agent, "new")
     async with client(data_dir) as agent:
         assert (await agent.http.get("/v1/agent/checks")).json()["service:udp"]["Type"] == "udp"
         await agent.http.put("/v1/agent/service/deregister/udp")
@@ -149,7 +149,7 @@ async def test_a_restart_an_undo_and_a_run_of_consul(data_dir: Path) -> None:
     next(path for path in paths(data_dir, "services/*") if b'"new"' in path.read_bytes()).unlink()
     async with client(data_dir) as agent:
         assert agent.node.node_id == node_id
-        assert await register(agent, "last")
+        assert await try_register(agent, "last")
         assert set((await agent.http.get("/v1/agent/services")).json()) == {"web", "last"}
         assert (await agent.http.get("/v1/agent/health/service/id/web")).status_code == 200
     left = {path.name for path in paths(data_dir, "*") if not path.name.startswith("replaced-")}
@@ -160,9 +160,9 @@ async def test_losses_are_named_and_leave_no_service_unchecked(
     tmp_path: Path, install: Callable[[str], None]
 ) -> None:
     async with client(tmp_path) as agent:
-        await register(agent, "udp", UDP="127.0.0.1:1", Interval="1h", SuccessBeforePassing=9)
+        await try_register(agent, "udp", UDP="127.0.0.1:1", Interval="1h", SuccessBeforePassing=9)
         lasting = {"Interval": "1h", "Status": "passing", "FailuresBeforeCritical": 9}
-        await register(agent, "web", HTTP="http://127.0.0.1:1", ExpectText="ok", **lasting)
+        await try_register(agent, "web", HTTP="http://127.0.0.1:1", ExpectText="ok", **lasting)
         assert await findings_of(agent) == {
             "warning check-types": "check service:udp (udp).",
             "warning definition-fields": "ExpectText of service:web.",
@@ -188,7 +188,7 @@ async def test_a_ttl_check_within_the_service_of_a_file_loses_its_state(tmp_path
 @pytest.mark.usefixtures("install")
 async def test_a_check_whose_state_only_the_catalog_knows_loses_it(tmp_path: Path) -> None:
     async with client(tmp_path) as agent:
-        await register(agent, "web", TCP="127.0.0.1:1", Interval="1h", FailuresBeforeCritical=9)
+        await try_register(agent, "web", TCP="127.0.0.1:1", Interval="1h", FailuresBeforeCritical=9)
         await agent.http.put(PATH)
     (tmp_path / CANARY_FILE).unlink()  # as Consul does
     async with client(tmp_path) as agent:

@@ -53,14 +53,14 @@ def _short_reads_and_small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(paged_cache, "PAGE_BYTES", 300)
 
 
-def register(node: int, output: str = "", checks: int = 3) -> Register:
+def registration(node: int, output: str = "", checks: int = 3) -> Register:
     own = tuple(Check(check_id=f"c{number}", output=output) for number in range(checks))
     return Register(node=f"h\x00{node:02}", address="10.0.0.1", checks=own)
 
 
 def filled(nodes: int) -> Replica:
     replica = Replica()
-    replica.apply_all([register(node) for node in range(nodes)])
+    replica.apply_all([registration(node) for node in range(nodes)])
     return replica
 
 
@@ -91,7 +91,7 @@ async def test_answers_equal_those_of_the_store(
         replica.now_ms = batch[0].now_ms
         replica.apply_all([*batch, commands.register()])
         if not is_tight:
-            replica.apply(register(rng.randrange(6), "<" * rng.randrange(90), rng.randrange(7)))
+            replica.apply(registration(rng.randrange(6), "<" * rng.randrange(90), rng.randrange(7)))
         if step % 50 == 25:
             dump = replica.dump()
         elif step % 100 == 49:
@@ -129,7 +129,7 @@ async def test_a_compressed_page_is_right_in_each_place_and_format() -> None:
             _, pages = await cache.find(ALL_CHECKS, ALL_PERMISSIONS)
             expected = await body_of(replica.ask(ALL_CHECKS), check_object, pretty=pretty)
             assert await body_of(pages, check_object, pretty=pretty, encoding="gzip") == expected
-        replica.apply(Deregister(node=register(node).node))
+        replica.apply(Deregister(node=registration(node).node))
 
 
 async def test_only_the_changed_page_is_encoded_and_compressed_again(
@@ -148,7 +148,7 @@ async def test_only_the_changed_page_is_encoded_and_compressed_again(
     assert len(compressed) > 20
     shown.clear()
     compressed.clear()
-    replica.apply(register(7, "new", checks=1))
+    replica.apply(registration(7, "new", checks=1))
     await body_of((await cache.find(ALL_CHECKS, ALL_PERMISSIONS))[1], show, encoding="gzip")
     assert "new" in {check.output for check in shown}
     assert len(shown) < 15
@@ -168,7 +168,7 @@ async def test_a_read_in_the_background_leaves_no_outdated_list(
         if is_restored:
             replica.machine.restore([filled(2).dump()])
         else:
-            replica.apply(register(2, "new"))
+            replica.apply(registration(2, "new"))
         monkeypatch.setattr(long_reads, "FIRST_SLICE_S", math.inf)
         await cache.find(ALL_CHECKS, ALL_PERMISSIONS)
     index, pages = slow.result()
