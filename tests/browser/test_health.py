@@ -20,7 +20,7 @@ from registry.testing.process import AgentProcess, wait_until
 MINUTE = 60
 
 
-class Site:
+class BackdatedAgent:
     """An agent whose leader stamps a time in the past."""
 
     def __init__(self, agent: AgentThread) -> None:
@@ -43,16 +43,16 @@ class Site:
 
 
 @pytest.fixture
-def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[BackdatedAgent]:
     with agent_thread(arguments=("-dev", "-ui")) as agent:
-        site = Site(agent)
+        site = BackdatedAgent(agent)
         clock = SimpleNamespace(time_ns=site.time_ns, perf_counter=time.perf_counter)
         monkeypatch.setattr(proposals, "time", clock)
         yield site
 
 
 @pytest.fixture
-def page(site: Site, open_window: Callable[..., Page]) -> Page:
+def page(site: BackdatedAgent, open_window: Callable[..., Page]) -> Page:
     page = open_window(site.agent, viewport=WIDE)
     page.clock.set_fixed_time(site.now_s)
     return page
@@ -63,7 +63,7 @@ def rows(page: Page, title: str) -> Locator:
 
 
 def test_a_failing_service_shows_its_last_releases(
-    page: Page, site: Site, take_picture: Callable[[Page, str], None]
+    page: Page, site: BackdatedAgent, take_picture: Callable[[Page, str], None]
 ) -> None:
     site.report("web", "n1", "passing")
     for number, message in enumerate(("First", "Smaller pool"), 1):
@@ -82,7 +82,9 @@ def test_a_failing_service_shows_its_last_releases(
     take_picture(page, "service-last-releases")
 
 
-def test_a_new_output_does_not_change_since_when_a_check_fails(page: Page, site: Site) -> None:
+def test_a_new_output_does_not_change_since_when_a_check_fails(
+    page: Page, site: BackdatedAgent
+) -> None:
     for minutes, status, output in (60, "passing", ""), (11, "critical", "refused"):
         site.ago_s = minutes * MINUTE
         site.report("payments", "n1", status, output)
@@ -100,7 +102,7 @@ def test_a_new_output_does_not_change_since_when_a_check_fails(page: Page, site:
         expect(row.first).to_contain_text("for 11 minutes")
 
 
-def test_a_failure_of_30_seconds_is_found_afterwards(page: Page, site: Site) -> None:
+def test_a_failure_of_30_seconds_is_found_afterwards(page: Page, site: BackdatedAgent) -> None:
     for site.ago_s, status in (50 * MINUTE, "passing"), (5 * MINUTE + 30, "critical"):
         site.report("payments", "n1", status)
     page.goto("overview")
@@ -122,7 +124,7 @@ def test_a_failure_of_30_seconds_is_found_afterwards(page: Page, site: Site) -> 
 
 
 def test_a_service_that_always_had_a_healthy_instance_is_available_and_not_red(
-    page: Page, site: Site
+    page: Page, site: BackdatedAgent
 ) -> None:
     site.ago_s = 60 * MINUTE
     for service, count in ("cart", 12), ("search", 4):
@@ -151,7 +153,7 @@ def test_a_service_that_always_had_a_healthy_instance_is_available_and_not_red(
 
 
 def test_the_overview_ranks_failures_by_harm_and_keeps_maintenance_apart(
-    page: Page, site: Site, take_picture: Callable[[Page, str], None]
+    page: Page, site: BackdatedAgent, take_picture: Callable[[Page, str], None]
 ) -> None:
     site.ago_s = 40 * MINUTE
     for service, nodes in {
@@ -206,7 +208,9 @@ def test_the_overview_ranks_failures_by_harm_and_keeps_maintenance_apart(
     expect(services.filter(has_text="Flapping")).to_contain_text("mail")
 
 
-def test_the_node_of_leases_is_no_machine_that_lacks_an_agent(page: Page, site: Site) -> None:
+def test_the_node_of_leases_is_no_machine_that_lacks_an_agent(
+    page: Page, site: BackdatedAgent
+) -> None:
     body = {"TTL": "1h", "Service": {"Service": "shop", "Address": "10.0.0.7"}}
     site.agent.client.put("/v1/lease/register", json_body=body)
     page.goto("nodes")

@@ -50,7 +50,7 @@ PREFIX = "_appconfig/shop/prod,eu/shop-1"
 Wait = Callable[[Callable[[], bool], str], None]
 
 
-class Site(NamedTuple):
+class AppAgent(NamedTuple):
     """An agent with access control, and the token of the application."""
 
     agent: GuardedThread
@@ -105,7 +105,7 @@ class Site(NamedTuple):
 
 
 @pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[AppAgent]:
     monkeypatch.syspath_prepend(PLUGINS / "registry-spring-config")
     plugins = {
         "spring-config": import_module("registry_spring_config"),
@@ -115,10 +115,10 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     arguments = ("-dev", "-hcl", json.dumps({"plugins": selection}))
     with guarded_thread(tmp_path, "n1", *arguments, plugins=plugins) as agent:
         token = agent.token(key="config/shop/:read", service="shop:write")
-        yield Site(agent, token, tmp_path / "program.log")
+        yield AppAgent(agent, token, tmp_path / "program.log")
 
 
-def consul_config(site: Site) -> dict[str, str]:
+def consul_config(site: AppAgent) -> dict[str, str]:
     prefix = "_appconfig/${spring.application.name}/${spring.profiles.active}/INSTANCE/spring"
     return {
         "spring.config.import": "consul:",
@@ -126,7 +126,7 @@ def consul_config(site: Site) -> dict[str, str]:
     }
 
 
-def starter_config(site: Site) -> dict[str, str]:
+def starter_config(site: AppAgent) -> dict[str, str]:
     url = f"http://{site.agent.address}/spring-config/instance=INSTANCE"
     return {
         "shop.import": f"configserver:{url}",
@@ -140,8 +140,8 @@ def starter_config(site: Site) -> dict[str, str]:
 
 def spring(
     application: Path,
-    site: Site,
-    client: Callable[[Site], dict[str, str]],
+    site: AppAgent,
+    client: Callable[[AppAgent], dict[str, str]],
     port: int,
     instance: str,
 ) -> list[str]:
@@ -165,7 +165,7 @@ def spring(
 
 @pytest.mark.parametrize("client", [consul_config, starter_config])
 def test_spring_gets_the_merged_result_and_each_change(
-    spring_application: Path, site: Site, client: Callable[[Site], dict[str, str]]
+    spring_application: Path, site: AppAgent, client: Callable[[AppAgent], dict[str, str]]
 ) -> None:
     site.release(FILES)
     override = {"Application": "shop", "Name": "shop.cache", "Value": "override"}
@@ -189,7 +189,7 @@ def test_spring_gets_the_merged_result_and_each_change(
         wait(lambda: shop.get("/settings").json() == CHANGED, "the change")
 
 
-def test_node_follows_from_before_the_first_release(npm_packages: Path, site: Site) -> None:
+def test_node_follows_from_before_the_first_release(npm_packages: Path, site: AppAgent) -> None:
     def versions() -> list[Any]:
         lines = site.log.read_text().split("\n")[:-1]
         return [json.loads(line) for line in lines if line.startswith("{")]
@@ -213,7 +213,7 @@ def test_node_follows_from_before_the_first_release(npm_packages: Path, site: Si
         wait(site.has_report, "the report of the change")
 
 
-def test_viper_reads_one_document(viper_program: Path, site: Site) -> None:
+def test_viper_reads_one_document(viper_program: Path, site: AppAgent) -> None:
     site.release(FILES)
     for name in ("json", "yaml"):
         printed = subprocess.check_output(
@@ -232,7 +232,7 @@ def test_viper_reads_one_document(viper_program: Path, site: Site) -> None:
 class Fleet(NamedTuple):
     """Instances of the shop, and a client that keeps asking each healthy one for its pool."""
 
-    site: Site
+    site: AppAgent
     size: int
     client: httpx.Client
     wait: Wait
@@ -283,7 +283,7 @@ class Fleet(NamedTuple):
 
 
 @contextmanager
-def fleet_of(site: Site, commands: list[list[str]]) -> Iterator[Fleet]:
+def fleet_of(site: AppAgent, commands: list[list[str]]) -> Iterator[Fleet]:
     site.release(FILES)
     folder = str(site.log.parent)
     environment = {
@@ -299,7 +299,7 @@ def fleet_of(site: Site, commands: list[list[str]]) -> Iterator[Fleet]:
         yield fleet
 
 
-def test_rollouts_to_spring(spring_application: Path, site: Site) -> None:
+def test_rollouts_to_spring(spring_application: Path, site: AppAgent) -> None:
     check = {"path": "/settings", "interval": "1s", "timeout": "2m"}
     options = [f"--spring.cloud.consul.discovery.health-check-{it}={check[it]}" for it in check]
     ports = free_ports(2)
@@ -334,7 +334,7 @@ def app(environ, start_response):
 """
 
 
-def test_rollouts_to_gunicorn(site: Site, tmp_path: Path) -> None:
+def test_rollouts_to_gunicorn(site: AppAgent, tmp_path: Path) -> None:
     (tmp_path / "wsgi.py").write_text(WSGI)
     path = f"--pythonpath={tmp_path},{PLUGINS / 'registry-agent-client'}"
     gunicorn = [sys.executable, "-m", "gunicorn", path, "--workers=2", "--timeout=0", "wsgi:app"]
@@ -369,7 +369,7 @@ def under_exec(count: int, start_s: int) -> list[list[str]]:
     return [[*sidecar, f"-port={it}", "--", *program, str(it), str(start_s)] for it in ports]
 
 
-def test_rollouts_to_programs_that_restart(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rollouts_to_programs_that_restart(site: AppAgent, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scheduler, "EARLY_RUN_S", 0.3)
     with fleet_of(site, under_exec(5, start_s=1)) as fleet:
         fleet.rolls_back("many", "rejected it", grace="1h")
@@ -379,7 +379,7 @@ def test_rollouts_to_programs_that_restart(site: Site, monkeypatch: pytest.Monke
         fleet.completes(CHANGE | {"shop.xml": "<unread/>"}, serving_min=5)
 
 
-def test_some_programs_serve_while_a_release_is_taken_back(site: Site) -> None:
+def test_some_programs_serve_while_a_release_is_taken_back(site: AppAgent) -> None:
     with fleet_of(site, under_exec(3, start_s=3)) as fleet:
 
         def all_have(pool: int) -> bool:

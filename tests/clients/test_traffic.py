@@ -68,7 +68,7 @@ def nginx(directory: Path, http: str) -> list[str | Path]:
 
 
 @dataclass
-class Site:
+class TwoZones:
     """An agent in zone a. The same programs are the instances of `web` and of `api`."""
 
     agent: AgentProcess
@@ -80,7 +80,7 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TwoZones]:
     monkeypatch.setenv("PATH", "/usr/sbin", prepend=os.pathsep)
     [port] = free_ports(1)
     a1, a2, b1 = (
@@ -105,7 +105,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
         running(*nginx(tmp_path / "b", b1)),
         AgentProcess(tmp_path / "agent", arguments=("-dev",), config=config) as agent,
     ):
-        yield Site(agent, port, zone_a)
+        yield TwoZones(agent, port, zone_a)
 
 
 def wait_for_traffic(url: str, *instances: str) -> None:
@@ -123,7 +123,7 @@ def wait_for_traffic(url: str, *instances: str) -> None:
         wait_until(has_moved, lambda: f"{instances} at {url}: {seen[-20:]}", seconds=180)
 
 
-def test_proxies_by_dns(site: Site, tmp_path: Path) -> None:
+def test_proxies_by_dns(site: TwoZones, tmp_path: Path) -> None:
     ports, dns = free_ports(2), site.agent.ports["dns"]
     by_address = NGINX_PROXY.format(dns=dns, port=ports[0], web=site.port)
     (tmp_path / "haproxy.cfg").write_text(HAPROXY.format(dns=dns, port=ports[1]))
@@ -145,7 +145,7 @@ def test_proxies_by_dns(site: Site, tmp_path: Path) -> None:
         both_use("b1")
 
 
-def test_spring_cloud_load_balancer(site: Site, spring_application: Path) -> None:
+def test_spring_cloud_load_balancer(site: TwoZones, spring_application: Path) -> None:
     [port] = free_ports(1)
     settings = {
         "consul.host": "127.0.0.1",

@@ -85,7 +85,7 @@ def python(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def agent(
+def installed(
     python: str, wheels: dict[Path, Path], tmp_path_factory: pytest.TempPathFactory
 ) -> Environment:
     environment = Environment(python, tmp_path_factory.mktemp("agent"))
@@ -93,11 +93,11 @@ def agent(
     return environment
 
 
-def test_the_agent(agent: Environment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert f"registry v{__version__}\n" in agent.run(agent.root / "bin/registry", "version")
-    agent.import_modules("registry")
+def test_the_agent(installed: Environment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert f"registry v{__version__}\n" in installed.run(installed.root / "bin/registry", "version")
+    installed.import_modules("registry")
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(sys, "executable", str(agent.python))
+    monkeypatch.setattr(sys, "executable", str(installed.python))
     with AgentProcess(tmp_path, arguments=("-server", "-bootstrap", "-ui")) as server:
         server.run("kv", "put", "greeting", "hello")
         assert server.run("kv", "get", "greeting") == "hello\n"
@@ -112,11 +112,11 @@ def test_the_client(python: str, wheels: dict[Path, Path], tmp_path: Path) -> No
 
 @pytest.mark.parametrize("project", PLUGINS, ids=lambda path: path.name)
 def test_a_plugin(
-    python: str, agent: Environment, wheels: dict[Path, Path], project: Path, tmp_path: Path
+    python: str, installed: Environment, wheels: dict[Path, Path], project: Path, tmp_path: Path
 ) -> None:
     """The plugin sees the agent's packages, but not the dependencies of other plugins."""
     environment = Environment(python, tmp_path)
-    (environment.site / "agent.pth").write_text(str(agent.site))
+    (environment.site / "agent.pth").write_text(str(installed.site))
     environment.install(wheels[project])
     if "optional-dependencies" not in metadata_of(project):
         environment.import_modules(package_of(project).name)

@@ -38,7 +38,7 @@ RUN_DEPLOY = Rotation._run_deploy
 Output = pytest.CaptureFixture[str]
 
 
-class Site:
+class Hosts:
     """Agents in threads. Each reads a copy of its directory, as on a host of its own."""
 
     def __init__(self, root: Path) -> None:
@@ -118,8 +118,8 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    site = Site(tmp_path)
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
+    site = Hosts(tmp_path)
     monkeypatch.setattr(Rotation, "_run_deploy", site.deploy)
     assert site.run("init", f"-server=a={site.address('a')}") == 0
     site.copy("a")
@@ -133,7 +133,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
         site.stop()
 
 
-def key_of(site: Site, kind: str) -> str:
+def key_of(site: Hosts, kind: str) -> str:
     """A text of the present key, as the files of a server have it."""
     if kind == "gossip":
         return site.files.cluster().gossip_key
@@ -143,7 +143,7 @@ def key_of(site: Site, kind: str) -> str:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_it_can_be_killed_after_each_file_and_request(
-    site: Site, monkeypatch: pytest.MonkeyPatch, kind: str
+    site: Hosts, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     site.add("client", "web")
     site.works()
@@ -176,7 +176,7 @@ def test_it_can_be_killed_after_each_file_and_request(
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_server_that_is_added_half_way_works(
-    site: Site, monkeypatch: pytest.MonkeyPatch, kind: str
+    site: Hosts, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     advance = Rotation.advance
 
@@ -191,7 +191,7 @@ def test_a_server_that_is_added_half_way_works(
 
 
 def test_hosts_that_are_added_after_all_rotations_work(
-    site: Site, caplog: pytest.LogCaptureFixture
+    site: Hosts, caplog: pytest.LogCaptureFixture
 ) -> None:
     former = site.admin().settings
     shutil.copytree(site.files.admin, saved := site.root / "saved")
@@ -206,7 +206,7 @@ def test_hosts_that_are_added_after_all_rotations_work(
         Client(former).get("/v1/status/peers")
 
 
-def test_admin_restores_the_snapshots_from_before_and_after(site: Site) -> None:
+def test_admin_restores_the_snapshots_from_before_and_after(site: Hosts) -> None:
     [old] = site.admin().get("/v1/operator/secrets-keys").json()["Needed"]
     before = site.admin().get("/v1/snapshot").body
     assert [site.rotate("secrets"), site.rotate("secrets")] == [0, 0]
@@ -224,7 +224,7 @@ def test_admin_restores_the_snapshots_from_before_and_after(site: Site) -> None:
     site.works()
 
 
-def test_a_host_without_its_files_stops_the_next_step(site: Site, capsys: Output) -> None:
+def test_a_host_without_its_files_stops_the_next_step(site: Hosts, capsys: Output) -> None:
     site.add("server", "b")
     site.works()
     site.unreachable, certificate = "b", (site.root / "a/server.pem").read_text()
@@ -243,7 +243,7 @@ def test_a_host_without_its_files_stops_the_next_step(site: Site, capsys: Output
     site.works()
 
 
-def test_nothing_begins_with_an_absent_host_or_an_unknown_key(site: Site, capsys: Output) -> None:
+def test_nothing_begins_with_an_absent_host_or_an_unknown_key(site: Hosts, capsys: Output) -> None:
     site.run("init", "-add", f"-server=b={site.address('b')}")
     for kind in KINDS:
         assert site.rotate(kind, "-wait=0s") == 1
@@ -256,7 +256,7 @@ def test_nothing_begins_with_an_absent_host_or_an_unknown_key(site: Site, capsys
 
 
 def test_the_deploy_command_gets_the_host(
-    site: Site, monkeypatch: pytest.MonkeyPatch, capfd: Output
+    site: Hosts, monkeypatch: pytest.MonkeyPatch, capfd: Output
 ) -> None:
     monkeypatch.setattr(Rotation, "_run_deploy", RUN_DEPLOY)
     assert site.rotate("ca", '-deploy=echo "$NODE $FILES" >&2; exit 7') == 1
@@ -264,7 +264,7 @@ def test_the_deploy_command_gets_the_host(
 
 
 def test_gossip_without_the_directory_waits_for_a_failed_member(
-    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Output
+    site: Hosts, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
     ask, old, path = Agents.ask, key_of(site, "gossip"), site.root / "new.key"
     failed = [{"Name": "lost", "Status": 4}]
@@ -290,7 +290,7 @@ def test_gossip_without_the_directory_waits_for_a_failed_member(
     ("missed", "kinds"), [("secrets", ("gossip", "ca")), ("gossip", ("secrets", "ca"))]
 )
 def test_an_old_copy_of_the_directory_deploys_nothing(
-    site: Site, capsys: Output, missed: str, kinds: tuple[str, ...]
+    site: Hosts, capsys: Output, missed: str, kinds: tuple[str, ...]
 ) -> None:
     site.unreachable = "a"
     assert site.rotate("ca", "-wait=0s") == 1  # the copy continues this one
@@ -306,7 +306,7 @@ def test_an_old_copy_of_the_directory_deploys_nothing(
 
 
 def test_files_are_compared_again_before_each_deployment(
-    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Output
+    site: Hosts, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
     def deploy(_: Rotation, folder: Path) -> None:
         site.deploy(folder)
@@ -318,7 +318,7 @@ def test_files_are_compared_again_before_each_deployment(
 
 
 def test_the_files_have_the_gossip_key_before_it_is_used(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A server that returns blank has only the key of its files."""
     ask = Agents.ask
@@ -332,14 +332,14 @@ def test_the_files_have_the_gossip_key_before_it_is_used(
     assert site.rotate("gossip") == 0
 
 
-def test_an_agent_that_refuses_its_reload_is_named(site: Site, capsys: Output) -> None:
+def test_an_agent_that_refuses_its_reload_is_named(site: Hosts, capsys: Output) -> None:
     (site.root / "a/broken.json").write_text("{")
     assert site.run("rotate", "gossip", "-wait=0s") == 1
     assert "a refuses to reload" in capsys.readouterr().err
 
 
 def test_an_old_key_that_is_still_valid_is_a_note(
-    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Output
+    site: Hosts, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
     def status() -> str:
         capsys.readouterr()
@@ -363,7 +363,7 @@ def test_an_old_key_that_is_still_valid_is_a_note(
 
 
 def test_two_copies_of_the_directory_do_not_rotate_at_once(
-    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Output
+    site: Hosts, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
     shutil.copytree(site.files.path, copy := site.root / "copy", ignore=lambda *_: ["data"])
 
@@ -383,7 +383,7 @@ def test_two_copies_of_the_directory_do_not_rotate_at_once(
 
 @pytest.mark.parametrize("hours", [-2, 2])
 def test_a_wrong_clock_signs_nothing(
-    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: Output, hours: int
+    site: Hosts, monkeypatch: pytest.MonkeyPatch, capsys: Output, hours: int
 ) -> None:
     before = (site.files.hosts / "a/ca.pem").read_text()
     monkeypatch.setattr(
@@ -396,14 +396,14 @@ def test_a_wrong_clock_signs_nothing(
 
 @pytest.mark.parametrize("name", ["admin/cli.pem", "hosts/a/server.pem"])
 def test_an_expired_certificate_is_named(tmp_path: Path, capsys: Output, name: str) -> None:
-    site = Site(tmp_path)
+    site = Hosts(tmp_path)
     assert site.run("init", f"-server=a={site.address('a')}") == 0
     (site.files.path / name).write_text(new_authority(new_key(), "old", timedelta(minutes=-1)))
     assert site.rotate("ca", "-wait=0s") == 1
     assert f"{name} is valid only from" in capsys.readouterr().err
 
 
-def test_a_key_from_an_earlier_run_does_not_pass_for_a_new_one(site: Site, capsys: Output) -> None:
+def test_a_key_from_an_earlier_run_does_not_pass_for_a_new_one(site: Hosts, capsys: Output) -> None:
     flag, site.unreachable = f"-key-file={site.root}/key", "a"
     assert site.rotate("gossip", flag, "-wait=0s") == 1
     site.unreachable = ""
@@ -416,7 +416,7 @@ def test_a_key_from_an_earlier_run_does_not_pass_for_a_new_one(site: Site, capsy
     assert "has the current key" in capsys.readouterr().err
 
 
-def test_a_datacenter_that_is_down_is_not_forgotten(site: Site, capsys: Output) -> None:
+def test_a_datacenter_that_is_down_is_not_forgotten(site: Hosts, capsys: Output) -> None:
     config: dict[str, Any] = {"datacenter": "dc2", "encrypt": key_of(site, "gossip")}
     with agent_thread(config=config | {"retry_join_wan": [f"{site.address('a')}:8302"]}):
         wait_until((site.files.data / "a/serf/federated").exists, "the other datacenter")

@@ -79,7 +79,7 @@ def wait_for_voters(cluster: AgentCluster) -> None:
     )
 
 
-class Site:
+class RecoveryKit:
     """What an operator keeps outside the data directories: settings, keys and certificates."""
 
     def __init__(self, root: Path, stack: ExitStack) -> None:
@@ -120,9 +120,9 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
+def site(tmp_path: Path) -> Iterator[RecoveryKit]:
     with ExitStack() as stack:
-        yield Site(tmp_path, stack)
+        yield RecoveryKit(tmp_path, stack)
 
 
 def found(cluster: AgentCluster) -> None:
@@ -226,7 +226,9 @@ def gossip_address(agent: AgentProcess) -> str:
         pytest.param("postgres", "other", marks=pytest.mark.campaign),
     ],
 )
-def test_new_servers_on_other_addresses_have_everything(site: Site, name: str, names: str) -> None:
+def test_new_servers_on_other_addresses_have_everything(
+    site: RecoveryKit, name: str, names: str
+) -> None:
     skip_without(name)
     with running_engine(name) as engine:
         old, new = site.cluster("old", engine, 3, 1), site.cluster("new", engine, 3, 0)
@@ -269,7 +271,7 @@ def test_new_servers_on_other_addresses_have_everything(site: Site, name: str, n
 
 
 @pytest.mark.campaign
-def test_a_dump_in_a_new_database_is_a_working_registry(site: Site) -> None:
+def test_a_dump_in_a_new_database_is_a_working_registry(site: RecoveryKit) -> None:
     skip_without("postgres")
     with running_engine("postgres") as engine, running_engine("postgres") as restored:
         old = site.cluster("old", engine, 1, 0)

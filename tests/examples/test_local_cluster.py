@@ -29,7 +29,7 @@ pytestmark = [
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+def cluster_dir(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     data_dir = tmp_path_factory.mktemp("cluster")
     process = subprocess.Popen(
         [sys.executable, str(CLUSTER), "--data-dir", str(data_dir), "--raft-multiplier=5"],
@@ -66,7 +66,7 @@ def consul(node: int, line: str) -> tuple[int, str, str]:
     return done.returncode, done.stdout, done.stderr
 
 
-def test_every_node_lists_the_same_members(cluster: Path) -> None:
+def test_every_node_lists_the_same_members(cluster_dir: Path) -> None:
     def all_know_all() -> bool:
         clients = (Client(Settings(address=f"127.0.0.{number}:8500")) for number in (2, 3, 4, 5))
         members = (client.get("/v1/agent/members").json() for client in clients)
@@ -92,13 +92,13 @@ def servers_by_name(node: int) -> list[str]:
     return sorted(address.to_text() for found in answer.answer for address in found)
 
 
-def test_every_node_resolves_the_servers(cluster: Path) -> None:
+def test_every_node_resolves_the_servers(cluster_dir: Path) -> None:
     servers = [f"127.0.0.{number}" for number in (2, 3, 4)]
     wait_until(lambda: servers_by_name(1) == servers, "a server knows all servers")
     wait_until(lambda: servers_by_name(4) == servers, "the client knows all servers")
 
 
-def test_keys_are_written_and_read_through_the_client(cluster: Path) -> None:
+def test_keys_are_written_and_read_through_the_client(cluster_dir: Path) -> None:
     assert consul(4, 'kv put foo "Hello foo"') == (0, "Success! Data written to: foo\n", "")
     assert consul(4, "kv put foo/foo1 one")[0] == 0
     status, detailed, _ = consul(4, "kv get -detailed foo/foo1")
@@ -117,12 +117,12 @@ def test_keys_are_written_and_read_through_the_client(cluster: Path) -> None:
         assert consul(node, "kv get foo") == (0, "Hello foo\n", "")
 
 
-def test_a_missing_key_is_an_error(cluster: Path) -> None:
+def test_a_missing_key_is_an_error(cluster_dir: Path) -> None:
     message = "Error! No key exists at: not-a-real-key\n"
     assert consul(4, "kv get not-a-real-key") == (1, "", message)
 
 
-def test_servers_agree_on_a_leader(cluster: Path) -> None:
+def test_servers_agree_on_a_leader(cluster_dir: Path) -> None:
     status, peers, _ = consul(4, "operator raft list-peers")
     states = sorted(line.split()[3] for line in peers.splitlines()[1:])
     assert (status, states) == (0, ["follower", "follower", "leader"])

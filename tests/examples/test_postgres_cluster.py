@@ -25,7 +25,7 @@ CLUSTER = str(REPOSITORY / "examples" / "postgres" / "cluster.py")
 
 
 @contextmanager
-def cluster(data_dir: Path, packages: Path) -> Iterator[None]:
+def running_example(data_dir: Path, packages: Path) -> Iterator[None]:
     with subprocess.Popen(
         [sys.executable, CLUSTER, f"--data-dir={data_dir}"],
         env={**os.environ, "PYTHONPATH": f"{packages}{os.pathsep}{REPOSITORY}"},
@@ -52,9 +52,9 @@ def cluster(data_dir: Path, packages: Path) -> Iterator[None]:
 def test_data_survives_a_stop_and_a_start(tmp_path: Path) -> None:
     packages, data_dir = install("registry-postgres", tmp_path / "packages"), tmp_path / "data"
     with httpx.Client(base_url="http://127.0.0.21:8500/v1", timeout=30, trust_env=False) as api:
-        with cluster(data_dir, packages):
+        with running_example(data_dir, packages):
             assert api.put("/kv/foo", content="Hello foo").json() is True
-        with cluster(data_dir, packages):
+        with running_example(data_dir, packages):
             assert api.get("/operator/log").json()["Engine"] == "postgres"
             assert api.get("/kv/foo?raw&consistent").text == "Hello foo"
             shown = api.get("/agent/self").text + api.get("/agent/plugins").text

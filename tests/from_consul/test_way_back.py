@@ -44,7 +44,7 @@ pytestmark = [
 PATIENT = {"gossip_lan": {"suspicion_mult": 200}}
 
 
-class Site:
+class SamePorts:
     """One server of ours, and further agents with the same ports."""
 
     def __init__(self, root: Path, stack: ExitStack) -> None:
@@ -79,9 +79,9 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
+def site(tmp_path: Path) -> Iterator[SamePorts]:
     with ExitStack() as stack:
-        yield Site(tmp_path, stack)
+        yield SamePorts(tmp_path, stack)
 
 
 def make_history(agent: AgentProcess) -> Callable[[], None]:
@@ -109,7 +109,7 @@ def make_history(agent: AgentProcess) -> Callable[[], None]:
     return check
 
 
-def test_a_server_goes_back_in_place_although_each_step_is_killed(site: Site) -> None:
+def test_a_server_goes_back_in_place_although_each_step_is_killed(site: SamePorts) -> None:
     consul = site.consul("ours", {})
     ours = site.start(site.security.server())
     check = make_history(ours)
@@ -129,7 +129,7 @@ def test_a_server_goes_back_in_place_although_each_step_is_killed(site: Site) ->
     check()
 
 
-def test_a_client_with_our_certificate_follows_the_server_back(site: Site) -> None:
+def test_a_client_with_our_certificate_follows_the_server_back(site: SamePorts) -> None:
     signing = site.security.server() | {"auto_encrypt": {"allow_tls": True}}
     consul = site.consul("ours", {})
     ours = site.ours = AgentProcess(
@@ -157,7 +157,7 @@ def test_a_client_with_our_certificate_follows_the_server_back(site: Site) -> No
 
 
 def test_a_refused_configuration_stops_nothing_and_a_failed_swap_can_be_finished(
-    site: Site,
+    site: SamePorts,
 ) -> None:
     consul = site.consul("ours", {"ui": True}).start()
     consul.client.kv_put("of-consul", b"")
@@ -199,7 +199,7 @@ def test_a_server_on_an_engine_goes_back_and_over_with_a_new_address_at_each_sta
         assert engine_of(ours.client) == "raft"
 
 
-def test_a_coordinate_counts_as_a_call_and_an_absent_client_fails(site: Site) -> None:
+def test_a_coordinate_counts_as_a_call_and_an_absent_client_fails(site: SamePorts) -> None:
     consul = site.consul("fresh", {}, ("-dev", "-grpc-port=-1")).start().client
     clients = {name: f"{loopback_address()}:1" for name in ("calls", "dead")}
     for name in clients:

@@ -18,7 +18,7 @@ from registry.testing.process import AgentProcess, wait_until
 from support.plugins.packages import install_from, install_registry
 
 
-class Site:
+class SitePackages:
     """A directory with installed packages, in which programs can run."""
 
     def __init__(self, root: Path) -> None:
@@ -57,15 +57,15 @@ def registry_kv_validators():
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Site:
+def site(tmp_path: Path) -> SitePackages:
     """A directory with the registry installed."""
-    site = Site(tmp_path)
+    site = SitePackages(tmp_path)
     install_registry(site.path)
     return site
 
 
 def test_a_new_package_extends_the_registry(
-    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    site: SitePackages, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     where = site.run("-c", "import registry; print(registry.__file__)")
     assert where.startswith(str(site.path))

@@ -74,7 +74,7 @@ def add_token(client: Client, name: str, rules: str) -> str:
     return str(client.put("/v1/acl/token", json_body=body).json()["SecretID"])
 
 
-class Site:
+class Incident:
     """An agent with `INSTANCES`. Tests do not change which of them fail."""
 
     def __init__(self, address: str, dns_port: int) -> None:
@@ -102,22 +102,22 @@ class Site:
 
 
 @contextmanager
-def running_site(**more: Any) -> Iterator[Site]:
+def running_site(**more: Any) -> Iterator[Incident]:
     ports = dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES)), strict=True))
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": "root"}}
     with agent_thread(config={"acl": acl, "ports": ports, **more}) as agent:
-        yield Site(agent.http_address, ports["dns"])
+        yield Incident(agent.http_address, ports["dns"])
 
 
 @pytest.fixture(scope="module")
-def site() -> Iterator[Site]:
+def site() -> Iterator[Incident]:
     with running_site(services=[{"name": "tokenless"}]) as running:
         wait_until(lambda: running.root.get("/v1/internal/ui/blocked-records").json(), "a report")
         yield running
 
 
 @pytest.fixture
-def run(cli: RunCommand, site: Site, monkeypatch: pytest.MonkeyPatch) -> RunCommand:
+def run(cli: RunCommand, site: Incident, monkeypatch: pytest.MonkeyPatch) -> RunCommand:
     monkeypatch.setenv("REGISTRY_HTTP_ADDR", site.address)
     monkeypatch.setenv("REGISTRY_HTTP_TOKEN", "root")
     return cli
@@ -174,7 +174,7 @@ def test_a_server_that_does_not_answer_needs_repair(cli: RunCommand, calm: Stub)
         assert cli("status").status == status
 
 
-def test_status_and_the_web_ui_agree(run: RunCommand, site: Site) -> None:
+def test_status_and_the_web_ui_agree(run: RunCommand, site: Incident) -> None:
     def without_durations(value: Any) -> Any:
         if isinstance(value, dict):
             names = value.keys() - {"Availability", "DowntimeS"}
@@ -197,7 +197,7 @@ def test_the_exit_status_of_health(run: RunCommand, words: list[str], status: in
 
 
 def test_since_is_the_change_of_the_status_and_not_of_the_output(
-    run: RunCommand, site: Site
+    run: RunCommand, site: Incident
 ) -> None:
     def times() -> dict[str, datetime]:
         found = json.loads(run("health", "payments", "-format=json").out)["Instances"]
@@ -241,7 +241,9 @@ def test_a_narrow_terminal_gets_indented_lines(
     assert wrapped.replace("\n" + " " * hang, " ") == piped
 
 
-def test_checks_without_a_name_of_their_own_are_shown_by_id(run: RunCommand, site: Site) -> None:
+def test_checks_without_a_name_of_their_own_are_shown_by_id(
+    run: RunCommand, site: Incident
+) -> None:
     body = {"Name": "twice", "Checks": [{"TTL": "1h"}, {"TTL": "1h", "Name": "named"}]}
     site.root.put("/v1/agent/service/register", json_body=body)
     try:
@@ -340,7 +342,7 @@ def test_maintenance_is_a_failure_only_if_nothing_is_left(run: RunCommand) -> No
         assert (run(command, "mail").status, run(command, "batch").status) == (0, 2)
 
 
-def test_a_narrow_token_is_told_that_it_sees_a_part(run: RunCommand, site: Site) -> None:
+def test_a_narrow_token_is_told_that_it_sees_a_part(run: RunCommand, site: Incident) -> None:
     done = run("status", f"-token={site.narrow_token}")
     assert ["Services: 1 registered, none failing"] in cells(done.out)
     assert "cannot see the health of 1" in done.out
@@ -380,7 +382,7 @@ def test_servers_that_the_leader_hears_are_alive_without_gossip() -> None:
     assert found == {"a:1": "alive", "b:1": "alive", "c:1": "missing"}
 
 
-def dns_reasons(run: RunCommand, site: Site, *words: str) -> dict[str, str]:
+def dns_reasons(run: RunCommand, site: Incident, *words: str) -> dict[str, str]:
     """The reasons by node, after a comparison with the answers of DNS and of the health query."""
     facts = json.loads(run("why", *words, "-format=json").out)
     rows = {each["Instance"]["Node"]: each for each in facts["Instances"]}
@@ -390,7 +392,7 @@ def dns_reasons(run: RunCommand, site: Site, *words: str) -> dict[str, str]:
     return {node: "; ".join(row["DNS"]["Reasons"]) for node, row in rows.items()}
 
 
-def test_why_gives_the_reasons_of_dns(run: RunCommand, site: Site) -> None:
+def test_why_gives_the_reasons_of_dns(run: RunCommand, site: Incident) -> None:
     lacks = "the DNS token (acl.tokens.dns, else default) lacks"
     assert dns_reasons(run, site, "web") == {
         "n1": "",
@@ -409,7 +411,7 @@ def test_why_gives_the_reasons_of_dns(run: RunCommand, site: Site) -> None:
 @pytest.mark.parametrize(
     "line", ["api -tag=blue", "blue.API.service.consul", "_api._blue.service.dc1.consul."]
 )
-def test_why_accepts_dns_names(run: RunCommand, site: Site, line: str) -> None:
+def test_why_accepts_dns_names(run: RunCommand, site: Incident, line: str) -> None:
     reasons = dns_reasons(run, site, *line.split())
     assert (reasons["n1"], reasons["n2"]) == ("", 'it lacks the tag "blue"')
 
@@ -468,7 +470,7 @@ def test_only_passing_and_features_that_are_turned_off(cli: RunCommand) -> None:
 
 
 def test_timeline_pages_back_to_its_limit_and_names_the_author(
-    run: RunCommand, site: Site, monkeypatch: pytest.MonkeyPatch
+    run: RunCommand, site: Incident, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(timeline, "PAGE_MAX", 2)
     token = add_token(site.root, "deployer", 'key_prefix "" { policy = "write" }')

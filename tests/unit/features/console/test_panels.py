@@ -38,7 +38,7 @@ def panel(**more: Any) -> UiPanel:
 
 
 @asynccontextmanager
-async def agent(**plugins: Any) -> AsyncIterator[tuple[Client, Plugins]]:
+async def ui_agent(**plugins: Any) -> AsyncIterator[tuple[Client, Plugins]]:
     """An agent that serves the UI."""
     async with agent_of(
         AgentConfig(node_name="node1", ui_config=UiConfig(enabled=True)), **plugins
@@ -84,7 +84,7 @@ async def test_registry_ui_panels() -> None:
         panel(slug="one", title="One", render=blocking),
         panel(slug="two", title="Two", render=waiting, page="service", height_px=200),
     )
-    async with agent(mine=mine) as (client, _):
+    async with ui_agent(mine=mine) as (client, _):
         assert (await client.get("/v1/internal/ui/panels")).json() == [
             {
                 "Plugin": "mine",
@@ -115,7 +115,7 @@ async def test_registry_ui_panels() -> None:
 
 
 async def test_a_panel_is_sandboxed() -> None:
-    async with agent(mine=Panels(panel())) as (client, _):
+    async with ui_agent(mine=Panels(panel())) as (client, _):
         for path in ("/ui/panels/mine/it", "/ui/panels/mine/it?subject=x"):
             answer = await client.get(path)
             directives = policy(answer)
@@ -136,14 +136,14 @@ async def test_a_panel_is_sandboxed() -> None:
     ],
 )
 async def test_the_theme_of_a_panel(query: str, schemes: str) -> None:
-    async with agent(mine=Panels(panel())) as (client, _):
+    async with ui_agent(mine=Panels(panel())) as (client, _):
         answer = await client.get(f"/ui/panels/mine/it{query}")
     assert f'<meta name="color-scheme" content="{schemes}">' in answer.text
 
 
 async def test_a_complete_document_is_unchanged() -> None:
     html = "\n<!DOCTYPE html><title>whole</title>"
-    async with agent(mine=Panels(render=lambda request: html)) as (client, _):
+    async with ui_agent(mine=Panels(render=lambda request: html)) as (client, _):
         answer = await client.get("/ui/panels/mine/it")
     assert answer.text == html
     assert "sandbox" in policy(answer)
@@ -155,7 +155,7 @@ async def test_the_list_shows_each_panel_in_a_sandboxed_frame() -> None:
         panel(title=title, height_px=10**9),
         panel(slug="of-key", title="Of a key", page="key"),
     )
-    async with agent(mine=mine, other=Panels(panel())) as (client, _):
+    async with ui_agent(mine=mine, other=Panels(panel())) as (client, _):
         answer = await client.get("/ui/panels/")
         assert (await client.get("/ui/panels")).headers["Location"] == "../ui/panels/"
     assert "<script" not in answer.text
@@ -176,7 +176,7 @@ async def test_the_list_shows_each_panel_in_a_sandboxed_frame() -> None:
 
 
 async def test_a_list_without_panels_says_so() -> None:
-    async with agent() as (client, _):
+    async with ui_agent() as (client, _):
         answer = await client.get("/ui/panels/")
     assert "No plugin has a panel" in answer.text
 
@@ -211,7 +211,7 @@ async def test_panels_are_under_the_path_of_the_ui() -> None:
 )
 async def test_unknown_panels(path: str, status: int, text: str) -> None:
     mine = Panels(panel(), panel(slug="of", page="node"))
-    async with agent(mine=mine) as (client, _):
+    async with ui_agent(mine=mine) as (client, _):
         answer = await client.get(f"/ui/panels/{path}")
     assert (answer.status_code, answer.text) == (status, text)
 
@@ -254,7 +254,7 @@ async def test_a_failed_panel_shows_its_error(
     monkeypatch.setattr(isolation, "PANEL_LIMIT_S", 0.1 if "took longer" in reason else 30)
     monkeypatch.setattr(isolation, "PANEL_BYTES_MAX", 1000)
     broken = Panels(render=render, title="<i>It</i>")
-    async with agent(broken=broken, mine=Panels(panel())) as (client, plugins):
+    async with ui_agent(broken=broken, mine=Panels(panel())) as (client, plugins):
         answer = await client.get("/ui/panels/broken/it")
         assert answer.status_code == 500
         assert "<strong>&lt;i&gt;It&lt;/i&gt;</strong> of the plugin <strong>broken" in answer.text
@@ -275,7 +275,7 @@ async def test_a_panel_is_suspended_after_repeated_failures() -> None:
         calls.append(request)
         raise LookupError("none")
 
-    async with agent(broken=Panels(render=render)) as (client, _):
+    async with ui_agent(broken=Panels(render=render)) as (client, _):
         for _ in range(record.FAILURES_MAX + 2):
             answer = await client.get("/ui/panels/broken/it")
             assert answer.status_code == 500
@@ -301,7 +301,7 @@ def test_invalid_panels_are_rejected(given: dict[str, Any], reason: str) -> None
 
 async def test_plugins_may_use_the_same_slug() -> None:
     twice = Panels(panel(title="first"), panel(title="second"))
-    async with agent(twice=twice, other=Panels(panel())) as (client, plugins):
+    async with ui_agent(twice=twice, other=Panels(panel())) as (client, plugins):
         found = (await client.get("/v1/internal/ui/panels")).json()
         assert [each["Title"] for each in found] == ["first", "It"]
         (report,) = [each for each in plugins.report() if each["Name"] == "twice"]

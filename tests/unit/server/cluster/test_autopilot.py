@@ -112,7 +112,7 @@ class Cluster:
             self.autopilot.report()
 
 
-def cluster(voters: str, learners: str = "") -> Cluster:
+def fake_cluster(voters: str, learners: str = "") -> Cluster:
     roles = dict.fromkeys(voters, VotingRole.VOTER) | dict.fromkeys(learners, VotingRole.LEARNER)
     return Cluster(
         roles,
@@ -152,14 +152,14 @@ class TestHealth:
             leader_id=server_id("a"),
             last_index=1000,
             last_term=4,
-            configuration=cluster("ab").configuration,
+            configuration=fake_cluster("ab").configuration,
             followers={} if follower is None else {server_id("b"): follower},
             members=servers_of([member], "dc1"),
         )
         assert (health_error(inputs, server_id("b")) is None) is expected
 
     def test_the_leader_is_healthy_while_gossip_shows_it_alive(self) -> None:
-        three = cluster("abc")
+        three = fake_cluster("abc")
         assert three.autopilot.report().servers[0].healthy
         three.member("a", FAILED)
         assert not three.autopilot.report().servers[0].healthy
@@ -177,7 +177,7 @@ class TestHealth:
         ],
     )
     def test_failure_tolerance(self, voters: str, ill: str, expected: int) -> None:
-        some = cluster(voters, "xy")
+        some = fake_cluster(voters, "xy")
         for name in ill:
             some.member(name, FAILED)
         report = some.autopilot.report()
@@ -186,13 +186,13 @@ class TestHealth:
 
     @pytest.mark.parametrize(("ill", "expected"), [("", 2), ("b", 1), ("bc", 0)])
     def test_one_voter_is_enough_on_an_engine(self, ill: str, expected: int) -> None:
-        some = cluster("abc", "xy")
+        some = fake_cluster("abc", "xy")
         for name in ill:
             some.member(name, FAILED)
         assert failure_tolerance(some.autopilot.report().servers, "etcd") == expected
 
     async def test_the_report(self) -> None:
-        some = cluster("ab", "c")
+        some = fake_cluster("ab", "c")
         some.followers_seen["b"] = seen(match=990, silence_ms=50)
         some.autopilot.report()
         await some.spend(6)
@@ -207,7 +207,7 @@ class TestHealth:
         assert c.stable_since_ms - b.stable_since_ms == 6000
 
     def test_the_report_of_a_server_without_contact(self) -> None:
-        some = cluster("ab")
+        some = fake_cluster("ab")
         some.followers_seen.clear()
         del some.pool.by_name["b"]
         b = some.autopilot.report().servers[1]
@@ -217,7 +217,7 @@ class TestHealth:
 
 class TestPromotion:
     async def test_a_learner_becomes_a_voter_when_it_was_healthy_long_enough(self) -> None:
-        some = cluster("a", "b")
+        some = fake_cluster("a", "b")
         some.autopilot.report()
         await some.spend(8)
         await some.autopilot.act()
@@ -227,7 +227,7 @@ class TestPromotion:
         assert some.changes == [Promote(id=server_id("b"), based_on=5)]
 
     async def test_an_unhealthy_moment_restarts_the_waiting_time(self) -> None:
-        some = cluster("a", "b")
+        some = fake_cluster("a", "b")
         some.autopilot.report()
         await some.spend(8)
         some.followers_seen["b"] = seen(silence_ms=900)
@@ -241,7 +241,7 @@ class TestPromotion:
         assert len(some.changes) == 1
 
     async def test_one_learner_is_promoted_at_a_time(self) -> None:
-        some = cluster("a", "bc")
+        some = fake_cluster("a", "bc")
         some.autopilot.report()
         await some.spend(20)
         await some.autopilot.act()
@@ -250,7 +250,7 @@ class TestPromotion:
         assert [change.id for change in some.changes] == [server_id("b"), server_id("c")]
 
     async def test_a_permanent_non_voter_is_not_promoted(self) -> None:
-        some = cluster("a", "b")
+        some = fake_cluster("a", "b")
         some.member("b", ALIVE, nonvoter="1")
         some.autopilot.report()
         await some.spend(60)
@@ -258,7 +258,7 @@ class TestPromotion:
         assert some.changes == []
 
     async def test_a_new_leadership_restarts_the_waiting_time(self) -> None:
-        some = cluster("a", "b")
+        some = fake_cluster("a", "b")
         some.autopilot.report()
         await some.spend(20)
         some.autopilot.begin()
@@ -299,7 +299,7 @@ class TestPruning:
         changes: dict[str, object],
         expected: str | None,
     ) -> None:
-        some = cluster(voters)
+        some = fake_cluster(voters)
         some.settings = settings(**changes)
         for name in failed:
             some.member(name, FAILED)
@@ -313,14 +313,14 @@ class TestPruning:
     def test_a_server_that_answers_is_not_removed(
         self, status: MemberStatus, role: VotingRole
     ) -> None:
-        some = cluster("abcd", "e")
+        some = fake_cluster("abcd", "e")
         name = "b" if role is VotingRole.VOTER else "e"
         some.slandered = name
         some.member(name, status)
         assert next_removal(some.autopilot.inputs()) is None
 
     async def test_a_leader_that_is_cut_off_removes_none(self) -> None:
-        some = cluster("abcde")
+        some = fake_cluster("abcde")
         some.member("e", FAILED)
         some.may_judge.clear()
         await some.autopilot.act()
@@ -331,7 +331,7 @@ class TestPruning:
 
     async def test_a_partition_of_five_servers_removes_none(self) -> None:
         """Scenario 38, over several steps."""
-        some = cluster("abcde")
+        some = fake_cluster("abcde")
         for name in "cde":
             some.member(name, FAILED)
         for _ in range(20):
@@ -341,14 +341,14 @@ class TestPruning:
         assert some.pool.forced == []
 
     async def test_a_failed_server_is_removed_through_gossip(self) -> None:
-        some = cluster("abcd")
+        some = fake_cluster("abcd")
         some.member("b", FAILED)
         await some.autopilot.act()
         assert some.pool.forced == ["b"]
         assert some.changes == []
 
     async def test_a_server_unknown_to_gossip_is_removed_from_raft(self) -> None:
-        some = cluster("abcd")
+        some = fake_cluster("abcd")
         del some.pool.by_name["c"]
         await some.autopilot.act()
         assert some.pool.forced == []
@@ -356,7 +356,7 @@ class TestPruning:
 
     async def test_a_server_with_a_new_id_replaces_its_old_entry_even_without_cleanup(self) -> None:
         """It came back at its address with a new id, so the old id can never return."""
-        some = cluster("abcd")
+        some = fake_cluster("abcd")
         some.settings = settings(cleanup_dead_servers=False)
         del some.pool.by_name["b"]
         await some.autopilot.act()
@@ -371,7 +371,7 @@ class TestPruning:
 
     async def test_a_server_may_start_a_minute_later_than_its_cluster(self) -> None:
         """After a stop of all servers the member list starts empty. One server may start late."""
-        some = cluster("abcd")
+        some = fake_cluster("abcd")
         del some.pool.by_name["c"]
         some.autopilot.report()  # the first check by the leader
         await some.spend(autopilot.UNSEEN_MAX_S - 2)
@@ -382,7 +382,7 @@ class TestPruning:
         assert some.changes == [Remove(id=server_id("c"), based_on=5)]
 
     async def test_without_a_minimum_a_lost_disk_is_removed_at_once(self) -> None:
-        some = cluster("abc", "x")
+        some = fake_cluster("abc", "x")
         some.settings = settings(min_quorum=NO_MIN_QUORUM)
         del some.pool.by_name["c"]
         some.pool.put(server_member("x", address="c"))  # at c's address
@@ -391,7 +391,7 @@ class TestPruning:
         assert some.changes == [Remove(id=server_id("c"), based_on=5)]
 
     async def test_a_lost_disk_is_removed_after_the_promotion(self) -> None:
-        some = cluster("abc", "x")
+        some = fake_cluster("abc", "x")
         del some.pool.by_name["c"]
         some.pool.put(server_member("x", address="c"))
         await some.spend(12)
@@ -399,25 +399,25 @@ class TestPruning:
         assert [type(each) for each in some.changes] == [Promote, Remove]
 
     async def test_a_peer_that_left_gossip_is_removed(self) -> None:
-        some = cluster("abcd")
+        some = fake_cluster("abcd")
         some.member("c", LEFT)
         await some.autopilot.act()
         assert some.changes == [Remove(id=server_id("c"), based_on=5)]
 
     async def test_a_failed_learner_is_removed_without_regard_to_the_quorum(self) -> None:
-        some = cluster("abc", "x")
+        some = fake_cluster("abc", "x")
         for name in "bcx":
             some.member(name, FAILED)
         await some.autopilot.act()
         assert some.pool.forced == ["x"]
 
     def test_an_unknown_learner_counts_among_the_dead(self) -> None:
-        some = cluster("ab", "x")
+        some = fake_cluster("ab", "x")
         del some.pool.by_name["x"]
         assert next_removal(some.autopilot.inputs()) is None
 
     def test_a_server_that_came_back_with_another_name_is_kept(self) -> None:
-        some = cluster("abcd")
+        some = fake_cluster("abcd")
         some.member("b", FAILED)
         some.pool.put(server_member("b2", id=server_id("b")))
         assert next_removal(some.autopilot.inputs()) is None
@@ -439,14 +439,14 @@ class TestExpectedServers:
         ],
     )
     def test_the_default_of_min_quorum(self, voters: str, expect: int, expected: int) -> None:
-        some = cluster(voters)
+        some = fake_cluster(voters)
         some.member(voters[-1], ALIVE, expect=str(expect))  # the leader has come without the flag
         some.member("stranger", ALIVE, expect="9")
         assert min_quorum(0, some.configuration, some.autopilot.inputs().members) == expected
 
     @pytest.mark.parametrize("voters", ["abc", "abcde"])
     async def test_an_absent_server_keeps_its_vote_and_is_reported(self, voters: str) -> None:
-        some = cluster(voters)
+        some = fake_cluster(voters)
         some.member("b", FAILED, expect=str(len(voters)))
         await some.spend(300)
         await some.autopilot.act()
@@ -466,7 +466,7 @@ class TestExpectedServers:
     async def test_a_missing_voter_is_unhealthy_and_replaced_without_a_wait(
         self, voters: str, expect: int, chosen: int, healthy: bool
     ) -> None:
-        some = cluster(voters, "x")
+        some = fake_cluster(voters, "x")
         some.settings = settings(min_quorum=chosen)
         some.member("a", ALIVE, expect=str(expect))
         assert some.autopilot.report().healthy is healthy
@@ -475,7 +475,7 @@ class TestExpectedServers:
         assert some.autopilot.report().healthy
 
     async def test_a_server_has_just_returned_for_the_stabilization_time(self) -> None:
-        some = cluster("abc")
+        some = fake_cluster("abc")
         some.member("b", FAILED)
         await some.spend(2)
         some.member("b", ALIVE)
@@ -497,7 +497,7 @@ class TestRunning:
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(autopilot, "SAMPLES_MAX", 2)
-        some = cluster("ab")
+        some = fake_cluster("ab")
         some.followers_seen["b"] = seen(match=990)
         history = some.autopilot.replication_history
         for _ in range(3):
@@ -512,7 +512,7 @@ class TestRunning:
         assert history() == []
 
     async def test_it_acts_when_a_server_has_joined(self) -> None:
-        some = cluster("abcd")
+        some = fake_cluster("abcd")
         some.member("b", FAILED)
         async with asyncio.TaskGroup() as group:
             running = group.create_task(some.autopilot.run())
@@ -524,7 +524,7 @@ class TestRunning:
 
     async def test_it_acts_at_regular_intervals(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(autopilot, "HEALTH_INTERVAL_S", 0.001)
-        some = cluster("abcd")
+        some = fake_cluster("abcd")
         del some.pool.by_name["c"]
         async with asyncio.TaskGroup() as group:
             running = group.create_task(some.autopilot.run())
@@ -537,7 +537,7 @@ class TestRunning:
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(autopilot, "HEALTH_INTERVAL_S", 0.001)
-        some = cluster("abc", "x")
+        some = fake_cluster("abc", "x")
         some.settings = msgspec.structs.replace(
             some.settings, server_stabilization_time_ns=1_000_000_000
         )
@@ -552,7 +552,7 @@ class TestRunning:
     async def test_a_failed_step_is_tried_again_at_the_next_call(
         self, caplog: pytest.LogCaptureFixture
     ) -> None:
-        some = cluster("abcd")
+        some = fake_cluster("abcd")
         del some.pool.by_name["c"]
         some.error = Unavailable("another membership change is not committed yet; retry")
         await some.autopilot.act()
@@ -564,7 +564,7 @@ class TestRunning:
     def test_the_log_says_once_why_a_learner_has_no_vote(
         self, caplog: pytest.LogCaptureFixture
     ) -> None:
-        some = cluster("abc", "x")
+        some = fake_cluster("abc", "x")
         some.member("x", FAILED)
         for count in (0, 1, 1):
             some.autopilot.report()
@@ -572,7 +572,7 @@ class TestRunning:
             some.now_s += autopilot.ACT_INTERVAL_S
 
     async def test_a_deposed_leader_stops(self) -> None:
-        some = cluster("abcd")
+        some = fake_cluster("abcd")
         del some.pool.by_name["c"]
         some.error = NotLeader(None)
         with pytest.raises(NotLeader):

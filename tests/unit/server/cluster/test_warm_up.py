@@ -48,7 +48,7 @@ async def server() -> AsyncIterator[Server]:
         yield found
 
 
-def agent(name: str, status: MemberStatus = MemberStatus.ALIVE) -> Member:
+def client_member(name: str, status: MemberStatus = MemberStatus.ALIVE) -> Member:
     tags = {"role": CLIENT_ROLE, "dc": DATACENTER, PROOF_TAG: proof_tag(name)}
     return Member(name, "10.0.0.1", 8301, tags, status)
 
@@ -75,7 +75,7 @@ def is_cold(server: Server) -> bool:
 
 async def test_a_restore_holds_discovery_until_each_live_agent_has_synced(server: Server) -> None:
     for name in ("synced", "refused", "failed"):
-        server.member_changed(agent(name))
+        server.member_changed(client_member(name))
     await report_sync(server, "synced")
     await restore(server)
     assert len(server.syncs.unsynced_agents()) == 3
@@ -85,7 +85,7 @@ async def test_a_restore_holds_discovery_until_each_live_agent_has_synced(server
         await report_sync(server, "synced")
         await report_sync(server, "refused", BlockedRecord("", "node", "", "", "unknown-token", ""))
         assert not reading.done()
-        server.member_changed(agent("failed", MemberStatus.FAILED))
+        server.member_changed(client_member("failed", MemberStatus.FAILED))
     assert reading.result().value == []
 
 
@@ -93,7 +93,7 @@ async def test_a_silent_agent_holds_discovery_only_until_the_limit(
     server: Server, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(warm_up, "WAIT_S", 0.01)
-    server.member_changed(agent("silent"))
+    server.member_changed(client_member("silent"))
     await restore(server)
     await server.read(WEB, STALE)
     assert "have not synced: agents=1 first=silent" in caplog.text
@@ -103,7 +103,7 @@ async def test_only_servers_that_have_just_started_wait_for_further_agents(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(warm_up, "RECONNECT_S", 0.5)
-    server.member_changed(agent("n1"))
+    server.member_changed(client_member("n1"))
     await server.write(MarkCold(cause="rebuild"))
     arrived_s = time.monotonic()
     await report_sync(server, "n1")
@@ -121,7 +121,7 @@ async def test_all_servers_wait_after_a_former_agent_has_called_a_follower() -> 
         leader, follower = (await cluster.leader()).server, (await cluster.follower()).server
         servers = [each.server for each in cluster.members]
         await until(lambda: not any(map(is_cold, servers)))
-        leader.member_changed(agent("n1"))
+        leader.member_changed(client_member("n1"))
         follower.network.hellos.publish(FORMER_AGENT)
         assert is_cold(follower)
         await until(lambda: all(last_loss(each.machine.reader).is_cold for each in servers))
@@ -168,7 +168,7 @@ async def test_a_blank_server_waits_for_its_data_and_a_restarted_one_for_nobody(
         await cluster.leader()
         await cluster.kill(member)
         cluster.restart(member)
-        member.server.member_changed(agent("silent"))
+        member.server.member_changed(client_member("silent"))
         assert not is_cold(member.server)
         await member.server.read(WEB, ReadOptions())
 
@@ -176,7 +176,7 @@ async def test_a_blank_server_waits_for_its_data_and_a_restarted_one_for_nobody(
 async def test_a_read_that_has_waited_in_vain_does_not_blame_the_leader() -> None:
     async with cluster_of(1, hold_timeout_s=0.05) as cluster:
         server = (await cluster.leader()).server
-        server.member_changed(agent("silent"))
+        server.member_changed(client_member("silent"))
         await server.proposer.propose(MarkCold(cause="recovery"))
         with pytest.raises(CatalogCold) as raised:
             await server.read(WEB, STALE)

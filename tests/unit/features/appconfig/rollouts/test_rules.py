@@ -29,7 +29,7 @@ from support.agents.state import newest_replica
 from support.inputs.releases import release_of, report_of
 
 
-class Site:
+class WebFleet:
     """Instances of `web`, each on a node of its name. They report what they are served."""
 
     def __init__(self, count: int, **report: Any) -> None:
@@ -119,9 +119,9 @@ class Site:
             self.set(name, status)
 
 
-def trying(count: int, after_s: int = 0, **report: Any) -> Site:
+def trying(count: int, after_s: int = 0, **report: Any) -> WebFleet:
     """Release 2 has been rolling for some time. After 240 s, five or more are in the last bake."""
-    site = Site(count, **report)
+    site = WebFleet(count, **report)
     site.release()
     site.run(after_s)
     return site
@@ -138,7 +138,7 @@ def test_the_example_of_the_manual() -> None:
 
 
 def test_the_first_step_takes_one_instance_of_each_profile() -> None:
-    site = Site(6)
+    site = WebFleet(6)
     site.replica.apply(report_of("web", "i3", "i3", release=1, profiles="eu"))
     site.release()
     assert (len(site.holders()), site.served("i3")) == (2, 2)
@@ -168,7 +168,7 @@ def test_an_instance_may_be_critical_for_the_grace_time(down_s: int, state: Stat
 
 @pytest.mark.parametrize("status", [WARNING, CRITICAL])
 def test_checks_of_the_node_and_warnings_play_no_part(status: str) -> None:
-    site = Site(1)
+    site = WebFleet(1)
     site.set_node_check("i0", "disk", status)
     site.release()
     site.set("i0", WARNING)
@@ -252,7 +252,7 @@ def test_a_rejection_counts_although_its_instance_has_left(error: str, state: St
 
 
 def test_programs_that_exit_and_return_under_new_ids_end_the_rollout() -> None:
-    site = Site(4, is_fetch=True)  # so they exit before they have settled
+    site = WebFleet(4, is_fetch=True)  # so they exit before they have settled
     site.release()
     for number in range(60):
         site.run(5)
@@ -263,7 +263,7 @@ def test_programs_that_exit_and_return_under_new_ids_end_the_rollout() -> None:
 
 
 def test_programs_that_register_and_exit_in_turns_end_the_rollout() -> None:
-    site = Site(16, is_fetch=True)
+    site = WebFleet(16, is_fetch=True)
     site.release(terms=Terms(steps=("4", "all")).over(DEFAULT_TERMS))
     site.remove(*(exited := site.holders()))
     for name in exited * 15:
@@ -316,7 +316,7 @@ def test_a_second_untried_release_does_not_hide_the_harm_of_the_first() -> None:
 
 
 def test_an_approved_release_begins_with_the_instances_of_that_moment() -> None:
-    site = Site(0)
+    site = WebFleet(0)
     site.release(State.WAITING)
     site.set_all("ab", PASSING)
     site.replica.apply(ApproveRelease(number=2, applications=("web",)))
@@ -341,7 +341,7 @@ def test_later_releases_are_tried_on_the_harmed_instance(
 
 
 def test_a_harmed_instance_stays_chosen_while_another_profile_restarts() -> None:
-    site = Site(0)
+    site = WebFleet(0)
     for name in "abcd":
         site.report["profiles"] = "eu" if name in "ab" else "us"
         site.set(name, PASSING)
@@ -363,7 +363,7 @@ def test_a_release_that_replaces_one_in_its_last_step_begins_on_one_instance() -
 # Going back
 
 
-def restarts_together(site: Site, number: int) -> list[int]:
+def restarts_together(site: WebFleet, number: int) -> list[int]:
     """Each instance needs 5 s to start once it has lost the release with this number."""
     batches, restarted = [], set[str]()
     site.has_heartbeats = False
@@ -429,7 +429,7 @@ def test_the_work_of_a_release_grows_in_line_with_its_rollouts() -> None:
 @pytest.mark.slow
 def test_the_work_for_a_failing_instance_does_not_grow_with_the_fleet() -> None:
     def cpu_s(count: int) -> float:
-        site = Site(0, follows=False)
+        site = WebFleet(0, follows=False)
         site.release()  # from now on, no instance reports
         site.set_all(names := [f"i{number}" for number in range(count)], PASSING)
         site.release()
