@@ -1,4 +1,4 @@
-"""Writes the number of the format (`registry.values.format`) into a store, and checks it."""
+"""Stores the format version (`registry.values.format`) in a new store, and checks it on opening."""
 
 from __future__ import annotations
 

@@ -32,10 +32,10 @@ def decode_part(encoded: bytes) -> bytes:
 
 
 def encode_parts(*parts: str | bytes) -> bytes:
-    """Encode all parts with a separator after each: the prefix of all longer keys."""
+    """Encode parts, each followed by a separator. The result also works as a scan prefix."""
     return b"".join(map(encode_part, parts))
 
 
-#: Eight bytes, big-endian, so that keys sort by number. Each write needs several.
+#: Encodes a number as eight big-endian bytes, so that keys sort by number.
 encode_u64: Callable[[int], bytes] = struct.Struct(">Q").pack
 decode_u64: Callable[[bytes], int] = int.from_bytes

@@ -35,7 +35,7 @@ _STAGED_EPOCH = -1
 
 @dataclass(slots=True)
 class _Page:
-    """A sorted run of neighbouring keys with their values; `epoch` is that of its creation."""
+    """A sorted run of keys with their values. `epoch` is the epoch in which it was created."""
 
     epoch: int
     keys: list[bytes] = field(default_factory=list)
@@ -104,7 +104,8 @@ class _Pages:
 
     def _split(self, number: int, at: int) -> None:
         page = self.pages[number]
-        # Inserting in ascending order then leaves full pages instead of half-full ones.
+        # When appending at the end, split off only the new key, so that a bulk load fills its
+        # pages.
         ascending = number == len(self.pages) - 1 and at == len(page.keys) - 1
         cut = at if ascending else len(page.keys) // 2
         upper = _Page(self.epoch, page.keys[cut:], page.values[cut:])
@@ -149,7 +150,7 @@ class _Pages:
 
 
 class _View:
-    """Reading, for the store and its snapshots. Raises `StorageError` once closed."""
+    """The read methods that the store and its snapshots share. They raise once it is closed."""
 
     __slots__ = ("__weakref__", "_view")
 

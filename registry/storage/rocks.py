@@ -5,15 +5,14 @@ it durable. In rocksdict, `write` holds the interpreter lock, even during an fsy
 releases it. So a thread can sync while the event loop continues to write (see
 `docs/architecture.md`).
 
-**Recovery (R-9).** After a power failure the unsynced end of the log may be torn, and must be cut.
-Damage before that must be refused, because acknowledged data is lost. None of RocksDB's recovery
-modes distinguishes the two: *point in time* stops at the first bad record and silently drops
-everything after it; *tolerate corrupted tail* refuses a tail with a bad checksum and can skip a gap
-between two logs; *absolute consistency* refuses every tear. Only the position of the last sync
-makes the difference visible. So `sync` writes the sequence number that it made durable to the file
-`SYNCED`. The file is overwritten in place, 12 bytes, and not synced itself, so after a power
-failure its number may be some seconds old. An old number may accept a tear that should be refused,
-but never refuses a good log. Opening a directory works like this:
+**Recovery (R-9).** After a power failure the unsynced end of the log may be *torn*, which is
+harmless: it is cut off. Damage before the last sync has lost acknowledged data, so the store must
+refuse to open. RocksDB cannot tell the two apart. Its mode *point in time* silently drops
+everything after the first bad record, and *absolute consistency* refuses even a harmless tear.
+
+So `sync` writes the sequence number that it made durable to the file `SYNCED`. That file is not
+synced itself, so after a power failure its number may be some seconds old. An old number may let
+recent damage pass as a tear, but never refuses a good log. Opening works like this:
 
     manifest and tables, read-only                           damaged: Corrupt, nothing was changed
     structure of the logs (wal.py), which must continue the tables
@@ -98,23 +97,22 @@ _OPEN_FILES_MAX = 256
 # memtable is written out as a table, in which they are indexed.
 _RANGE_DELETIONS_MAX = 64
 
-# Limits of one run that a snapshot's scan reads from the shared cursor. A run costs one seek (4
-# µs), and an unused pair 0.4 µs. Many callers need only the first pairs, so the first run is short.
+# A snapshot's scan reads in batches (*runs*) of these sizes. Each run costs a seek (4 µs), and each
+# unused pair 0.4 µs. The first run is short, because many callers need only a few pairs.
 _FIRST_RUN_PAIRS, _RUN_PAIRS_MAX, _RUN_BYTES_MAX = 8, 128, MIB
 
 # After this number of pairs, a scan without a limit changes to a faster iterator. The change costs
 # two more seeks.
 _SHORT_SCAN_PAIRS = 32
 
-# Maximum size of a staged table. RocksDB counts each table as one to merge soon, and slows down
-# writes at twenty.
+# The largest staged table. It is large because RocksDB slows down writes at twenty new tables.
 _STAGED_BYTES_MAX = 256 * MIB
 
-# The start reads all tables if they are no larger together. In a larger store, which would start
-# too slowly, the first read of a damaged block finds it.
+# Up to this total size, all tables are verified at startup. A larger store would start too slowly,
+# so its damage is only found when a block is read.
 _VERIFIED_BYTES_MAX = 16 * MIB
 
-# Any directory without logs. With it, a read-only opening sees only the tables.
+# Any directory without log files. Used as the log directory, it makes RocksDB see only the tables.
 _NO_LOGS = os.path.dirname(__file__)
 
 _STAGED_FILES = "STAGED-"
@@ -126,7 +124,7 @@ _DAMAGED = ("Corruption", "checksum mismatch", "No such file or directory")
 
 
 def translate(error: Exception, directory: Path, suspects: str = "") -> StorageError:
-    """Our error for one of rocksdict or the system; it names the place and the remedy.
+    """Convert an error of rocksdict or the OS into ours, naming the place and the remedy.
 
     `suspects` are the files to name for damage, if RocksDB names no table.
     """
@@ -166,8 +164,8 @@ def translate(error: Exception, directory: Path, suspects: str = "") -> StorageE
 def _options(recovery: DBRecoveryMode, cache: Cache) -> Options:
     table = BlockBasedOptions()
     table.set_block_cache(cache)
-    # Indexes and filters stay in memory, 3 bytes for each key. The cache has 64 parts of 1 MiB, and
-    # a filter of 800,000 keys fits into none: each read would read it again, which takes 1 ms.
+    # Keep indexes and filters outside the block cache (3 bytes per key). A filter for 800,000 keys
+    # fits in none of the cache's 1 MiB shards, so every read would reload it, taking 1 ms.
     table.set_cache_index_and_filter_blocks(False)
     table.set_bloom_filter(10, False)
     table.set_data_block_index_type(DataBlockIndexType.binary_and_hash())
@@ -204,7 +202,7 @@ def _options(recovery: DBRecoveryMode, cache: Cache) -> Options:
 
 
 def _finish_table(writer: Any, path: Path) -> None:
-    """Sync a new table, and read it once: RocksDB has told the kernel to forget its pages.
+    """Sync a new table, and read it back into the page cache, from which RocksDB evicts it.
 
     Without that, each read of a state that was just installed waits for the disk: 1 ms instead of
     15 µs, and the server falls behind again.
@@ -271,13 +269,13 @@ class _Opening(msgspec.Struct, frozen=True):
         manifest = current_manifest(self.directory)
         in_tables, oldest_log, tables = self._read_tables(manifest)
         logs = [path for path in log_files(self.directory) if log_number(path) >= oldest_log]
-        # A manifest that has lost its end looks like a lost log, but leaves unknown tables.
+        # Tables that the manifest does not list suggest that the manifest is truncated, not a log.
         suspects = [manifest] if set(self.directory.glob("*.sst")) - tables else []
         end = follow_logs(logs, in_tables)
         reached = end.reached if isinstance(end, Tear) else end
         suspects += logs
         if reached == in_tables:
-            suspects.append(self.directory / "*.log")  # no file lists the names of the logs
+            suspects.append(self.directory / "*.log")  # a log may be missing; its name is unknown
         if isinstance(end, Tear):
             self._cut(end, logs, suspects)
         elif reached < (self.synced or 0):
@@ -285,7 +283,7 @@ class _Opening(msgspec.Struct, frozen=True):
         return logs
 
     def _read_tables(self, manifest: Path) -> tuple[int, int, set[Path]]:
-        """Their last sequence number, the number of the first log after them, and their files."""
+        """Return the tables' last sequence number, the oldest needed log, and the table files."""
         recovery = DBRecoveryMode.point_in_time()
         try:
             with closing(self._opened(recovery, read_only=True, logs=_NO_LOGS)) as database:
@@ -308,7 +306,7 @@ class _Opening(msgspec.Struct, frozen=True):
                 "start the agent on it once"
             )
         reached = tear.reached
-        # The structure trusts the number of operations in a batch, which may be the damaged part.
+        # `tear.reached` ignores checksums and may rest on a damaged count, so ask RocksDB too.
         if not any(map(has_recyclable_record, logs)):
             reached = min(reached, self._last_readable())
         if self.synced is None or reached < self.synced:
@@ -348,7 +346,8 @@ def _read_every_block(database: Rdict) -> None:
     """Raise rocksdict's error if a block has a wrong checksum."""
     options = ReadOptions()
     options.fill_cache(False)  # type: ignore[call-arg]  # its stub lacks the argument
-    # `keys` is fast, but ends silently at a damaged block. The cursor repeats its last step.
+    # `keys` is fast, but ends silently at a damaged block. So continue from its last key with a
+    # cursor, which does report damage.
     last = deque(database.keys(read_opt=options), maxlen=1)
     cursor = database.iter(options)
     cursor.seek(last[0] if last else b"")
@@ -425,7 +424,7 @@ class RocksSnapshot:
     def _run(
         self, start: bytes, stop: bytes | None, reverse: bool, pairs_max: int
     ) -> tuple[list[_Pair], bool]:
-        """The first pairs of a range (the last ones if `reverse`), and whether they are all."""
+        """Read up to `pairs_max` pairs of a range. Also returns whether the range is exhausted."""
         with self._lock:
             cursor = self._cursor
             if cursor is None:
@@ -557,7 +556,7 @@ class RocksStore:
             _seek(cursor, start, stop, reverse)
             valid, key, value = cursor.valid, cursor.key, cursor.value
             step = cursor.prev if reverse else cursor.next
-            left = limit or 0  # without a limit, it counts the pairs below zero
+            left = limit or 0  # without a limit this goes negative, and so counts the pairs
             while valid():
                 found = key()
                 if reverse and found < start:
@@ -720,5 +719,6 @@ class RocksStore:
             return error
         translated = translate(error, self.directory)
         if isinstance(translated, Corrupt) and ".sst" in str(error):
-            self._failure = translated  # the next write ends the server, so that another one leads
+            # Makes the next write stop this server, so that another takes over.
+            self._failure = translated
         return translated

@@ -31,7 +31,7 @@ class ThrottledReader:
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[tuple[bytes, bytes]]:
-        self.throttle.step()  # many short scans are long work too
+        self.throttle.step()  # so that many short scans also cause pauses
         pairs = self._snapshot.scan(start, stop, reverse=reverse, limit=limit)
         return self.through(pairs)
 
@@ -41,11 +41,11 @@ class ThrottledReader:
 
 
 def through(reader: Reader, rows: Iterable[T]) -> Iterable[T]:
-    """The rows, for long work on them: the reader of a query paces them like those of a scan."""
+    """Iterate over `rows`, with pauses for the event loop if `reader` is throttled."""
     paced: Callable[[Iterable[T]], Iterable[T]] = getattr(reader, "through", iter)
     return paced(rows)
 
 
 def step_of(reader: Reader) -> Callable[[], None]:
-    """The function to call often during long work on what was read. It pauses in the background."""
+    """Return a function to call often during long work. It pauses if `reader` is throttled."""
     return reader.throttle.step if isinstance(reader, ThrottledReader) else lambda: None

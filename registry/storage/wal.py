@@ -1,4 +1,4 @@
-"""How far RocksDB's log files are complete, by their structure, and how far they were synced.
+"""Checks the structure of RocksDB's write-ahead logs, and records how far they were synced.
 
 RocksDB verifies the checksum of every record, but misses two kinds of damage. A damaged type byte
 can turn a record into a *recyclable* one. RocksDB takes that for an old leftover before it verifies
@@ -57,7 +57,7 @@ class LogContent(msgspec.Struct, frozen=True):
 
 
 class Tear(msgspec.Struct, frozen=True):
-    """The position where the logs stop being valid: in `path` at `end`, with `later` logs after it.
+    """Where the logs stop being valid: at offset `end` of `path`. `later` are the logs after it.
 
     `reached` is the last sequence number before it.
     """
@@ -133,7 +133,7 @@ def follow_logs(logs: Sequence[Path], in_tables: int) -> Tear | int:
     number in the tables.
     """
     reached = in_tables
-    previous: Tear | None = None  # the end of the log before
+    previous: Tear | None = None  # where the previous log ended
     for position, path in enumerate(logs):
         content, later = read_log(path.read_bytes()), tuple(logs[position + 1 :])
         if content.first is not None and content.first > reached + 1:
@@ -147,7 +147,7 @@ def follow_logs(logs: Sequence[Path], in_tables: int) -> Tear | int:
 
 
 def has_recyclable_record(path: Path) -> bool:
-    """Whether RocksDB may read this log or manifest without end. Both have the same records."""
+    """Whether a log or manifest has a record type that could make RocksDB loop forever."""
     raw = path.read_bytes()
     for block in range(0, len(raw), BLOCK_BYTES):
         offset, end = block, min(block + BLOCK_BYTES, len(raw))
