@@ -7,7 +7,6 @@ bytes that this package does not interpret. Errors of `registry.errors` cross th
 text and fields (`faults`).
 
 Start at `stream`, the protocol without a socket. `connection` and `server` run it on sockets.
-`pool` keeps one connection per peer, and pauses before it dials a failed peer again.
-`security` says what protects the connections, and `encryption` does it. `foreign` gives the
-connections of other protocols to those who serve them.
+`pool` keeps one connection per peer. `security` has the settings that `encryption` enforces.
+`foreign` hands connections in other protocols, such as Consul's, to plugins.
 """

@@ -1,4 +1,4 @@
-"""The client of an accepted connection, and what it has proved."""
+"""The client of an accepted connection, and how it has authenticated."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ class Caller(msgspec.Struct, eq=False):
 
     hello: Hello
     address: str
-    #: Whether it was proved to be the server that `hello` names.
+    #: Whether the caller was verified to be the server that `hello` names.
     is_identified: bool = False
     #: Whether it proved with a certificate that it is a server of this datacenter. A call that a
     #: server relays from another datacenter never has this proof.
     has_server_certificate: bool = False
-    #: False if this port tells servers by their certificates, and the caller has no such proof.
+    #: False if this port requires a server certificate from servers, and the caller has none.
     may_be_server: bool = True
-    #: Whether it proved the gossip key. The connection is then encrypted, by that key or by TLS.
+    #: Whether the caller proved that it has the gossip key. The connection is then encrypted.
     has_gossip_key: bool = False
-    #: Whether it has no certificate, and may only ask for one.
+    #: Whether the caller has no certificate yet, and may only request one (`auto_encrypt`).
     is_applicant: bool = False
     #: Called when the connection ends, to free what is kept for this caller.
     on_end: list[Callable[[], None]] = msgspec.field(default_factory=list)

@@ -25,13 +25,13 @@ logger = logging.getLogger("registry.rpc")
 #: If more bytes than this wait to be sent, because the peer reads slowly, new requests wait too.
 SEND_BUFFER_BYTES = 1 << 20
 
-#: Smaller requests and answers wait for the end of the event loop's iteration, and share one write.
-#: Larger ones are written at once, so that a full send buffer stops the next ones.
+#: Messages up to this size are batched into one write per event loop iteration. Larger messages are
+#: written at once, so that a full send buffer holds back the next.
 GATHERED_BYTES_MAX = 4096
 
 #: How often an idle peer is pinged.
 IDLE_PING_S = 10.0
-#: How often a peer is pinged that owes only the answers to long polls.
+#: How often a peer is pinged while only long polls (blocking reads) are open.
 LONG_POLL_PING_S = 4.0
 
 
@@ -71,7 +71,7 @@ class Connection(asyncio.Protocol):
         #: Done when the peer has said Hello; fails with `Unreachable`.
         self.opened: asyncio.Future[None] = self._loop.create_future()
         self._answers: dict[int, asyncio.Future[bytes]] = {}
-        self._long_polls = 0  # among the open calls
+        self._long_polls = 0  # how many of the open calls are long polls
         self._writable = asyncio.Event()
         self._writable.set()
         self._reason = "it was closed"
@@ -121,7 +121,8 @@ class Connection(asyncio.Protocol):
     async def call(self, method: str, body: bytes, *, is_long_poll: bool = False) -> bytes:
         """Send a request and return the answer. Cancelling the call cancels the request.
 
-        A long poll is open nearly all the time. It causes few pings, and notices silence later.
+        Set `is_long_poll` for a call that mostly waits. The peer is then pinged less often, so its
+        failure is noticed later.
 
         Raises `Unreachable` if nothing was sent, `ConnectionLost` if the connection ended before
         the answer, and any `RegistryError` that the peer raised.
@@ -169,7 +170,8 @@ class Connection(asyncio.Protocol):
     def check(self, silence_max_s: float, stalled_s: float = 0.0) -> None:
         """Ping the peer if needed. End the connection after `silence_max_s` without an answer.
 
-        The last `stalled_s` do not count: this process stood still, so an answer may be unread.
+        `stalled_s` is how long this process was just paused. That time is not counted, because the
+        answer may be waiting in the socket.
         """
         now = self._loop.time()
         if self._pinged_at is not None:
@@ -215,7 +217,7 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         if not self.has_ended:
-            # Any other error is a TCP timeout: the peer is silent, and it is not known why.
+            # A reset or a clean close comes from the peer. Any other error is a TCP timeout.
             self.ended_by_peer = error is None or isinstance(error, ConnectionError)
         if self.ended_by_peer and not self.opened.done():
             self._reason = HandshakeFailed.CLOSED if self.is_encrypted else NoGreeting.REASON
@@ -262,7 +264,10 @@ class Connection(asyncio.Protocol):
             self._transport.write(data)
 
     def _discard_unsent(self) -> None:
-        """Else the kernel delivers a write when the partition heals, and it undoes later ones."""
+        """Make the kernel drop unsent data on close.
+
+        Otherwise an old write could arrive after a partition heals, and overwrite newer writes.
+        """
         if self._transport and (sock := self._transport.get_extra_info("socket")):
             with suppress(OSError):
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -309,7 +314,7 @@ async def dial(
     bind_ip = security.rules.bind_ip if security else ""
     if security is None or not security.rules.protects_dialling:
         return await _open(Connection(address, hello, limits), bind_ip, timeout_s)
-    from registry.rpc.encryption.channel import dialling_channels  # late: it is optional
+    from registry.rpc.encryption.channel import dialling_channels  # imported only if needed
 
     if security.rules.awaits_certificate:
         raise Unreachable(address, "this agent has no certificate yet")
@@ -333,7 +338,8 @@ async def _open(connection: Connection, bind_ip: str, timeout_s: float) -> Conne
     host = host.strip("[]")
     source = source_address(bind_ip, host)
     loop = asyncio.get_running_loop()
-    is_handed_out = False  # a cancellation or the timeout can arrive together with the Hello
+    # Unless the connection is returned, it must be closed, even if the Hello has just arrived.
+    is_handed_out = False
     try:
         async with asyncio.timeout(timeout_s):
             await loop.create_connection(lambda: connection, host, int(port), local_addr=source)

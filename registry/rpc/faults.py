@@ -38,7 +38,7 @@ def error_of(fault: Fault) -> RegistryError:
     """Convert a received fault to the error that is raised here."""
     known = {kind.__name__: kind for kind in _subclasses(RegistryError)}
     kind = next((known[name] for name in fault.kinds if name in known), RegistryError)
-    # The constructors differ, and build the text from fields. Here both are already known.
+    # Bypass `__init__`: each error class has its own arguments, and the text is already built.
     error = kind.__new__(kind)
     error.args = (fault.text,)
     vars(error).update(fault.fields)

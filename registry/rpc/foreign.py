@@ -1,9 +1,9 @@
-"""Connections to the server port in a foreign protocol, which runs on another event loop.
+"""Hands connections that speak another protocol, such as Consul's RPC, to a plugin.
 
-The listener reads the first bytes, and gives the socket away. A `ForeignSession` stays on the
-agent's loop: it counts the connection, and ends it. The protocol uses a `ForeignConnection` on its
-own loop, so its bytes and its TLS take no time of the agent's loop. `registry.hooks` describes the
-connection's methods, as `ServerConnection`.
+The server port recognizes the protocol by the first byte. The plugin then serves the socket on its
+own event loop, through a `ForeignConnection`, so its I/O and TLS do not hold up the agent's loop. A
+`ForeignSession` stays on the agent's loop, to count the connection and to end it.
+`registry.hooks.ServerConnection` documents the methods that the plugin uses.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ logger = logging.getLogger("registry.rpc")
 
 T = TypeVar("T")
 
-#: The most that one step reads or writes.
+#: The most bytes read or written at a time.
 _CHUNK_BYTES = 64 << 10
 
 
@@ -65,7 +65,7 @@ FindProtocol = Callable[[int], ForeignProtocol | None]
 
 
 class _Budgets:
-    """What the callers of one owner share. Only the owner's event loop uses it."""
+    """The limits shared by all connections of one plugin. Only its event loop may use them."""
 
     def __init__(self, settings: RpcServerSettings) -> None:
         self.calls = CallBudget(CALLS_SCALE)
@@ -84,7 +84,7 @@ class ForeignCallers:
     ) -> None:
         self.settings, self.security, self.log_refusal = settings, security, log_refusal
         self.sessions: dict[ForeignSession, asyncio.Task[None]] = {}
-        #: The established connections of each address. They do not count against the agents' own.
+        #: Established foreign connections per address, counted apart from our own RPC connections.
         self.established = Counter[str]()
         self._budgets: dict[str, _Budgets] = {}
 
@@ -110,7 +110,7 @@ class ForeignSession:
         self.loop = asyncio.get_running_loop()
         self.settings, self.security = callers.settings, callers.security
         self.host, port = accepted.peer
-        #: Each connection is a caller of its own, because several agents may share an address.
+        #: Give each connection its own fair share, because several agents may have one address.
         self.path: CallerPath = (*accepted.caller, f"{self.host}:{port}")
         self.budgets = callers.budgets_of(protocol.owner)
         self._connection = ForeignConnection(self, sock, received)
@@ -123,7 +123,7 @@ class ForeignSession:
 
     async def _serve(self) -> None:
         current_caller.set(self.path)
-        with suppress(RegistryError):  # the owner is busy, or its failure is reported
+        with suppress(RegistryError):  # the plugin is busy, or its failure was already reported
             if refusal := await self._protocol.serve(self._connection):
                 self.warn(f"caller refused: {refusal}")
 
@@ -151,7 +151,8 @@ class ForeignSession:
         if self._is_outdated or self._connection.idle_s > self.settings.silence_max_s:
             self.end()
         elif reason := self._protocol.outdated_error() or self._tls_error():
-            # Open calls may finish until the next check. A valid caller connects again.
+            # Let open calls finish until the next check. The caller can reconnect and authenticate
+            # again.
             self._is_outdated = True
             self.say_goodbye(reason)
 
@@ -191,7 +192,7 @@ class ForeignSession:
 
 
 class ForeignConnection:
-    """Implements `registry.hooks.ServerConnection`. Its session uses only the last methods."""
+    """A connection as the plugin sees it. Implements `registry.hooks.ServerConnection`."""
 
     def __init__(self, session: ForeignSession, sock: socket.socket, received: bytes) -> None:
         self._session, self._socket = session, sock
@@ -209,8 +210,8 @@ class ForeignConnection:
         self._ending = asyncio.Event()
         self._is_ending = False
         self._loop: asyncio.AbstractEventLoop | None = None
-        #: The side that takes it closes the socket: an event loop may still watch the socket while
-        #: the other side gives up.
+        #: The event loop that acquires this lock closes the socket. So the agent's loop never
+        #: closes a socket that the plugin's loop still watches.
         self._ownership = threading.Lock()
         self._limit: asyncio.Timeout | None = None
         self._unfinished = Claim(session.budgets.unfinished, session.path, self._displaced)
@@ -224,7 +225,7 @@ class ForeignConnection:
         try:
             async with (
                 asyncio.timeout(self._session.settings.handshake_timeout_s) as self._limit,
-                task_group() as group,  # gives one error, also if `serve` raises a group
+                task_group() as group,  # unwraps an exception group into a single error
             ):
                 group.create_task(serve())
             if self._is_established:
@@ -255,7 +256,7 @@ class ForeignConnection:
         expire(self._limit)
 
     async def start_tls(self, *, is_applicant: bool = False, authorities: str = "") -> None:
-        from registry.rpc.encryption.tls_layer import TlsLayer  # late: it is optional
+        from registry.rpc.encryption.tls_layer import TlsLayer  # imported only if needed
 
         if self.tls is not None:
             raise Rejected("it starts TLS within TLS")
@@ -287,7 +288,7 @@ class ForeignConnection:
     async def _receive(self) -> bytes:
         data, self._received = self._received, b""
         if not data:
-            # `sock_recv` never yields to others while a caller keeps sending.
+            # Let other tasks run: `sock_recv` never yields while data keeps arriving.
             await asyncio.sleep(0)
             try:
                 data = await asyncio.get_running_loop().sock_recv(self._socket, _CHUNK_BYTES)
@@ -301,7 +302,7 @@ class ForeignConnection:
         try:
             return tls.receive(data)
         finally:
-            if not was_open:  # the handshake, or the alert that tells the caller what is wrong
+            if not was_open:  # send the handshake's reply, or the alert that explains its failure
                 with suppress(ConnectionError):
                     await self._send(b"")
 
@@ -320,7 +321,8 @@ class ForeignConnection:
 
     def hold(self, *, unfinished_bytes: int, unsent_bytes: int) -> None:
         self._validate_established()
-        if self._socket.fileno() >= 0:  # after the end, nothing would release it
+        # Once the socket is closed, nothing would release the claims.
+        if self._socket.fileno() >= 0:
             self._unfinished.resize(unfinished_bytes)
             self._unsent.resize(unsent_bytes)
 

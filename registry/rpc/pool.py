@@ -42,11 +42,11 @@ _OTHER_CLUSTER = "is part of another cluster"
 
 
 class RpcPoolSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Times in seconds."""
+    """The timeouts and limits of outgoing connections. Times are in seconds."""
 
     connect_timeout_s: float = 3.0
-    #: How often a peer that owes an answer is pinged, and how long it may be silent after that. A
-    #: cut cable is noticed one to two intervals later than `silence_max_s`.
+    #: How often a peer with open requests is pinged, and how long it may take to answer the ping. A
+    #: dead link is noticed one or two intervals after `silence_max_s`.
     ping_interval_s: float = 0.5
     silence_max_s: float = 3.0
     #: A connection that is not used for this long is closed.
@@ -64,7 +64,7 @@ class _Peer(msgspec.Struct):
     connection: Connection | None = None
     dialling: asyncio.Future[Connection] | None = None
     revived: asyncio.Event = msgspec.field(default_factory=asyncio.Event)
-    #: How often in a row it closed the connection without a Hello.
+    #: How many times in a row the peer closed the connection without a Hello.
     missing_hellos: int = 0
     #: Why the last attempt failed, if it failed in the handshake of TLS or of the gossip key.
     handshake_error: str = ""
@@ -90,7 +90,7 @@ class Pool:
         self._random = rng or random.Random()
         #: The id of this agent's cluster. Servers of other clusters refuse new connections.
         self.cluster = self.former_cluster = ""
-        #: The address of each server that has refused for that reason.
+        #: Publishes the address of each server that refuses us because it is in another cluster.
         self.foreign_servers = Publisher[str]()
         self._dial_peer = dial_peer or (
             lambda address: dial(
@@ -192,7 +192,7 @@ class Pool:
             peer.connection.close()
 
     def no_leader(self) -> NoLeader:
-        """Return the error if no server was reached. It names those with another protocol."""
+        """Build the error for "no server reached", with any protocol or handshake problem."""
         other_protocol = [
             address
             for address, peer in self._peers.items()
@@ -201,7 +201,7 @@ class Pool:
         if not other_protocol:
             errors = (peer.handshake_error for peer in self._peers.values())
             return NoLeader(next(filter(None, errors), ""))
-        # A proxy whose server is down behaves the same, so the text also says what was observed.
+        # A proxy whose server is down looks the same, so also say what we observed.
         names = ", ".join(sorted(other_protocol))
         return NoLeader(f"{names} speaks another protocol (it closes without a greeting)")
 
@@ -280,7 +280,7 @@ class Pool:
         for connection in list(self._connections):
             if connection in current:
                 idle = now - connection.used_at > settings.idle_max_s
-            else:  # forgotten; its last caller may still have a follow-up request
+            else:  # the peer was removed: wait briefly, in case a follow-up request comes
                 idle = now - connection.heard_at > settings.ping_interval_s
             if connection.has_ended or (idle and not connection.calls_open):
                 connection.close()

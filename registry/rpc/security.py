@@ -1,4 +1,4 @@
-"""What protects the RPC connections of one agent. `registry.rpc.encryption` enforces it."""
+"""The TLS and gossip key settings of an agent's RPC. `registry.rpc.encryption` applies them."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-#: The name (ALPN, RFC 7301) with which both sides of a TLS handshake agree that the gossip key is
-#: only proved, and does not encrypt. An acceptor offers it if it verifies the caller's certificate.
+#: The ALPN name (RFC 7301) by which both sides agree that TLS alone encrypts, and the gossip key
+#: only authenticates. An acceptor offers it only if it verifies the caller's certificate.
 BOUND_KEY_PROTOCOL = "registry-bound-key"
 
 
 class TlsPurpose(enum.Enum):
     """The certificate that a dialler shows. The value is the first byte of the connection."""
 
-    CONFIGURED = 0x16  # that of `cert_file`, if any; this byte is the start of TLS itself
-    ISSUED = 0x82  # one that the servers have issued (`auto_encrypt`)
-    APPLYING = 0x83  # none: the dialler comes to ask for one
+    CONFIGURED = 0x16  # the certificate in `cert_file`, if any; 0x16 is TLS's own first byte
+    ISSUED = 0x82  # a certificate that the servers have issued (`auto_encrypt`)
+    APPLYING = 0x83  # no certificate: the dialler wants to request one
 
 
 class SecurityRules(msgspec.Struct, frozen=True, kw_only=True):
-    """The part that comes from the configuration. A reload replaces it."""
+    """The security settings that come from the configuration. A reload replaces them."""
 
     datacenter: str = ""
     domain: str = ""
@@ -34,7 +34,7 @@ class SecurityRules(msgspec.Struct, frozen=True, kw_only=True):
     #: For outgoing connections; None: no TLS.
     dialling: ssl.SSLContext | None = None
     purpose: TlsPurpose = TlsPurpose.CONFIGURED
-    awaits_certificate: bool = False  # the servers have not issued the first one yet
+    awaits_certificate: bool = False  # the servers have not issued our first certificate yet
     dials_only_tls: bool = False
     verifies_server_name: bool = False
 
@@ -61,7 +61,7 @@ class SecurityRules(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(eq=False)
 class RpcSecurity:
-    """Shared by the listener and all pools of an agent."""
+    """An agent's current security settings and keys, shared by its listener and its RPC pools."""
 
     rules: SecurityRules
     #: Return the current keys of the gossip pools, primary first.

@@ -5,12 +5,12 @@ an error of `registry.errors`, the caller gets that error. It is cancelled when 
 the request or disconnects. If a peer does not read its answers, the server stops reading its
 requests, so that neither side buffers without limit.
 
-Without `RpcSecurity`, any host may connect. So callers get fair shares of connections, calls and
-memory (`registry.runtime.shares`). A connection that was proved to come from a server of the
-cluster (`Identify`) has no limit. The other connections of that server, which carry forwarded
-requests, have a budget of their own.
+Without TLS or a gossip key, any host may connect. So callers get fair shares of connections, calls
+and memory (`registry.runtime.shares`). A connection that is verified to come from a server of the
+cluster (`Identify`) has no limit. That server's other connections carry forwarded requests, and
+share a separate budget: its *reserve*.
 
-A connection that begins with the byte of another protocol is given away (`foreign`), or refused.
+A connection in another protocol is handed to a plugin (`foreign`), or refused.
 """
 
 from __future__ import annotations
@@ -69,14 +69,15 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("registry.rpc")
 
-#: How long a stopping server waits for open requests. Most take milliseconds. Those that wait for a
-#: change take minutes, and their callers send them again to another server.
+#: How long a stopping server waits for open requests. Most take milliseconds. Blocking reads take
+#: minutes, so they are cut off, and their callers retry on another server.
 DRAIN_S = 0.5
 
-#: Within one period, each refused host is logged once, and at most this many.
+#: Log each refused host once per period, and at most `REFUSAL_LINES_MAX` hosts.
 REFUSAL_LINES_MAX, REFUSAL_PERIOD_S = 1000, 3600.0
 
-#: A caller's pings wait behind its large frame. Ours tell it meanwhile that we are alive.
+#: How often we ping a caller while its large frame arrives. Its own pings are stuck behind that
+#: frame, so it would think that we are dead.
 _ARRIVING_PING_S = 0.25
 
 _NOT_SERVED = (
@@ -97,7 +98,7 @@ Identify = Callable[[Hello, str], Awaitable[str]]
 #: Returns the urgency and the kind of a request, given by method and body.
 Classify = Callable[[str, bytes], tuple[Urgency, str]]
 
-#: What a request without a task takes beside its own bytes.
+#: The estimated memory overhead of a queued request.
 _TICKET_BYTES = 1024
 
 _WAITED_TOO_LONG = fault_of(WaitedTooLong())
@@ -124,10 +125,10 @@ class RpcServer:
         self.notices: dict[str, NoticeHandler] = {}
         self.count = recorder.count
         self.count_request = recorder.counter("rpc.request").add
-        #: None if callers need not be identified.
+        #: Verifies that a caller is the server it claims to be. None skips that check.
         self.identify = identify
         self.classify = classify
-        #: The calls of all agents together. Each server has its own, in `_reserves`.
+        #: The budget that all client agents share. Each server has its own, in `_reserves`.
         self.calls = CallBudget(CALLS_SCALE)
         self.unfinished = Budget(self.settings.unfinished_bytes_max, "unfinished requests")
         self.waiting = Budget(
@@ -143,7 +144,7 @@ class RpcServer:
         self._sessions: dict[_Session, None] = {}
         #: The sessions of each address that were accepted after their Hello, oldest first.
         self._welcomed: defaultdict[str, dict[_Session, Caller]] = defaultdict(dict)
-        #: The reserve of each server that was identified, by its id, with its IP address.
+        #: Server id -> IP address and separate call budget, for each verified server.
         self._reserves: dict[str, tuple[str, CallBudget]] = {}
         #: Hosts that were already logged as refused, each with the reason.
         self._refusal_log_limiter = LogLimiter(REFUSAL_LINES_MAX, REFUSAL_PERIOD_S)
@@ -157,7 +158,7 @@ class RpcServer:
         handlers: Mapping[str, RpcHandler],
         notices: Mapping[str, NoticeHandler] | None = None,
     ) -> None:
-        """Add handlers. A method can have only one."""
+        """Register handlers by method name. Each method can have only one handler."""
         for method in [*handlers, *(notices or {})]:
             if method in self.handlers or method in self.notices:
                 raise LocalProtocolError(f"{method} has a handler already")
@@ -165,7 +166,7 @@ class RpcServer:
         self.notices.update(notices or {})
 
     def validate_method(self, caller: Caller, method: str) -> None:
-        """Raise `Rejected` if an applicant for a certificate calls any other method."""
+        """Raise `Rejected` if a caller without a certificate does anything but request one."""
         if caller.is_applicant and method not in self.settings.applicant_methods:
             raise Rejected("a caller without a certificate can only ask for one")
 
@@ -230,7 +231,7 @@ class RpcServer:
             session.say_goodbye(reason)
 
     def admit_again(self) -> None:
-        """End the connections of callers that `admit` refuses by now."""
+        """Run `admit` again for all connections, and end those that it now refuses."""
         for session in list(self._sessions):
             session.admit_again()
 
@@ -243,9 +244,9 @@ class RpcServer:
             await asyncio.wait(working, timeout=limit_s)
 
     async def ping(self, agents: Container[tuple[str, str]], limit_s: float) -> list[str]:
-        """Ping the callers with these node names and IP addresses; any caller can claim a name.
+        """Ping the connected agents in `agents`, and return the names of those that answer.
 
-        Returns the names of the callers that have answered.
+        Agents are matched by node name and IP address, because any caller can claim a name.
         """
         pings = {each.ping(): each.agent[0] for each in self._sessions if each.agent in agents}
         if pings:
@@ -268,14 +269,14 @@ class RpcServer:
 
     def add_session(self, session: _Session) -> bool:
         """Add a connection. Returns False if this server has ended."""
-        if self._has_ended:  # accepted before the end, but reported only now
+        if self._has_ended:  # the connection was accepted just before the server ended
             return False
         self._sessions[session] = None
         self.count("rpc.accept_conn")
         return True
 
     def give_away(self, accepted: Accepted, transport: asyncio.Transport, received: bytes) -> bool:
-        """Pass a copy of the socket to the protocol of the first byte. False if none takes it."""
+        """Hand the socket to the plugin that serves its first byte. Returns False if none does."""
         assert self._tasks is not None, "sessions end before the tasks do"
         if self.end_reason:
             return False
@@ -295,8 +296,9 @@ class RpcServer:
     def make_room(self, caller: Caller) -> bool:
         """Return whether the caller's address may have one more connection.
 
-        A caller that names itself a server replaces the oldest connection of no known server. It
-        may lie, but servers must be able to connect before they can identify each other.
+        At the limit, a caller that claims to be a server evicts the oldest connection, preferably
+        not a known server's. The claim may be false, but a server must connect before it can be
+        verified.
         """
         others = self._welcomed.get(caller.address, {})
         if not 0 < self.settings.connections_per_address_max <= len(others):
@@ -309,12 +311,13 @@ class RpcServer:
         return bool(caller.hello.server_id)
 
     def welcome(self, session: _Session, caller: Caller) -> None:
-        """Count an accepted caller. If it is a known server, give it that server's reserve."""
+        """Register an accepted caller. A verified server's connections get their own budget."""
         server_id, sessions = caller.hello.server_id, {session: caller}
         if caller.is_identified:
             if self._reserves.get(server_id, ("",))[0] != caller.address:
                 self._reserves[server_id] = caller.address, CallBudget(CALLS_SCALE)
-            sessions = self._welcomed.get(caller.address, {})  # they may have come first
+            # The server's other connections may have opened before it was verified.
+            sessions = self._welcomed.get(caller.address, {})
         else:
             self._welcomed[caller.address][session] = caller
         for each, its_caller in list(sessions.items()):
@@ -348,13 +351,13 @@ class _Session(asyncio.Protocol):
         self._caller: Caller | None = None
         self._channel: AcceptingChannel | None = None
         if server.security.rules.protects_accepting:
-            from registry.rpc.encryption import channel  # late: it is optional
+            from registry.rpc.encryption import channel  # imported only if needed
 
             self._channel = channel.AcceptingChannel(server.security)
         self._is_outdated = self._is_flush_due = False
         self._entered = self._has_spoken = self._is_given_away = False
         self.host, port = accepted.peer
-        #: Each connection is a caller of its own, because several agents may share an address.
+        #: Give each connection its own fair share, because several agents may have one address.
         self._path = (*accepted.caller, f"{self.host}:{port}")
         self.calls = server.calls
         self._unfinished = Claim(server.unfinished, self._path, self.end)
@@ -364,7 +367,7 @@ class _Session(asyncio.Protocol):
         self.answering: dict[int, asyncio.Task[None]] = {}
         self._lanes = running_lanes()
         self._admitted: dict[int, tuple[Lane, Flow]] = {}
-        #: The requests that have no task yet, with their memory.
+        #: The queued requests by id, each with its place in the queue and its memory claim.
         self._waiting: dict[int, tuple[Ticket, Claim]] = {}
         self._identifying: asyncio.Task[None] | None = None
         self._heard_at = self._pinged_at = self._loop.time()
@@ -431,7 +434,7 @@ class _Session(asyncio.Protocol):
             self._flush()
 
     def _count_unfinished(self, *, is_new: bool) -> None:
-        """Update the size of the partly arrived request. `is_new`: another one just ended."""
+        """Account for a partly received request. `is_new` restarts its deadline."""
         size = self._stream.unfinished_bytes
         if not size:
             self._frame_deadline = math.inf
@@ -471,7 +474,8 @@ class _Session(asyncio.Protocol):
         elif self._is_outdated:
             self.end()
         elif self._caller and self._channel and (why := self._channel.outdated_error(time.time())):
-            # Open requests may finish until the next check. A valid caller connects again.
+            # Let open requests finish until the next check. The caller can reconnect and
+            # authenticate again.
             self._is_outdated = True
             self.say_goodbye(why)
 
@@ -553,7 +557,7 @@ class _Session(asyncio.Protocol):
         try:
             reason = await identify(caller.hello, self.host)
         except Exception:
-            # The edge of a connection: a bug here must not end the listener for all others.
+            # Catch everything: a bug here must not take down the listener.
             logger.exception("peer authentication failed: peer=%s", self.host)
             reason = "internal error: the log has details"
         if self._stream.phase is not StreamPhase.OPENING:
@@ -575,7 +579,7 @@ class _Session(asyncio.Protocol):
 
     def _welcome(self, caller: Caller) -> None:
         self._caller = caller
-        # A leader's entries must arrive, whatever this server's own limit is.
+        # Allow servers the largest frames: the leader's size limit may be higher than ours.
         self._stream.welcome(LARGEST.call_bytes if caller.is_identified else 0)
         if caller.is_identified:
             self._unfinished.release()
@@ -609,7 +613,7 @@ class _Session(asyncio.Protocol):
         self.answering[request.id] = self._server.spawn(self._answer(request, urgency, kind))
 
     def start_waiting(self) -> None:
-        """Give each request a task: a server that stops waits only for those."""
+        """Start all queued requests now, because a stopping server waits only for running tasks."""
         for ticket, _ in list(self._waiting.values()):
             ticket.start()
 
@@ -640,7 +644,7 @@ class _Session(asyncio.Protocol):
         try:
             handler(self._caller, notice.body)
         except Exception:
-            # The edge of a connection: a bad notice must not end the listener for all others.
+            # Catch everything: one bad notice must not take down the listener.
             logger.exception("notice failed: peer=%s method=%s", self.host, notice.method)
 
     async def _answer(self, request: stream.RpcRequest, urgency: Urgency, kind: str) -> None:
@@ -659,7 +663,7 @@ class _Session(asyncio.Protocol):
             self._server.count("rpc.request_error")
             self._stream.fail(request.id, fault_of(error_for_caller(error)))
         except Exception as error:
-            # The edge of a request: a bug is logged, and ends only this request.
+            # Catch everything: a bug must fail only this request.
             logger.exception("request failed: peer=%s method=%s", self.host, request.method)
             self._server.count("rpc.request_error")
             node, name = self._server.hello.node, type(error).__name__
@@ -670,7 +674,8 @@ class _Session(asyncio.Protocol):
         finally:
             self._leave_lane(request.id)
             self.answering.pop(request.id, None)  # missing if it was cancelled
-        if len(body) > GATHERED_BYTES_MAX or not self.answering:  # no answer could share the write
+        # Write now if the answer is large, or if no other answer could be batched with it.
+        if len(body) > GATHERED_BYTES_MAX or not self.answering:
             self._flush()
         else:
             self._flush_soon()

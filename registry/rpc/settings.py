@@ -1,4 +1,4 @@
-"""The limits of the accepting side."""
+"""The timeouts and limits of the RPC listener."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ import msgspec
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits
 
-#: An acceptor allows this many times the calls that one agent sends.
+#: A server's call budget is this multiple of the budget of one sending agent.
 CALLS_SCALE = 2
 
 
 class RpcServerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Times in seconds."""
+    """The timeouts and limits of incoming connections. Times are in seconds."""
 
     handshake_timeout_s: float = 5.0
     #: A caller that was silent for this long is gone, as callers ping every few seconds.
@@ -27,5 +27,5 @@ class RpcServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     unsent_bytes_max: int = 256 << 20
     limits: ConnectionLimits = msgspec.field(default_factory=ConnectionLimits)
     security: RpcSecurity | None = None
-    #: The only methods that applicants for a certificate may call.
+    #: The only methods that a caller may use while it has no certificate (`auto_encrypt`).
     applicant_methods: tuple[str, ...] = ()

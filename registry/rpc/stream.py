@@ -33,7 +33,7 @@ from registry.values.format import FORMAT, format_error
 from registry.values.limits import CALL
 from registry.values.value_room import HOW_TO_RAISE
 
-#: The first bytes that a dialler sends. They expose other protocols before anything is parsed.
+#: The first bytes that a dialler sends, so that other protocols are detected before any parsing.
 PREFACE = b"registry-rpc\n"
 
 _LENGTH = struct.Struct(">I")
@@ -50,10 +50,9 @@ class Frame(msgspec.Struct, frozen=True, array_like=True, tag=0):
 class Hello(Frame, frozen=True, array_like=True, tag=1):
     """The first frame of each side. `server_id` and `address` ("ip:port") are only set by servers.
 
-    `datacenter` is the one that the dialler wants to reach, not always its own. `meant` is the id
-    of the server that it wants to reach, or "" for any. The caller may lie about all of this. If it
-    sends a `nonce`, a random text for this connection, the acceptor checks that it is the server
-    that it names.
+    `datacenter` and `meant` are the datacenter and the server id that the dialler wants to reach;
+    an empty `meant` accepts any server. The fields are only claims. A server that wants its
+    identity verified also sends a random `nonce`.
     """
 
     datacenter: str
@@ -67,7 +66,7 @@ class Hello(Frame, frozen=True, array_like=True, tag=1):
     cluster: str = ""
     #: The largest frame that an acceptor takes on this connection, if that is more than usual.
     request_bytes_max: int = 0
-    #: The feature level of a server's version, whatever its `feature_level_max`.
+    #: The feature level of the server's version, even if `feature_level_max` is lower.
     feature_level: int = 1
     #: The cluster that a client agent has just left, because its servers were replaced.
     former_cluster: str = ""
@@ -80,7 +79,7 @@ class Goodbye(Frame, frozen=True, array_like=True, tag=2):
 
 
 class RpcRequest(Frame, frozen=True, array_like=True, tag=3):
-    """The ids of one connection only increase."""
+    """A request that expects an answer. Its `id` must exceed all earlier ids on the connection."""
 
     id: int
     method: str
@@ -159,15 +158,15 @@ class ConnectionLimits(msgspec.Struct, frozen=True):
     #: The largest frame that a dialler sends, unless the acceptor's Hello allows more. An
     #: acceptor must buffer this much for any host that connects.
     request_bytes_max: int = CALL.maximum
-    #: The largest Hello, and so all that an acceptor buffers for a host before it is accepted.
+    #: The largest Hello. This limits what is buffered for a host that is not yet accepted.
     hello_bytes_max: int = 4096
-    #: Open requests: more than the blocking reads and the other calls that an agent allows its
-    #: clients (`registry.runtime.shares`), so that its own calls always fit.
+    #: The most open requests. It exceeds what an agent allows its clients
+    #: (`registry.runtime.shares`), so the agent's own calls always fit.
     requests_max: int = 32_768
 
 
 class Stream:
-    """One side of a connection."""
+    """The protocol state of one side of a connection: turns frames into bytes and back."""
 
     def __init__(self, side: Side, hello: Hello, limits: ConnectionLimits | None = None) -> None:
         self._side = side
@@ -206,7 +205,7 @@ class Stream:
         return data
 
     def welcome(self, request_bytes_min: int = 0) -> None:
-        """Accept a peer that has said Hello. Its frames may have this size at least."""
+        """Accept a peer that has said Hello. `request_bytes_min` can raise its frame size limit."""
         self._validate_state(Side.ACCEPTOR, StreamPhase.OPENING)
         if self.peer is None:
             raise LocalProtocolError("the peer has not said Hello yet")
@@ -367,7 +366,8 @@ class Stream:
 
     def _handle_hello(self, hello: Hello) -> None:
         if self._side is Side.DIALLER and (error := format_error(hello.format)):
-            raise RemoteProtocolError(f"the server {error}")  # an acceptor says it in a Goodbye
+            # An acceptor does not raise here: it explains the mismatch in a Goodbye.
+            raise RemoteProtocolError(f"the server {error}")
         self.peer = hello
         if self._side is Side.DIALLER:
             self.phase = StreamPhase.OPEN
@@ -385,7 +385,7 @@ class Stream:
         return True
 
     def _handle_end(self, request_id: int, unknown: str) -> bool:
-        """Close a request. It is closed already if its answer and its Cancel have crossed."""
+        """Close a request. Returns False if it was closed, as when answer and Cancel cross."""
         if not 0 < request_id <= self._last_id:
             raise RemoteProtocolError(unknown.format(request_id))
         return self._close_request(request_id)

@@ -22,7 +22,7 @@ _PURPOSES = {purpose.value: purpose for purpose in TlsPurpose}
 
 
 class Channel:
-    """The layers of one connection, as far as they are chosen."""
+    """The encryption layers of one connection: TLS, the gossip key, both or neither."""
 
     def __init__(self, tls: TlsLayer | None = None) -> None:
         self._tls = tls
@@ -36,9 +36,10 @@ class Channel:
 
 
 class DiallingChannel(Channel):
-    """The layers of a dialler. `prefix` is sent before them.
+    """The encryption layers of an outgoing connection. `prefix` is sent first, unencrypted.
 
-    With `keys`, both sides must prove the first of them. The TLS handshake decides how.
+    If `keys` is not empty, both sides must prove that they have `keys[0]`. That key also encrypts,
+    unless TLS has verified both sides.
     """
 
     def __init__(self, tls: TlsLayer | None, keys: Sequence[bytes], prefix: bytes) -> None:
@@ -46,7 +47,7 @@ class DiallingChannel(Channel):
         self._keys, self._prefix = keys, prefix
         self.has_gossip_key = bool(keys)
         self.is_encrypted = tls is not None or self.has_gossip_key
-        self._held = b""  # until the layer of the key is chosen
+        self._held = b""  # data to send once the gossip key's layer is chosen
         if keys and tls is None:
             self._keyed = KeyLayer(Side.DIALLER, keys)
 
@@ -93,13 +94,13 @@ def _choices(is_available: bool, is_required: bool) -> Iterator[bool]:
 
 
 class AcceptingChannel(Channel):
-    """The layers that a caller has chosen."""
+    """The encryption layers of an incoming connection, detected from its first bytes."""
 
     def __init__(self, security: RpcSecurity) -> None:
         super().__init__()
         self._security = security
         self._knows_tls = self._knows_key = False
-        #: None without TLS.
+        #: The kind of certificate that the caller uses; None without TLS.
         self._purpose: TlsPurpose | None = None
 
     def caller(self, hello: Hello, host: str) -> Caller:
@@ -121,7 +122,8 @@ class AcceptingChannel(Channel):
         )
 
     def send(self, data: bytes) -> bytes:
-        # A stopping server says Goodbye to all callers. An unauthenticated one gets nothing.
+        # Send nothing before the caller has authenticated, not even the Goodbye of a stopping
+        # server.
         return super().send(data if self._knows_key else b"")
 
     def receive(self, data: bytes) -> bytes:

@@ -32,7 +32,7 @@ from registry.rpc.stream import Side
 
 MARK = b"\x81"
 
-#: The most plain text in one record, and so all that is buffered for a caller without the key.
+#: The most plain text in one record. This also limits what is buffered for an attacker.
 RECORD_BYTES_MAX = 64 << 10
 
 _PUBLIC_BYTES = _PROOF_BYTES = 32
@@ -40,7 +40,7 @@ _LENGTH_BYTES, _NONCE_BYTES, _TAG_BYTES = 4, 12, 16
 
 
 class KeyLayer:
-    """One side of a connection. The acceptor gets the bytes after `MARK`."""
+    """Encrypts one side of a connection with the gossip key. An acceptor strips `MARK` first."""
 
     def __init__(self, side: Side, keys: Sequence[bytes]) -> None:
         self._side, self._keys = side, keys

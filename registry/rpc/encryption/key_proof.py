@@ -25,7 +25,7 @@ _PROOF_BYTES = 32
 
 
 class KeyProof:
-    """One side of a connection. The acceptor gets the bytes after `PROOF_MARK`."""
+    """One side of the proof of the gossip key inside TLS. An acceptor strips `PROOF_MARK` first."""
 
     def __init__(self, side: Side, keys: Sequence[bytes], binding: bytes) -> None:
         assert binding, "a proof without it would be valid on every connection"

@@ -1,4 +1,4 @@
-"""TLS on buffers, so that one port can serve connections with and without it."""
+"""TLS over memory buffers, so that one port can serve both TLS and plain connections."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ _RECORD_BYTES_MAX = 16 << 10
 
 
 class TlsLayer:
-    """One side of a connection. If `expected_name` is set, the peer's certificate must have it.
+    """One side of a TLS connection. The peer's certificate must cover `expected_name`, if set.
 
-    The peer's `close_notify` is an error, unless the protocol `half_closes`: it sets `has_ended`.
+    The peer's `close_notify` is an error. With `half_closes` it only sets `has_ended`.
     """
 
     def __init__(
@@ -31,18 +31,19 @@ class TlsLayer:
         self.is_open = self.has_ended = False
         self._has_failed = False
         self._held = b""
-        #: The DNS names in the peer's verified certificate, and its end as a Unix time.
+        #: The DNS names in the peer's verified certificate, and its expiry as a Unix time.
         self.peer_names: frozenset[str] = frozenset()
         self.expires_at = math.inf
-        #: A value that only the two ends of this connection have; empty unless both have agreed to
-        #: bind the proof of the gossip key to it.
+        #: The channel binding for `key_proof`: a value unique to this TLS connection. Empty unless
+        #: both sides agreed to use it.
         self.binding = b""
-        self.receive(b"")  # a dialler speaks first
+        self.receive(b"")  # starts the handshake on the dialling side
 
     def send(self, plain: bytes) -> bytes:
         """Return the bytes to write. `plain` is held back until the peer is verified.
 
-        Never raises, because its callers serve other connections too. The next `receive` does.
+        It never raises, because its callers also serve other connections. The next `receive` raises
+        instead.
         """
         if self._has_failed:
             return b""
@@ -100,9 +101,10 @@ class TlsLayer:
             self.expires_at = ssl.cert_time_to_seconds(certificate["notAfter"])
         if self._expected_name and not covers(self.peer_names, self._expected_name):
             raise RemoteProtocolError(f"its certificate is not for {self._expected_name}")
-        # This is the dialler's Finished message, a keyed hash of the whole handshake. Python has no
-        # exporter (RFC 9266). Before TLS 1.3 it has only 96 bits, and an attacker can make it equal
-        # on two connections (RFC 7627; Bhargavan and Leurent, "Transcript Collision Attacks").
+        # Bind to "tls-unique", a keyed hash of the handshake, since Python lacks the exporter of
+        # RFC 9266. Require TLS 1.3: in older versions the value has 96 bits, and an attacker can
+        # make it equal on two connections (RFC 7627; Bhargavan and Leurent, "Transcript Collision
+        # Attacks").
         is_agreed = self._tls.selected_alpn_protocol() == BOUND_KEY_PROTOCOL
         if is_agreed and self._tls.version() == "TLSv1.3":
             self.binding = self._tls.get_channel_binding("tls-unique") or b""
