@@ -1,4 +1,8 @@
-"""What every layer needs of the process: tasks, background work, `pacing` of the event loop,
-back-off, listeners, fair shares of its resources, a `sandbox` for foreign input, private files and
-certificates. The package knows nothing of the registry's domain.
+"""General helpers that keep one Python process responsive under load.
+
+Raft, gossip and all requests share one event loop, so any long step or greedy caller could make a
+healthy server look dead. `background` moves long work to threads, `pacing` spreads work over the
+loop's iterations, `shares` divides resources among callers, and `sandbox` parses untrusted input in
+child processes. The other modules help with tasks, files and certificates. None of them knows about
+services or keys.
 """

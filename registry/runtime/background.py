@@ -32,18 +32,17 @@ SLICE_S: Final = 0.001
 #: this time. Python's default is five times as long.
 SWITCH_INTERVAL_S: Final = 0.001
 
-#: Computations that run at the same time; further ones wait. Each may need the memory of a long
-#: answer.
+#: The most computations that run at once, since each may need much memory. The others wait.
 WORKERS: Final = 4
 
-#: Items between two checks of the clock. Most take a few microseconds.
+#: How many items are processed between two clock checks. Most items take a few microseconds.
 _ITEMS_PER_LOOK: Final = 32
 
-#: Less CPU time of other threads is only the error of reading two clocks in turn.
+#: Other threads count as active if they used this much CPU time. Less is measurement noise.
 _NOTICED_S: Final = 0.00002
 
 _workers = ThreadPoolExecutor(WORKERS, thread_name_prefix="background")
-#: Urgent work does not wait in the queue of long reads, which any caller can fill.
+#: Urgent work has its own threads, because any caller can keep the others busy with long reads.
 _urgent_workers = ThreadPoolExecutor(WORKERS, thread_name_prefix="urgent")
 _throttles: set[Throttle] = set()
 
@@ -62,16 +61,17 @@ class Throttle:
 
     def __init__(self) -> None:
         self.is_given_up = False
-        self._began_s = 0.0  # in CPU time
-        self._look_s = 0.0  # on the wall clock: the slice cannot be over earlier
+        self._began_s = 0.0  # when the slice began, in this thread's CPU time
+        self._look_s = 0.0  # the earliest wall-clock time at which the slice can be over
 
     def begin(self) -> None:
-        """Begin a slice. Earlier work, for example without the interpreter lock, does not count."""
+        """Begin a new slice. CPU time that was used before this call is not counted."""
         self._began_s, self._look_s = time.thread_time(), time.perf_counter() + SLICE_S
 
     def step(self) -> None:
         """Sleep if the slice is over. Call this each 100 µs. Raises `ComputationCancelled`."""
-        if (now_s := time.perf_counter()) >= self._look_s:  # CPU time needs a system call
+        # Check the wall clock first, because reading the CPU time needs a system call.
+        if (now_s := time.perf_counter()) >= self._look_s:
             worked_s = time.thread_time() - self._began_s
             self._look_s = now_s + SLICE_S - worked_s
             if worked_s >= SLICE_S:
@@ -94,8 +94,8 @@ class Throttle:
 class UrgentThrottle(Throttle):
     """Sleeps only if another thread has run since the last slice, so an idle process loses no time.
 
-    An event loop that wakes up gets the interpreter after `SWITCH_INTERVAL_S`, and the usual pauses
-    from then on.
+    When the event loop wakes, it gets the interpreter within `SWITCH_INTERVAL_S`, and this throttle
+    starts to pause again.
     """
 
     __slots__ = ("_others_s",)
@@ -111,7 +111,9 @@ class UrgentThrottle(Throttle):
 
 
 class Unthrottled(Throttle):
-    """For a command-line program, in which no event loop waits for the interpreter."""
+    """A throttle that never pauses, for command-line programs, which have no event loop to
+    spare.
+    """
 
     __slots__ = ()
 
@@ -147,11 +149,11 @@ async def in_background(compute: Callable[[Throttle], T], *, is_urgent: bool = F
 async def file_in_background(
     write: Callable[[Throttle], IO[bytes]], *, is_urgent: bool = False
 ) -> IO[bytes]:
-    """`in_background` for an open file, which is closed if the caller is cancelled."""
+    """Like `in_background`, for work that returns a file. Cancellation closes that file."""
     unclaimed: list[IO[bytes]] = []
 
     def discard() -> None:
-        with suppress(IndexError):  # of the thread and the caller, only one gets the file
+        with suppress(IndexError):  # the thread and the caller may both try; only one pop succeeds
             unclaimed.pop().close()
 
     def compute(throttle: Throttle) -> IO[bytes]:

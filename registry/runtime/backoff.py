@@ -18,15 +18,15 @@ class Backoff(NamedTuple):
         With `rng` it is shortened at random by up to half, so that many callers of one server do
         not return at once.
         """
-        # The exponent is limited too: a peer may be down for years.
+        # Cap the exponent, which would overflow after a very long outage.
         longest_s = min(self.first_s * 2.0 ** min(retries, 32), self.max_s)
         return longest_s * rng.uniform(0.5, 1.0) if rng else longest_s
 
 
-#: During an outage, so that work goes on within two seconds of its end. An agent holds a request
-#: while there is no leader, so most attempts are several seconds apart anyway.
+#: The back-off during an outage. It is short, so that work resumes within two seconds. That causes
+#: little load, because an agent holds each request for seconds while there is no leader.
 OUTAGE: Final = Backoff(0.1, 1.0)
-#: After a refusal, which lasts until a person acts.
+#: The back-off after a refusal. It is long, because a refusal lasts until a person acts.
 REFUSAL: Final = Backoff(0.1, 15.0)
 
 

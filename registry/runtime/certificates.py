@@ -26,7 +26,7 @@ from registry.values.fingerprints import fingerprint
 #: A certificate is valid from this long ago, for hosts whose clocks are behind.
 CLOCK_SKEW = timedelta(minutes=5)
 
-#: RFC 5280, appendix A.
+#: The longest common name in a certificate (RFC 5280, appendix A).
 COMMON_NAME_BYTES_MAX = 64
 
 _PEM_BLOCK = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
@@ -59,7 +59,7 @@ def new_authority(
     With `is_numbered`, a random number follows the name.
     """
     private = _private_key(key)
-    # Two authorities with one name would hide each other while both are trusted.
+    # The number keeps names unique. TLS could confuse two trusted authorities with one name.
     subject = _subject(f"{name} {x509.random_serial_number() % 16**16:x}" if is_numbered else name)
     builder = _builder(subject, subject, private.public_key(), lifetime, is_authority=True)
     if domains:
@@ -151,19 +151,19 @@ def fingerprint_of(certificate: x509.Certificate) -> str:
 
 
 def by_fingerprint(text: str) -> dict[str, str]:
-    """Return the certificates of a PEM text in order, each as a text of its own."""
+    """Split a PEM text into single certificates, keyed by fingerprint, in order."""
     found = certificates_in(text.encode())
     return {fingerprint_of(each): each.public_bytes(Encoding.PEM).decode() for each in found}
 
 
 def lifetime_of(certificate: x509.Certificate) -> tuple[int, int]:
-    """Return its start and its end in seconds since 1970."""
+    """Return when the certificate becomes valid and when it expires, in seconds since 1970."""
     start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     return int(start.timestamp()), int(end.timestamp())
 
 
 def chain_of(leaf: x509.Certificate, known: Sequence[x509.Certificate]) -> list[x509.Certificate]:
-    """Return a certificate and its issuers. Of a renewed issuer, the one that ends last."""
+    """Return `leaf` and its issuers. If an issuer was renewed, use the copy that expires last."""
     chain = [leaf]
     while not _has_issued(chain[-1], chain[-1]):
         issuers = [each for each in known if each not in chain and _has_issued(each, chain[-1])]

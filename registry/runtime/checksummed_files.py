@@ -1,9 +1,9 @@
-"""Small files whose damage must stop the start: the node id, keyrings and tokens.
+"""Detects damage to small, vital files, such as the node id, keyrings and tokens.
 
-Other programs read these files, so their formats have no room for a checksum.
-It is in a second file, `NAME.crc`, which has the CRC-32 of each acceptable content, and then its
-own. A file without a valid checksum file is accepted as it is, and gets a new one. A checksum file
-without its file shows that the file was deleted.
+Other programs read these files, so their formats have no room for a checksum. It goes into a second
+file, `NAME.crc`, which lists the CRC-32 of each acceptable content and ends with its own CRC. If
+the checksum file is missing or invalid, the file is accepted and gets a new checksum. If only the
+checksum file exists, the file was deleted.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def checksum(content: bytes) -> bytes:
 
 
 def checksum_error(path: Path, remedy: str) -> Corrupt:
-    """Return the error for a damaged or missing file. `remedy` replaces the lost content."""
+    """Build the error for a damaged or missing file. `remedy` says how to replace its content."""
     crc = crc_path(path)
     if not path.exists():
         return Corrupt(f"{path} is missing. Put it back, or delete {crc}, {remedy}")
@@ -47,8 +47,8 @@ def read_checksummed(
 ) -> T | None:
     """Return the parsed content, or None if the file does not exist.
 
-    Operators of Consul delete some files to reset them. For such a file, `reset` is the warning
-    that says what replaces it. Without `reset`, a deleted file is refused.
+    A deleted file is an error, unless `reset` is given. That is for files which Consul's operators
+    delete on purpose; its text completes the warning "PATH was deleted, so …".
 
     Raises `Corrupt`, `OSError`, and the errors of `parse`.
     """

@@ -1,12 +1,12 @@
-"""The queue in which requests wait, with the one rule that refuses them under overload.
+"""A queue of requests that is fair among callers, and refuses requests only under real overload.
 
-Callers take turns, and so do the kinds of requests of each caller. So only requests beyond a fair
-share wait long. A request is refused if it has waited too long *and* the queue is overloaded.
+Callers take turns, and so do the kinds of requests of each caller. So a flood delays mostly its own
+requests. A request is refused if it has waited too long *and* the queue is overloaded.
 
-A long wait alone proves no overload. A pause, a hanging disk or an election causes one too, and so
-do many clients that each wait for their answer. Such a queue grows once, or while nothing starts.
-An overloaded queue keeps falling behind while it works. So its *excess* is compared once in each
-round: the requests that have arrived since it was last empty, less those that have started.
+A long wait alone does not prove overload: a pause, a slow disk or an election causes one too. But
+then the queue grows only once, whereas an overloaded queue keeps falling behind while it works. So
+the queue tracks its *excess*: requests arrived minus requests started, since it was last empty. It
+checks the excess once per *round*, and is overloaded if the excess keeps reaching new highs.
 """
 
 from __future__ import annotations
@@ -28,48 +28,50 @@ logger = logging.getLogger("registry.runtime.shares")
 #: The longest wait in an overloaded queue. A request may pass several queues.
 WAIT_S_MAX: Final = 0.4
 
-#: A round lasts this long at least. A stall, however long, is one round.
+#: The shortest time between two checks for overload. A stall of any length counts as one round.
 ROUND_S: Final = 0.25
 
-#: Overload begins after this many rounds with a new record of the excess. Others count against it.
+#: Overload begins after this many rounds with a new highest excess. Any other round subtracts one.
 GROWING_ROUNDS: Final = 4
 
-#: It ends after this time without a record. Senders that back off empty the queue for a moment.
+#: Overload ends after this time without a new highest excess. An empty queue does not end it,
+#: because senders that back off empty the queue for a moment.
 CALM_S: Final = 1.5
 
-#: This excess is no overload: by default, one address can have no more requests at work.
+#: An excess up to this size is never overload: one address may have this many requests open.
 EXCESS_MAX: Final = 256
 
-#: Nor is this one while the clients are patient. They may be starting one after the other.
+#: The excess that is tolerated while no client is giving up, as when many clients start up.
 BURST_MAX: Final = 12_000
 
-#: After this wait clients are about to give up, unless they came in a burst that took long to read.
+#: After waiting this long, clients are assumed to be giving up, unless they arrived in one burst.
 PATIENCE_S: Final = 1.5
 
-#: A client that gives up after a long wait adds this much. Few costly requests can overload too.
+#: How much a client that gives up after a long wait adds to the excess. This detects overload by a
+#: few costly requests.
 _GIVEN_UP_EXCESS: Final = 32
 
-#: Refusals cost less in groups. A full group takes a few milliseconds.
+#: Requests are refused in batches of this size, which is cheaper. A batch takes a few milliseconds.
 _REFUSED_AT_ONCE: Final = 128
 _REFUSAL_PAUSE_S: Final = 0.05
 
-#: The requests of this process, for its metrics.
+#: Counts over all queues of this process, for the metrics.
 totals = Counter({"waiting": 0, "refused": 0, "abandoned": 0})
 
-#: A caller, then ever narrower kinds of its requests.
+#: The requests that share a turn: a caller, followed by ever narrower kinds of request.
 Flow = tuple[Hashable, ...]
 
 
 @dataclass(slots=True, eq=False)
 class Ticket:
-    """A waiting request. Unless it is withdrawn, one of its two functions is called, once."""
+    """A waiting request. Unless it is withdrawn, either `start` or `refuse` is called, once."""
 
     queue: FairQueue
     flow: Flow
     start: Callable[[], object]
     refuse: Callable[[], object]
     arrived_s: float
-    #: For an owner that is not told when its client leaves. If true at its turn, it is refused.
+    #: Asked when the request's turn comes. If the client has disconnected, the request is refused.
     has_left: Callable[[], bool] | None = None
 
     def withdraw(self) -> None:
@@ -77,13 +79,17 @@ class Ticket:
 
 
 class FairQueue:
-    """Its owner calls `start_next` when it has room, and `shed` when it has made progress."""
+    """Waiting requests, served round-robin by caller.
+
+    The owner calls `start_next` when it has room, and `shed` when it has made progress.
+    """
 
     def __init__(self, wait_s_max: float = WAIT_S_MAX) -> None:
         self._wait_s_max = wait_s_max
-        #: Oldest first.
+        #: All waiting requests, oldest first.
         self.tickets: OrderedDict[Ticket, None] = OrderedDict()
-        #: A tree with a level for each part of a flow, and tickets as leaves. The first is next.
+        #: The same tickets as a tree, with one level for each part of a flow. At each level, the
+        #: first entry has the next turn.
         self.callers: OrderedDict[Any, Any] = OrderedDict()
         self._excess = self._record = self._growing_rounds = 0
         self._round_ends_s = self._overload_ends_s = self._next_refusals_s = 0.0
@@ -140,10 +146,10 @@ class FairQueue:
             self._count_given_up(time.monotonic() - ticket.arrived_s)
 
     def note_wasted(self, waited_s: float) -> None:
-        """A client has left while its request was at work, after this time in the queue.
+        """Record that a client gave up on a running request, which had waited `waited_s`.
 
-        The client of the oldest request is then about to leave too, so a new one starts next.
-        Otherwise none might ever succeed, and that looks like an outage.
+        After a long wait, the next oldest clients are about to give up too. So start a recent
+        request next; otherwise no request might ever succeed.
         """
         self._prefers_newest = waited_s > self._wait_s_max
         self._count_given_up(waited_s)
@@ -154,7 +160,7 @@ class FairQueue:
             self._has_lost_client = True
 
     def note_backlog(self) -> None:
-        """Input is backed up: what is added now has arrived earlier, perhaps all at once."""
+        """Record that requests arrive in a burst, so that a long wait alone is not overload."""
         self._had_backlog = True
 
     def shed(self) -> None:
@@ -167,7 +173,7 @@ class FairQueue:
             self._next_refusals_s = now_s + _REFUSAL_PAUSE_S
 
     def refuse_older(self, wait_s: float) -> bool:
-        """Refuse a group of the requests that have waited longer. Returns whether none is left."""
+        """Refuse one batch of requests older than `wait_s`. Returns whether that was all."""
         now_s = time.monotonic()
         for _ in range(_REFUSED_AT_ONCE):
             if not self.tickets or now_s - self.oldest.arrived_s <= wait_s:
@@ -201,7 +207,7 @@ class FairQueue:
     def _remove(self, ticket: Ticket) -> None:
         del self.tickets[ticket]
         totals["waiting"] -= 1
-        # Cut at the last fork, so that no empty branch stays.
+        # Remove the ticket from the tree, together with the branches that would become empty.
         fork = branch = self.callers
         cut = ticket.flow[0]
         for name in (*ticket.flow, ticket):
@@ -227,11 +233,11 @@ class Turn:
         self._decided.set()
 
     async def wait(self) -> None:
-        """Call this once. Raises `WaitedTooLong`."""
+        """Wait for the turn, or raise `WaitedTooLong`. Call this only once."""
         try:
             await self._decided.wait()
         finally:
             self._ticket.withdraw()
-            del self._ticket  # it refers back to this object
+            del self._ticket  # breaks a reference cycle
         if not self.has_started:
             raise WaitedTooLong

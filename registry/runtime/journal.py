@@ -1,4 +1,4 @@
-"""Gives lines their level in the journal of systemd. Source: systemd.exec(5), sd-daemon(3)."""
+"""Marks log lines with their level for systemd's journal (systemd.exec(5), sd-daemon(3))."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import logging
 import os
 from typing import TextIO
 
-#: The priorities of syslog, by the lowest level that has them.
+#: Lowest logging level -> syslog priority.
 _PRIORITIES = {logging.ERROR: 3, logging.WARNING: 4, logging.INFO: 6}
 _DEBUG = 7
 
@@ -20,7 +20,11 @@ def with_priority(text: str, level: int, stream: TextIO) -> str:
 
 
 def _is_journal(stream: TextIO) -> bool:
-    """A process also inherits the variable if its output was redirected."""
+    """Whether `stream` goes to the journal.
+
+    `JOURNAL_STREAM` being set is not enough, because a process with redirected output inherits it
+    too.
+    """
     if not (journal := os.environ.get("JOURNAL_STREAM")):
         return False
     try:

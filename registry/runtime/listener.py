@@ -1,14 +1,13 @@
-"""Accepts the connections of every port, and counts each one from `accept` until it is closed.
+"""Accepts connections for all ports, so that a flood of them cannot lock other clients out.
 
-All ports of an agent share `open_files.connections_max`. A connection is *opening* until its
-protocol has heard a complete greeting or request, and *established* after that. When there are too
-many, a new connection displaces another: an opening one if there are many of those, otherwise an
-established one. It is taken from the port, network and address that has the most (`Budget`).
+All ports share one limit, `open_files.connections_max`. A connection is *opening* until it has sent
+a complete greeting or request, and *established* after that. At the limit, a new connection
+*displaces* (closes) a connection of the port, network and address that have the most. Opening
+connections are displaced first, if there are many.
 
-A `Listener` accepts connections itself, because the servers of asyncio report a TLS connection only
-after its handshake. The kernel's backlog is first come, first served, so a busy port empties it
-before other work: usual requests then wait in their lane, still in their sockets. So do TLS
-handshakes, in a lane of their own.
+`Listener` calls `accept` itself, because asyncio reports a TLS connection only after its handshake.
+The kernel's backlog is first come, first served, which favours a flood. So a busy port empties it
+quickly into the fair queues of `pacing.admission`, where requests wait unread in their sockets.
 """
 
 from __future__ import annotations
@@ -33,10 +32,10 @@ from registry.runtime.shares import Budget, CallerPath, Claim, Urgency, caller_a
 
 logger = logging.getLogger("registry.runtime.listener")
 
-#: Connections of one port that get a transport in one iteration of the event loop, in about 2 ms.
+#: How many connections of one port get a transport per event loop iteration. This takes 2 ms.
 ACCEPTED_AT_ONCE: Final = 32
 
-#: Connections that it accepts in one iteration, if they wait or are refused: about 6 ms.
+#: How many connections a port accepts per iteration, including queued and refused ones: 6 ms.
 _SCREENED_AT_ONCE: Final = 256
 
 #: Input is backed up if the backlog has not been empty for this many iterations.
@@ -45,12 +44,13 @@ _BACKED_UP_ITERATIONS: Final = 3
 _PACKET_BYTES_MAX: Final = 16 << 10
 _DONT_WAIT: Final = int(socket.MSG_DONTWAIT)
 _PEEK: Final = _DONT_WAIT | int(socket.MSG_PEEK)
-#: On Linux, the end of the connection then needs no packet of its own.
+#: Flags for the last send before a close. On Linux, the data and the FIN then share a packet.
 _SEND_LAST: Final = _DONT_WAIT | int(getattr(socket, "MSG_MORE", 0))
-#: Other systems report the end of input as `POLLHUP`.
+#: The poll event for "the client closed its side". Only Linux has `POLLRDHUP`.
 _INPUT_ENDED: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 
-#: The flow in which a new connection waits (None: it is refused at once), and its refusal.
+#: What to do with a new connection: the flow to queue it in (None: refuse it now), and the bytes to
+#: send if it is refused.
 Verdict = tuple[Flow | None, bytes]
 
 #: Pause after `accept` has failed, as it does when the process has no file left.
@@ -58,11 +58,14 @@ RETRY_S: Final = 0.1
 
 
 class Screen(NamedTuple):
-    """How a busy port judges a new connection by what has arrived on it."""
+    """Functions with which a busy port classifies a new connection by peeking at its first
+    bytes.
+    """
 
-    #: None: serve it at once.
+    #: Says whether to queue or refuse the connection. None means to serve it at once.
     verdict: Callable[[CallerPath, bytes], Verdict | None]
-    #: While the port does not keep up, a caller's packets of one area share a verdict.
+    #: Returns a cheap cache key. While the port is behind, a caller's connections with the same key
+    #: reuse one verdict.
     area: Callable[[bytes], bytes | None]
 
 
@@ -74,16 +77,17 @@ class _Connections:
         self.total = open_files.connections_max()
         self.opening = Budget(self.total, "connections without a request")
         self.established = Budget(self.total, "connections")
-        #: The `closing` of the port that has admitted the last connection.
+        #: `Port.closing` of the port that admitted the last connection. Displaced connections go
+        #: there.
         self.closing: set[Accepted] = set()
 
     def make_room(self) -> None:
         if self.opening.held + self.established.held >= self.total:
-            # The newest connections had no time to speak yet, so an eighth is left to them.
+            # Leave an eighth to opening connections: the newest have had no time to send a request.
             (self.opening if self.opening.held > self.total // 8 else self.established).displace()
 
 
-#: By the id of the event loop. An agent has one, and tests run several agents in one process.
+#: Event loop id -> its connections. Tests run several agents, each on its own loop, in one process.
 _connections: WeakValueDictionary[int, _Connections] = WeakValueDictionary()
 
 
@@ -101,7 +105,7 @@ class Accepted:
         self._of_agent = Claim(port.shared.opening, (port.name, *self.caller), self.abort)
 
     def establish(self, group: str = "") -> None:
-        """Count the connection as established. A `group` gets a share like a port of its own."""
+        """Count the connection as established. A `group` gets its own share, like a port."""
         self._of_agent.release()
         if not self._is_over:
             caller = (group or self._port.name, *self.caller)
@@ -109,12 +113,12 @@ class Accepted:
             self._of_agent.resize(1)
 
     def exempt(self) -> None:
-        """Never displace the connection. It uses a file of the reserve."""
+        """Stop counting the connection against the limits, so that it is never displaced."""
         self._of_agent.release()
         self._of_port.release()
 
     def close_with(self, close: Callable[[], object]) -> None:
-        """Let `abort` call this from now on, because the socket has a new owner."""
+        """Set the function with which `abort` closes the socket, after its owner has changed."""
         self._close = close
 
     def abort(self) -> None:
@@ -174,7 +178,7 @@ def _peek(sock: socket.socket) -> bytes:
 
 
 def _has_input_ended(sock: socket.socket) -> bool:
-    """Whether the client has closed its side, also behind bytes that are not read yet."""
+    """Whether the client has closed its side, even if unread bytes remain."""
     poll = select.poll()
     poll.register(sock, _INPUT_ENDED)
     return bool(poll.poll(0))
@@ -182,7 +186,7 @@ def _has_input_ended(sock: socket.socket) -> bool:
 
 def _refuse(sock: socket.socket, refusal: bytes) -> None:
     try:
-        sock.recv(_PACKET_BYTES_MAX, _DONT_WAIT)  # unread input would reset the connection
+        sock.recv(_PACKET_BYTES_MAX, _DONT_WAIT)  # closing with unread input would send a reset
         sock.send(refusal, _SEND_LAST)
     except OSError:
         pass  # the client has left
@@ -190,9 +194,10 @@ def _refuse(sock: socket.socket, refusal: bytes) -> None:
 
 
 class Port:
-    """Counts the connections of one bound socket. Those with the same `name` count as one port.
+    """Counts the connections of one bound socket. Sockets with one `name` have one share.
 
-    `opening_per_address_max` returns the present limit, or 0 for none. Unix sockets have none.
+    `opening_per_address_max` returns how many connections without a request one IP address may
+    have; 0 means no limit.
     """
 
     def __init__(
@@ -207,8 +212,8 @@ class Port:
         self.shared = _connections.setdefault(id(loop), _Connections(loop))
         self.budget = Budget(connections_max, f"connections to the {name} port")
         self._opening_per_address_max = opening_per_address_max
-        #: The connections, of any port, that this one has displaced. They keep their files for a
-        #: few iterations of the event loop.
+        #: The connections, on any port, that this port has displaced and that are not closed yet.
+        #: Closing takes a few event loop iterations.
         self.closing: set[Accepted] = set()
 
     def admit(self, peer: object, close: Callable[[], None]) -> Accepted:
@@ -244,7 +249,8 @@ class Listener(Port):
     ) -> None:
         """`make` returns the protocol of a connection.
 
-        If that protocol does TLS itself, `may_start_tls` judges the bytes that have arrived so far.
+        If that protocol does TLS itself, `may_start_tls` tells from the first bytes whether a
+        handshake may follow.
         """
         super().__init__(
             name, connections_max=connections_max, opening_per_address_max=opening_per_address_max
@@ -260,7 +266,7 @@ class Listener(Port):
         self._retry: asyncio.TimerHandle | None = None
         self._log_limiter = LogLimiter()
         self._is_closed = False
-        self._full_iterations = 0  # since the backlog was last empty
+        self._full_iterations = 0  # loop iterations since the kernel's backlog was last empty
         sock.setblocking(False)
         sock.listen(open_files.BACKLOG)
         self._resume()
@@ -305,17 +311,20 @@ class Listener(Port):
             if self._needs_handshake(sock):
                 self._queue_handshake(sock, peer, address)
                 continue
-            # A single one may replace a connection whose end is not yet seen.
+            # Do not screen a lone connection on a quiet port. It may replace one whose close we
+            # have not seen yet, and so only seem to be over a limit.
             verdict = self._verdict(sock, address, verdicts) if is_busy or self._attaching else None
             flow, refusal = verdict or (None, b"")
             if verdict is None or (flow and not is_busy):
                 self._attach(self.admit(peer, partial(_shut_down, sock)), sock)
-            # Hundreds of displacements in an iteration would hit a probe before it is read.
+            # At the address's limit, refuse instead of displacing. A flood would otherwise displace
+            # a health probe from that address before it is read.
             elif flow is None or self._lane.refuses(flow) or self._is_full(address):
                 _refuse(sock, refusal)
             else:
                 ticket = self._wait(self._lane, flow, sock, peer, refusal)
-                # An end that comes with the request may be a half-close.
+                # A client whose input has already ended may only have half-closed, and still want
+                # its answer. Treat it as gone only under overload.
                 if ticket and (ticket.queue.is_overloaded or not _has_input_ended(sock)):
                     ticket.has_left = partial(_has_input_ended, sock)
         self._full_iterations += 1
@@ -340,12 +349,15 @@ class Listener(Port):
             return _has_input_ended(sock) and self._needs_handshake(sock)
 
         lane, flow = self._lanes.handshakes, (caller_at(address),)
-        # A flood would displace its oldest connections: those whose handshake has just begun.
+        # At the address's limit, close the new connection. Displacing the oldest instead would
+        # abort the handshakes that have just begun.
         if lane.refuses(flow) or (lane.has_open(flow) and self._is_full(address)) or has_left():
             sock.close()
         elif ticket := self._wait(lane, flow, sock, peer, b""):
             ticket.has_left = has_left
-            ticket.queue.note_backlog()  # clients need time for their own side of a burst
+            # Tolerate long waits: in a burst, clients are slow with their side of the handshake
+            # too.
+            ticket.queue.note_backlog()
 
     def _wait(
         self, lane: Lane, flow: Flow, sock: socket.socket, peer: object, refusal: bytes

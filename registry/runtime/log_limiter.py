@@ -9,10 +9,10 @@ from collections.abc import Callable, Hashable
 
 
 class LogLimiter:
-    """Admits `lines_max` lines in a period, which begins with its first line. Not thread-safe.
+    """Allows `lines_max` log lines per period, counted from the first line. Not thread-safe.
 
-    `report` receives the number of lines beyond the limit when their period ends. Only that needs
-    an event loop, so a core can use a limiter with its own clock.
+    `report` receives the number of suppressed lines at the end of the period. Only `report` needs
+    an event loop.
     """
 
     def __init__(
@@ -36,7 +36,7 @@ class LogLimiter:
         return self._count >= self._lines_max and self._clock() < self._ends_s
 
     def admits(self, key: Hashable = None) -> bool:
-        """Return whether a line may be logged now. Of lines with the same key, only one may."""
+        """Whether a line may be logged now. Each `key` is allowed only once per period."""
         if (now_s := self._clock()) >= self._ends_s:
             self.end_period()
             self._ends_s = now_s + self._period_s

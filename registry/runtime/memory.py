@@ -15,11 +15,11 @@ from functools import cache
 from pathlib import PurePosixPath
 from typing import Final
 
-#: There is one child for each such part of the budget.
+#: The sandbox may run one child process for each this many bytes of its budget.
 _CHILD_BYTES: Final = 256 << 20
 _CHILDREN_MAX: Final = 4
 
-#: Of address space. The interpreter and its libraries take 45 MiB, but only a third is private.
+#: Bounds for a job's address space. Python itself takes 45 MiB of it, two thirds of them shared.
 _JOB_BYTES_MIN, _JOB_BYTES_MAX = 64 << 20, 512 << 20
 
 
@@ -39,7 +39,8 @@ def cgroup_limits(root: str) -> Iterator[int]:
             mount, names = controllers, ["memory.limit_in_bytes"]
         else:
             continue
-        # A container may see the host's path, but have its own cgroup mounted at the top.
+        # Try all parents too. In a container, the path may be the host's, while the container's own
+        # cgroup is mounted at the top.
         for group in (PurePosixPath(path), *PurePosixPath(path).parents):
             texts = (_read(f"{root}sys/fs/cgroup/{mount}{group}/{name}") for name in names)
             yield from (int(text) for text in texts if text.isdigit())
@@ -53,7 +54,8 @@ def children_max() -> int:
 def job_bytes_max() -> int:
     """The memory for a job that starts now: an equal part of the children's budget.
 
-    The budget shrinks if the agent needs its own half, so that it keeps an eighth to grow into.
+    The budget is half of the memory limit, or less if the agent would otherwise have under an
+    eighth left to grow into.
     """
     budget_bytes = min(limit_bytes() // 2, limit_bytes() * 7 // 8 - _own_bytes())
     return max(_JOB_BYTES_MIN, min(budget_bytes // children_max(), _JOB_BYTES_MAX))

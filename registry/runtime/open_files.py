@@ -1,4 +1,4 @@
-"""Divides the open files of the process, so that callers cannot take those that the store needs.
+"""Divides the limit of open files, so that clients cannot use up the files that the store needs.
 
 A server stops if its store cannot open a file. So incoming connections get only a part of the
 limit (`registry.runtime.listener`). The rest is the reserve for the store, checks and outgoing
@@ -11,26 +11,26 @@ import sys
 from contextlib import suppress
 from typing import Final
 
-if sys.platform != "win32":  # commands import this module there too
+if sys.platform != "win32":  # the CLI also imports this module on Windows
     import resource
 
-#: More files than this are never used.
+#: The most files that the agent uses, however high the system's limit is.
 FILES_MAX: Final = 65_536
 
-#: Most incoming connections of all ports together, because each one also takes memory.
+#: The limit on incoming connections over all ports, because each also takes memory.
 CONNECTIONS_MAX: Final = 32_768
 
-#: Most connections that the kernel queues for a port. They need no file until they are accepted.
+#: How many connections the kernel queues for a port. They need no file until they are accepted.
 BACKLOG: Final = 4096
 
-#: Callers can also make the agent open files. Each purpose gets this part of the reserve.
+#: Limits for outgoing work that clients can cause. 4 means a quarter of the reserved files.
 OUTGOING_PARTS: Final = {"checks": 4, "recursors": 8, "gossip": 8}
 
 #: The files of an idle agent: its ports, logs, event loops, and connections to other servers.
 _IDLE_FILES: Final = 64
 
-#: The soft limit before `raise_limit`, or 0 if it was not raised. Child processes get it back:
-#: programs that use `select` fail with higher descriptors, and some close each possible one.
+#: The soft limit before `raise_limit`, or 0 if it was not raised. Child processes get this limit
+#: back, because `select` fails on high descriptors, and some programs loop over all possible ones.
 original_limit = 0
 
 
@@ -38,7 +38,7 @@ def raise_limit() -> None:
     """Raise the soft limit as far as the hard limit allows."""
     global original_limit
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for wanted in (_bounded(hard), 10_240):  # macOS refuses more, whatever its hard limit says
+    for wanted in (_bounded(hard), 10_240):  # the fallback is the most that macOS allows
         with suppress(ValueError, OSError):
             if wanted > _bounded(soft):
                 resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
@@ -52,7 +52,7 @@ def limit() -> int:
 
 
 def reserve() -> int:
-    """Return how many files are kept from incoming connections: half of a low limit."""
+    """How many files incoming connections must leave free: a quarter to half of the limit."""
     return max(limit() // 4, min(limit() // 2, 4096))
 
 

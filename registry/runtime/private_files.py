@@ -13,12 +13,10 @@ _OTHERS = 0o077
 
 
 def make_private_directory(path: Path) -> None:
-    """Create the directory with its parents. If it exists, remove the access permissions of other
-    users.
+    """Create a directory and its parents, and deny other users access to the directory.
 
-    This protects the files in it, whatever their own permissions are. A directory that belongs to
-    another user stays unchanged, as on some mounted volumes. So does one that all users share,
-    such as /tmp. Raises `OSError` if it cannot be created.
+    This protects its files, whatever their own permissions are. An existing directory is left alone
+    if another user owns it, as on some volumes, or if it is shared like /tmp. Raises `OSError`.
     """
     path.mkdir(parents=True, exist_ok=True, mode=0o700)
     permissions = path.stat().st_mode
@@ -47,7 +45,7 @@ def replace_private_file(path: Path, content: bytes) -> None:
         beside.replace(path)
     except OSError:
         with contextlib.suppress(OSError):
-            beside.unlink()  # it may have secrets, and the last free space of the disk
+            beside.unlink()  # the partial file may hold secrets, and may be filling the disk
         raise
 
 

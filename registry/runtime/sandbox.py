@@ -1,14 +1,15 @@
-"""Runs parsers and validators on foreign input in child processes, within limits of the kernel.
+"""Runs parsers and validators on untrusted input in child processes, with CPU and memory limits.
 
-The cost of an input is not predicted: a job that takes too much CPU time or memory is killed. No
-limit uses the wall clock, so a busy machine gives the same answers. The functions are trusted: the
-sandbox limits resources, not system calls.
+A small input can take huge time or memory to parse, and that is hard to predict. So the kernel
+kills a job that exceeds its limits. They measure CPU time, so a busy machine gives the same
+answers. The functions themselves are trusted: the sandbox does not restrict system calls.
 
-A team runs one job at a time, and teams take turns. Teams with a recent costly job cannot occupy
-all children together, and prefer a new child to the idle children of other teams.
+Jobs are shared fairly among *teams*; a team is a token, or the address of an anonymous caller. Each
+team runs one job at a time. A team whose job was costly is *marked* for a while, and marked teams
+cannot occupy all children.
 
-`memory.py` says how many children there are. Each has its own part of their budget, so a job never
-fails because another job has taken the memory.
+`memory.py` sets the number of children. Each has its own memory limit, so a job never fails because
+of another job.
 """
 
 from __future__ import annotations
@@ -41,18 +42,18 @@ Arguments = TypeVarTuple("Arguments")
 
 CPU_S_MAX: Final = 5.0
 
-#: The size of all waiting jobs, or an eighth of the memory if that is less. Beyond it, the team
-#: that has the most loses one.
+#: The limit on the size of all waiting jobs, capped at an eighth of the memory. Beyond it, a job of
+#: the team with the most waiting bytes is refused.
 QUEUED_BYTES_MAX: Final = 128 << 20
 
-#: A job is costly if it takes this much CPU time or uses up its child. That marks its team.
+#: A job that takes this much CPU time, or whose child must be replaced, marks its team as costly.
 COSTLY_CPU_S: Final = 1.0
 MARKED_S: Final = 60.0
 
 #: A child ends after this time without a job.
 IDLE_S: Final = 60.0
 
-#: The interpreter may need these to start. Other variables may contain secrets.
+#: The only environment variables that a child gets. Others may contain secrets.
 _INHERITED: Final = ("HOME", "LD_LIBRARY_PATH", "PYTHONHOME", "PYTHONDONTWRITEBYTECODE")
 
 _ERRORS: Final = {"invalid": InvalidInput, "over-limit": OverLimit, "bug": LocalProtocolError}
@@ -61,8 +62,8 @@ _ERRORS: Final = {"invalid": InvalidInput, "over-limit": OverLimit, "bug": Local
 async def in_sandbox(team: str, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Return `function(*arguments)`, computed in a child process.
 
-    The function is at the top of its module, and fully annotated with types that msgspec decodes.
-    Large results should be bytes. `team` is that of the request or of the write.
+    The function must be defined at module level, and fully annotated with types that msgspec
+    decodes. Large results should be bytes. `team` identifies the caller, for fair sharing.
 
     Raises `InvalidInput` if the function does, `OverLimit` if it exceeds a limit, and `Overloaded`
     if the queue is full. A cancelled job that has started keeps its team's turn until it ends.
@@ -90,7 +91,7 @@ def _is_costly(reply: Reply) -> bool:
 
 
 class _Jobs:
-    """The jobs of one event loop. It exists while it has jobs or marked teams."""
+    """The sandbox jobs of one event loop. It lives while it has jobs or remembers a costly team."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -137,10 +138,10 @@ _queues: WeakValueDictionary[int, _Jobs] = WeakValueDictionary()
 
 _Inbox = SimpleQueue[tuple[bytes, bool, Future[Reply]]]
 
-#: The inboxes of idle threads, by whether they serve marked teams. Removing one reserves it.
+#: The inboxes of idle threads, by whether they serve costly teams. Popping one reserves its thread.
 _idle: dict[bool, list[_Inbox]] = {False: [], True: []}
 
-#: The inboxes of all threads, since an idle child keeps memory too. Each ends with its thread.
+#: The inboxes of all live threads. Idle ones count too, since their children still use memory.
 _inboxes: WeakSet[_Inbox] = WeakSet()
 
 
@@ -169,7 +170,7 @@ def _serve(inbox: _Inbox) -> None:
         try:
             job, is_marked, future = inbox.get(timeout=IDLE_S)
         except Empty:
-            with suppress(ValueError):  # reserved: a job is about to arrive
+            with suppress(ValueError):  # no longer in `idle`: a job is about to arrive
                 idle.remove(inbox)
                 return child.stop()
             continue
@@ -184,7 +185,7 @@ def _serve(inbox: _Inbox) -> None:
         idle = _idle[is_marked or _is_costly(reply)]
         idle.append(inbox)
         future.set_result(reply)
-        del job, reply, future  # they may be large
+        del job, reply, future  # free them now, as they may be large
 
 
 class _Child:
@@ -236,5 +237,5 @@ def _start_process() -> subprocess.Popen[bytes]:
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
-        process_group=0,  # Ctrl-C is for the agent
+        process_group=0,  # so that Ctrl-C reaches only the agent
     )

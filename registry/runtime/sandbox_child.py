@@ -77,7 +77,7 @@ def execute(job: Job) -> Reply:
         return Reply("over-limit" if isinstance(error, OverLimit) else "invalid", text)
     except RecursionError:
         return over_limit("nesting")
-    except (MemoryError, SystemError):  # C code that gets no memory may raise the second
+    except (MemoryError, SystemError):  # C code that runs out of memory may raise SystemError
         raise
     except Exception as error:
         return Reply("bug", _without_text(error))
@@ -87,7 +87,7 @@ def execute(job: Job) -> Reply:
 
 
 def _without_text(error: Exception) -> str:
-    """Return the type and the place of an error. Its text may quote a secret."""
+    """Describe an error by type and location only, because its message may quote a secret."""
     from traceback import walk_tb
 
     frames = list(walk_tb(error.__traceback__))[-4:]
@@ -120,7 +120,7 @@ def _restrict_process() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     with suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
         score.write("1000")  # a host without memory kills this process, not the agent
-    with suppress(ImportError, AttributeError):  # otherwise an orphan ends after its job
+    with suppress(ImportError, AttributeError):  # without prctl, an orphan exits after its job
         import ctypes
 
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -129,7 +129,7 @@ def _restrict_process() -> None:
 def main() -> None:
     _restrict_process()
     with open(0, "rb") as jobs, open(os.dup(1), "wb") as replies:
-        os.dup2(2, 1)  # a library may print
+        os.dup2(2, 1)  # a library that prints must not corrupt the replies
         try:
             while True:
                 memory_bytes = int.from_bytes(receive(jobs))

@@ -1,9 +1,10 @@
-"""Fair shares: callers share what an agent has, and one that takes too much harms only itself.
+"""Divides an agent's resources fairly, so that a caller that takes too much harms only itself.
 
-`Budget` is for things that are held for long, such as connections, buffers and blocking reads. Any
-caller may use all of it. When it is full, the caller that holds the most loses a part, so a
-newcomer always gets in. `CallBudget` adds calls that work for a moment: those wait for their turn.
-`FairOrder` applies the rule to entries that an agent keeps for its callers, such as leases.
+- `Budget` is for things that are held for long, such as connections, buffers and blocking reads.
+  One caller may use all of it. When it is full, a claim of the caller that holds the most is
+  *displaced* (ended), so a newcomer always gets in.
+- `CallBudget` is for short calls, which wait for their turn instead.
+- `FairOrder` chooses which stored entry, such as a lease, is dropped when a store is full.
 
 The numbers are in operations.md, "Fair shares".
 """
@@ -42,34 +43,35 @@ CallerPath = tuple[str, ...]
 #: The caller for which the running task works. Empty for the agent's own work, which has no limit.
 current_caller: ContextVar[CallerPath] = ContextVar("current_caller", default=())
 
-#: Whether the request of the running task has executed a command. Some requests have several.
+#: Whether the current request has already executed a command, and so may have had an effect.
 has_written: ContextVar[bool] = ContextVar("has_written", default=False)
 
-#: What a call costs beside its own bytes: its task and its frames.
+#: The estimated memory overhead of one call: its task and its stack frames.
 CALL_BYTES: Final = 8 << 10
 
-#: A larger write costs as much as several small ones.
+#: A write above this size counts as several small writes.
 LARGE_BYTES: Final = 16 << 10
 
-#: The size of all calls at work on the sending side: 1,024 small calls.
+#: The limit on the total size of a sender's running calls. It allows 1,024 small calls.
 WORKING_BYTES: Final = 8 << 20
 
 #: Limits for the calls that wait for their turn.
 QUEUED_BYTES_MAX: Final = 64 << 20
 QUEUED_S_MAX: Final = 5.0
 
-#: Blocking reads on the sending side. A read counts once more for each KiB of its size.
+#: The most blocking reads that a sender may have open. Each KiB of a read's size counts as one
+#: more.
 BLOCKING_MAX: Final = 16_384
 
-#: A larger request is never vital. This has room for the output of a check.
+#: The largest request that can be `Urgency.VITAL`. It has room for the output of a check.
 VITAL_BYTES_MAX: Final = 8 << 10
 
-#: The longest wait of a vital request while such requests alone are an overload.
+#: The longest wait of an `Urgency.VITAL` request when even its own queue is overloaded.
 VITAL_WAIT_S_MAX: Final = 2.0
 
 
 class Urgency(enum.IntEnum):
-    """Requests wait only behind others of the same urgency."""
+    """The class of a request. Each class has its own queue, so no class waits behind another."""
 
     #: Cheap requests that keep something alive: renewals, reports of TTL checks, the status.
     VITAL = enum.auto()
@@ -79,7 +81,10 @@ class Urgency(enum.IntEnum):
 
 
 def error_for_caller(error: E) -> E | OutcomeUnknown:
-    """Return the error of a whole request. `Overloaded` would promise that it had no effect."""
+    """Turn `Overloaded` into `OutcomeUnknown` if the request has already written something.
+
+    `Overloaded` would promise the client that nothing has changed.
+    """
     if isinstance(error, Overloaded) and has_written.get():
         return OutcomeUnknown("outcome unknown: overloaded after a part of the request was run")
     return error
@@ -87,7 +92,7 @@ def error_for_caller(error: E) -> E | OutcomeUnknown:
 
 @lru_cache(maxsize=1024)
 def caller_at(address: str) -> CallerPath:
-    """Return the caller at an IP address, within its networks. "" is a unix socket."""
+    """Return (wide network, narrow network, address) for an IP address. "" is a unix socket."""
     if "." in address:
         address = address.removeprefix("::ffff:")
         return address.rsplit(".", 2)[0], address.rpartition(".")[0], address
@@ -107,15 +112,15 @@ def outgoing_slots(purpose: str) -> asyncio.Semaphore:
 
 
 class _Holder:
-    """A group, a caller or one claim, with all that it holds."""
+    """A node in a budget's tree: a network, a caller or a single claim, with its total amount."""
 
     __slots__ = ("by_size", "held", "members", "name", "parent")
 
     def __init__(self, parent: _Holder | None, name: str = "") -> None:
         self.parent, self.name, self.held = parent, name, 0
         self.members: dict[str, _Holder] = {}
-        #: Members and claims by the bit length of what they hold, oldest first. So the largest is
-        #: found at once, within a factor of two.
+        #: The children, grouped by the bit length of their amount, oldest first. This finds the
+        #: largest child, within a factor of two, without sorting.
         self.by_size: dict[int, OrderedDict[_Holder, None]] = {}
 
     def add(self, amount: int) -> None:
@@ -145,13 +150,13 @@ class Claim(_Holder):
     def __init__(
         self, budget: Budget, caller: CallerPath, on_displaced: Callable[[], object]
     ) -> None:
-        """`on_displaced` must free the thing soon. From that call on, the claim holds nothing."""
+        """`on_displaced` is called if the claim is evicted, and must free the resource soon."""
         self.is_displaced = False
         self.parent, self.name, self.held = None, "", 0
         self._budget, self.caller, self.on_displaced = budget, caller, on_displaced
 
     def resize(self, amount: int) -> None:
-        """Hold `amount` from now on. If the budget is full, this displaces claims, perhaps this."""
+        """Change the amount. Over budget, this evicts claims, possibly including this claim."""
         if amount == self.held or self.is_displaced:
             return
         budget = self._budget
@@ -167,7 +172,7 @@ class Claim(_Holder):
 
 
 class Budget:
-    """An amount that callers share. It belongs to one event loop."""
+    """A limited resource that evicts from its heaviest user when full. Not thread-safe."""
 
     def __init__(self, total: int, things: str) -> None:
         """`things` is for the log and for errors: "too many `things`"."""
@@ -202,7 +207,7 @@ class Budget:
         return holder
 
     def displace(self, within: CallerPath = ()) -> None:
-        """End the largest claim of the caller that holds the most; of equal ones the oldest.
+        """Evict the largest claim of the caller that holds the most. On a tie, the oldest.
 
         `within` limits the choice to a group or a caller, which must hold something.
         """
@@ -233,7 +238,7 @@ class Budget:
         work: Callable[[], Awaitable[T]],
         limit_s: float | None = None,
     ) -> T:
-        """Hold `amount` during `work`. If it is displaced or late, cancel it: `Overloaded`."""
+        """Hold `amount` during `work`. On eviction or timeout, cancel it and raise `Overloaded`."""
         try:
             async with asyncio.timeout(limit_s) as limit:
                 with self.claim(caller, amount, partial(expire, limit)):
@@ -245,16 +250,17 @@ class Budget:
 
 
 def expire(limit: asyncio.Timeout) -> None:
-    """End the block of a time limit now."""
+    """Make an `asyncio.timeout` block time out now."""
     if not limit.expired():
         limit.reschedule(0)
 
 
 class FairOrder(Generic[K]):
-    """Chooses what a full store drops: the oldest key of the caller with the most."""
+    """Chooses what a full store drops: the oldest key of the caller that stores the most."""
 
     def __init__(self) -> None:
-        self._budget = Budget(sys.maxsize, "entries")  # only counts: the store has the limit
+        # Only for counting: the store enforces the limit itself.
+        self._budget = Budget(sys.maxsize, "entries")
         self._entries: dict[K, tuple[CallerPath, int]] = {}
         self._shares: dict[CallerPath, tuple[Claim, OrderedDict[K, None]]] = {}
 
@@ -294,10 +300,10 @@ class Irrevocable:
 
 
 class Slots:
-    """Limits the calls at work. One caller can have a quarter; further calls wait their turn."""
+    """Limits how many calls run at once. One caller gets at most a quarter; further calls wait."""
 
     def __init__(self, total: int, wait_s_max: float = WAIT_S_MAX, small_size: int = 0) -> None:
-        """One call of each caller up to `small_size` never waits, even if others take long."""
+        """A call up to `small_size` never waits if its caller has no other call running."""
         self._free, self.share, self._small_size = total, total // 4, small_size
         self.working: dict[CallerPath, int] = {}
         self.queue = FairQueue(wait_s_max)
@@ -326,12 +332,14 @@ class Slots:
                 self.queue.note_wasted(turn.waited_s)
             raise
         except NoLeader:
-            # Otherwise they would all wait for a leader, one after the other.
+            # Refuse the calls that have queued for long. Otherwise each would wait for a leader in
+            # turn.
             self.queue.refuse_older(QUEUED_S_MAX)
             raise
         else:
             if self.queue.tickets:
-                self.queue.shed()  # not after a failure: an outage is no overload
+                # Only after a success, so that an outage is not taken for overload.
+                self.queue.shed()
             return result
         finally:
             if isinstance(pending, Irrevocable) and not pending.result.done():
@@ -374,8 +382,9 @@ class Slots:
             self._give_turns()
 
     def _give_turns(self) -> None:
-        """Start one call of each caller in turn, while there is room. The last may exceed it."""
-        callers, passed = self.queue.callers, 0  # only a few callers can have their whole share
+        """Start waiting calls round-robin while slots are free. The last call may overshoot."""
+        # Skipping callers is cheap: only a few can be at their limit at the same time.
+        callers, passed = self.queue.callers, 0
         while self._free > 0 and passed < len(callers):
             if self._is_within_share(caller := next(iter(callers))):
                 self.queue.start_next()
@@ -386,16 +395,17 @@ class Slots:
 
 
 class CallBudget:
-    """The calls that are under way at one place.
+    """Limits the open calls of a sender or a receiver, fairly among callers.
 
-    Blocking reads sleep for minutes, so they have a budget of their own. Other calls are never
-    interrupted, because a write may already have its effect. They take a slot for each byte.
+    Blocking reads sleep for minutes, so they have their own budget and can be evicted. Other calls
+    wait for their turn, but are never interrupted, because a write may already have taken effect.
     """
 
     def __init__(self, scale: int = 1, *, is_patient: bool = False) -> None:
-        """`scale` multiplies the limits. The side that answers must allow more than one sender.
+        """`scale` multiplies the limits, since a receiver must allow more than one sender does.
 
-        Unless it `is_patient`, a wait ends before the time limit of a call to another agent does.
+        A call waits at most `QUEUED_S_MAX`, so that it is refused before its sender times out.
+        `is_patient` removes that limit.
         """
         self._is_patient = is_patient
         self.blocking = Budget(BLOCKING_MAX * scale, "blocking reads")
@@ -413,10 +423,10 @@ class CallBudget:
         kind: Hashable = "",
         weight: int = 1,
     ) -> Awaitable[T]:
-        """Run a call of `size` bytes for `current_caller`, whose kinds of calls take turns.
+        """Run a call of `size` bytes when `current_caller` and this `kind` have their turn.
 
-        At work it counts like `weight` calls.
-        Raises `Overloaded` before `work` starts; for a blocking read, at any time.
+        While running, it counts as `weight` calls. Raises `Overloaded` before `work` starts; for a
+        blocking read, at any time.
         """
         if not (caller := current_caller.get()):
             return work()
@@ -424,7 +434,7 @@ class CallBudget:
             return self.blocking.run(caller, 1 + (size >> 10), work)
         slots, wait = self.slots[urgency], partial(self._wait, caller, size + CALL_BYTES)
         size += weight * CALL_BYTES
-        # A large KV value may exceed the whole budget. It counts as half, so two can be at work.
+        # A large KV value may exceed the whole budget. Cap it at half, so that two can run at once.
         return slots.run(caller, kind, min(size, 2 * slots.share), work, wait)
 
     def _wait(self, caller: CallerPath, size: int, turn: Turn) -> Awaitable[None]:

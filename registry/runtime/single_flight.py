@@ -16,7 +16,7 @@ from registry.runtime.tasks import result_within
 
 T = TypeVar("T")
 
-#: Callers that get the result in one iteration of the event loop. Each then does some work.
+#: How many callers get the result per event loop iteration, since each then does some work.
 WOKEN_AT_ONCE: Final = 50
 
 
@@ -28,7 +28,7 @@ class _Flight:
 
 
 class SingleFlight:
-    """The flights that callers may still join, by key. Use a key with only one of the methods."""
+    """Merges concurrent calls with the same key. Use each key with only one of the methods."""
 
     def __init__(self) -> None:
         self._open: dict[Hashable, _Flight] = {}
@@ -46,8 +46,8 @@ class SingleFlight:
     ) -> T:
         """Share work that may have started before this call, such as a blocking read.
 
-        Raises `TimeoutError` after `timeout_s`; the work may hang, so later callers start it anew.
-        `on_result` gets the result before any caller continues, which costs more than a call.
+        Raises `TimeoutError` after `timeout_s`. The work may be stuck then, so later callers start
+        it anew. `on_result` gets the result before any caller's task resumes.
         """
         loop = asyncio.get_running_loop()
         if (flight := self._open.get(key)) is None:
@@ -67,7 +67,7 @@ class SingleFlight:
                 await asyncio.wait([flight.task])
 
     async def together(self, key: Hashable, work: Callable[[], Awaitable[T]]) -> T:
-        """Share work that starts after this call, so that no reader goes back in time.
+        """Share only work that starts after this call, so the result is never older than it.
 
         The callers of one iteration of the event loop share it.
         """
@@ -102,7 +102,7 @@ class SingleFlight:
                         on_result(value)
             async for caller in _waiting(flight):
                 caller.set_result(value)
-        except Exception as error:  # each caller raises it
+        except Exception as error:  # passed on to every caller
             async for caller in _waiting(flight):
                 caller.set_exception(error)
         finally:

@@ -1,4 +1,4 @@
-"""Reads gzip'ed tar files that others have written."""
+"""Safely reads gzipped tar files from untrusted sources."""
 
 from __future__ import annotations
 

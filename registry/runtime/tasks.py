@@ -26,7 +26,7 @@ from registry.errors import Unavailable
 
 T = TypeVar("T")
 
-#: Unlike `sys.modules`, this has no module that a thread is still importing.
+#: Fully imported modules. `sys.modules` also lists modules that a thread is still importing.
 _imported: dict[str, ModuleType] = {}
 
 
@@ -54,8 +54,7 @@ async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
     """An `asyncio.TaskGroup` that raises a single exception, never an exception group.
 
     If the owner was cancelled, it raises `CancelledError`, even if a child failed as well.
-    Otherwise it raises the first failure, but an `Unavailable` only if all failures are
-    `Unavailable`.
+    Otherwise it raises the first failure, preferring any other error to an `Unavailable`.
     """
     owner = asyncio.current_task()
     assert owner is not None, "a coroutine runs in a task"
@@ -71,7 +70,7 @@ async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
         cause = min(_causes(failures), key=lambda error: isinstance(error, Unavailable))
         if owner.cancelling() > cancelled_before:
             with suppress(asyncio.CancelledError):
-                await asyncio.sleep(0)  # Python 3.13 raises it again at the next `await`
+                await asyncio.sleep(0)  # absorb the cancellation that Python 3.13 would raise again
             raise asyncio.CancelledError from cause
         raise cause from None
 
@@ -137,8 +136,8 @@ def shielded(work: asyncio.Future[T]) -> asyncio.Future[T]:
 async def wait_despite_cancellation(work: asyncio.Future[T]) -> T:
     """Wait for `work` and return its result, even if the caller is cancelled meanwhile.
 
-    The cancellation is raised again at the caller's next `await`. By then the caller has completed
-    its part of the change that `work` began.
+    The cancellation is raised at the caller's next `await` instead, so the caller can first record
+    what `work` has done.
     """
     task = asyncio.current_task()
     assert task is not None, "a coroutine runs in a task"
@@ -155,7 +154,7 @@ async def wait_despite_cancellation(work: asyncio.Future[T]) -> T:
 
 
 async def import_in_thread(name: str) -> ModuleType:
-    """Return a large library. The first call imports it in a thread, not on the event loop."""
+    """Import a large module in a thread, so that the event loop is not blocked."""
     if name not in _imported:
         _imported[name] = await asyncio.to_thread(import_module, name)
     return _imported[name]

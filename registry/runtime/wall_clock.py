@@ -1,4 +1,4 @@
-"""The time of day, in the unit of the replicated state."""
+"""The wall clock in milliseconds, the unit of times in the replicated state."""
 
 from __future__ import annotations
 

@@ -2,14 +2,11 @@
 
 Choose by what is known about the work:
 
-    module      the work                           one iteration runs     the next one is
-    admission   new requests, which may be refused 4 ms for each lane     of the next caller
-    bursts      many short calls; each must run    64 calls               the oldest
-    backlog     items that may be added again      a given number, each   of the next owner
-                while they wait, or be withdrawn   item once
-    pacer       coroutines of unknown cost         3 ms of their steps    the oldest coroutine
-    step_queue  one long step whose size is known  one step; then the     the smallest, unless
-                and which cannot be divided        loop rests as long     another has waited long
+- `admission`: new requests, which may be refused. Each urgency gets 4 ms per iteration.
+- `bursts`: many short calls that must all run, in order. 64 run per iteration.
+- `backlog`: items that may be added twice, or withdrawn, while they wait.
+- `pacer`: coroutines of unknown cost. Together they get 3 ms per iteration.
+- `step_queue`: long steps that cannot be divided. The loop gets a rest after each.
 
 Only `backlog` needs a task, and always defers its work. The others run it at once if there is room.
 Work that can leave the event loop belongs in `registry.runtime.background`.

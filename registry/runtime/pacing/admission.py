@@ -1,14 +1,12 @@
-"""Starts the requests of all ports, as many in one iteration of the event loop as keep it short.
+"""Limits how many new requests start in one iteration of the event loop.
 
-Otherwise the loop would be the queue: Raft, probes and new connections would wait behind all that
-has arrived, and nothing could be refused. The other requests wait in a `FairQueue`.
+If all requests started at once, Raft and gossip would wait behind them, and none could be refused.
+So only a *window* of requests starts per iteration, and the rest wait in a `FairQueue`. Each
+urgency has its own *lane* with the same time budget, so a flood in one lane cannot starve another.
 
-Each lane has the same time in an iteration. So a flood in one lane, also in that of the vital
-requests, takes only its share.
-
-A refusal after a wait is costly, most of all in a later queue, such as that of the leader. So a
-flow that had one backs off: it gets little more requests in than succeed, and the others are
-refused when they arrive.
+Refusing a request after it has waited is costly, above all if it was forwarded to the leader. So
+after such a refusal its flow (caller and kind of request) *backs off*: the flow's open requests are
+capped, and requests beyond the cap are refused on arrival.
 """
 
 from __future__ import annotations
@@ -39,22 +37,24 @@ from registry.runtime.shares import VITAL_WAIT_S_MAX, Slots, Urgency, current_ca
 
 T = TypeVar("T")
 
-#: The CPU time for the first steps of one lane's requests, in one iteration.
+#: The CPU time that one lane may spend on starting requests in one iteration.
 SLICE_S: Final = 0.004
 
-#: The window doubles once in this time at most. Requests seem cheap while they wait for something.
+#: The window doubles at most once in this time, because waiting requests look cheaper than they
+#: are.
 _GROWTH_S: Final = 0.02
 
-#: The window while input is backed up. A port reads many times as much in an iteration.
+#: How many requests start per iteration while a port is behind, so that the port can catch up.
 _YIELDING_WINDOW: Final = 4
 
-#: The TLS handshakes that fill a slice. A lane cannot measure them: they run in later iterations.
+#: How many TLS handshakes start per iteration. It is fixed: their cost comes too late to measure.
 HANDSHAKES_AT_ONCE: Final = 2
 
-#: Longer than for a request: with so few at once, a quiet caller's turn comes later.
+#: The longest wait of a handshake under overload. It is longer than for a request, because few
+#: handshakes start at once.
 HANDSHAKE_WAIT_S_MAX: Final = 0.8
 
-#: Long reads that compute at a time. With more, each would only take longer.
+#: How many long reads compute at a time. With more, each would only take longer.
 _LONG_READS_MAX: Final = 8
 
 #: How long a flow backs off after a refusal, and how much each success raises its limit meanwhile.
@@ -68,24 +68,24 @@ class _Limit:
 
     requests: float
     until_s: float
-    was_reached: bool = False  # since the last success
+    was_reached: bool = False  # whether the limit refused a request since the last success
 
 
 class Lane:
-    """Starts `_window` requests in an iteration, and adapts that number to their cost.
+    """The queue for one urgency. It starts as many requests per iteration as fit in `SLICE_S`.
 
-    To start a request is to schedule a step of its task. The callbacks `_next_iteration` and
-    `_measure` are scheduled around these steps, so they see their time.
+    To measure their cost, it schedules `_next_iteration` before the first steps of their tasks, and
+    `_measure` after them.
     """
 
     def __init__(self, wait_s_max: float, window_max: int = STEPS_PER_ITERATION) -> None:
         self._queue, self._loop = FairQueue(wait_s_max), asyncio.get_running_loop()
         self._may_refuse = wait_s_max < math.inf
-        #: The requests between `enter` and `leave`.
+        #: For each flow, the number of requests between `enter` and `leave`.
         self._open: dict[Flow, int] = {}
-        #: The first ends first.
+        #: The flows that are backing off, in the order in which their limits expire.
         self.limits: OrderedDict[Flow, _Limit] = OrderedDict()
-        self._context = Context()  # a request must inherit nothing from another
+        self._context = Context()  # empty, so that no request inherits another's context variables
         self._window_max, self._window, self._started = window_max, window_max, 0
         self._began_s = self._grows_at_s = self._cost_s = 0.0
         self._is_active = False
@@ -122,7 +122,7 @@ class Lane:
         return None
 
     def leave(self, flow: Flow, *, was_refused: bool = False) -> None:
-        """`was_refused`: the request has waited too long, in any queue of any agent."""
+        """End a request. If it `was_refused` for overload on any agent, its flow backs off."""
         if left := self._open.pop(flow) - 1:
             self._open[flow] = left
         if left and was_refused and self._may_refuse:
@@ -134,7 +134,7 @@ class Lane:
 
     @contextmanager
     def counting(self, flow: Flow) -> Iterator[None]:
-        """`refuses` and `leave` around a request that uses `take_turn`. Raises `WaitedTooLong`."""
+        """Count a request as open during the block. Raises `WaitedTooLong` at the flow's limit."""
         if self.refuses(flow):
             raise WaitedTooLong
         self._open[flow], was_refused = self._open.get(flow, 0) + 1, False
@@ -151,12 +151,12 @@ class Lane:
         self.limits.move_to_end(flow)
 
     async def take_turn(self, flow: Flow) -> None:
-        """Let a task go on as if it started now. Raises `WaitedTooLong`."""
+        """Make a running task wait in the queue like a new request. Raises `WaitedTooLong`."""
         self._activate()
         await Turn(self._queue, flow).wait()
 
     def yield_to_input(self) -> None:
-        """Start few requests, so that the backlog of a port moves into the fair queue."""
+        """Start fewer requests, so that a port has time to move its backlog into the queue."""
         self._window = min(self._window, _YIELDING_WINDOW)
         self._queue.note_backlog()
 
@@ -217,12 +217,12 @@ def running_lanes() -> Lanes:
 
 
 async def run_long(kind: str, work: Callable[[], Awaitable[T]]) -> T:
-    """Run a computation of many slices when it is the caller's turn. It is never refused.
+    """Run a long computation when it is the caller's turn. It is never refused.
 
-    The kinds of one caller take turns too. So a flood of one read delays other work little, and the
-    later steps of a read, which free its memory, do not wait behind all the reads that are to come.
+    Each `kind` of a caller's work has its own turn. So the final steps of a read, which free its
+    memory, do not wait behind a flood of new reads.
 
-    The agent's own work does not wait. `work` must not call `run_long`: it could wait for itself.
+    The agent's own work does not wait. `work` must not call `run_long`, which could deadlock.
     """
     if not (caller := current_caller.get()):
         return await work()

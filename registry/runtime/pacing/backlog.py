@@ -1,4 +1,4 @@
-"""A queue in which each item waits once, and from which a worker takes a few per loop iteration."""
+"""A queue without duplicates, from which a worker takes a few items per event loop iteration."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Backlog(Generic[T]):
         self._added = asyncio.Event()
 
     def add(self, item: T, owners: Iterable[Hashable] = ()) -> None:
-        """Add an item to the shortest queue of its owners. One that is waiting keeps its place."""
+        """Add an item to the shortest of its owners' queues, unless it is already waiting."""
         if item in self._owners:
             return
         owner = self._owners[item] = self._least_busy(owners)

@@ -6,11 +6,11 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
-#: If a step parses an HTTP packet or cancels a request, this many steps take about 4 ms.
+#: The most steps per iteration. Parsing this many HTTP packets takes about 4 ms.
 STEPS_PER_ITERATION = 64
 
-#: The count starts again in the iteration after it has reached this. So a light load needs no
-#: callback in each iteration.
+#: A reset of the step count is scheduled only when it reaches this number, so that a light load
+#: does not cost a callback in every iteration.
 _STEPS_PER_RESET = STEPS_PER_ITERATION // 2
 
 #: With more steps than this in the queue, input is backed up.
@@ -40,14 +40,15 @@ class BurstQueue:
             step()
 
     def end(self) -> None:
-        """Call all waiting steps, and delay no more: a server that stops waits only for tasks."""
+        """Run all waiting steps now and stop delaying new steps, because the server is stopping."""
         self.has_ended = True
         while self.waiting:
             self.waiting.popleft()()
 
     def _next_iteration(self) -> None:
         self._after_iteration(min(self._count, STEPS_PER_ITERATION))
-        # During a burst, work little: the loop reads all that arrives meanwhile in a single step.
+        # During a burst, run just one step per iteration. The longer an iteration takes, the more
+        # input piles up, and the loop reads all of it without a break.
         is_burst = self._count > 2 * STEPS_PER_ITERATION and len(self.waiting) > WAITING_MAX
         self._count = STEPS_PER_ITERATION - 1 if is_burst else 0
         if is_burst:

@@ -20,33 +20,35 @@ T = TypeVar("T")
 #: When the coroutines have run for this time in one iteration, the others wait for a later one.
 SLICE_S: Final = 0.003
 
-#: The waiting coroutines that are woken in one iteration. About as many short steps fill a slice.
+#: How many waiting coroutines are woken per iteration. About this many short steps fill a slice.
 _WOKEN_MAX: Final = 64
 
 
 class Pacer:
-    """The coroutines of one caller. The oldest goes first, so that few are half done."""
+    """Paces the coroutines of one caller. The oldest runs first, so that few are half done."""
 
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self._clock = clock
         self._used_s = 0.0
         self._is_refill_due = False
         self._ranks = itertools.count()
-        #: A heap. The second number keeps a turn from being compared with a cancelled one.
+        #: A heap of (rank, tie-break, future). The tie-break avoids comparing futures.
         self._waiting: list[tuple[int, int, asyncio.Future[None]]] = []
 
     @types.coroutine
     def run(self, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
-        """Like `await coroutine`, but each of its steps waits until the slice has room."""
+        """Like `await coroutine`, but pause it whenever this iteration's time is used up."""
         rank = next(self._ranks)
-        error: BaseException | None = None  # for the next step
+        error: BaseException | None = None  # thrown into the coroutine at its next step
         with closing(coroutine):
             while True:
                 while self._used_s >= SLICE_S:
                     try:
                         yield from self._turn(rank)
                     except asyncio.CancelledError as cancellation:
-                        error = cancellation  # it waits too: after a timeout, a read goes on
+                        # Pace cancellations too: a read that times out still has to build its
+                        # response.
+                        error = cancellation
                 began_s = self._clock()
                 try:
                     awaited = coroutine.send(None) if error is None else coroutine.throw(error)

@@ -1,8 +1,8 @@
 """Runs the costly steps of large requests one at a time, so that they cannot fill the event loop.
 
-A request within the limits may still need tens of milliseconds. If hundreds of them ran in one
-iteration of the loop, a leader would miss its heartbeats. So the loop is free after each such step,
-for as long as it computed. A step runs at once if no other one has run just before.
+One large request may need tens of milliseconds. If hundreds ran in one iteration of the loop, a
+leader would miss its heartbeats. So after each such step, the next waits for as long as the step
+took. A step runs at once if no other has just run.
 
 Small steps overtake large ones, so a flood of the largest requests delays ordinary ones little.
 Steps of about the same size share a `FairQueue`.
@@ -20,15 +20,16 @@ from weakref import WeakKeyDictionary
 from registry.runtime.fair_queue import WAIT_S_MAX, FairQueue, Turn
 from registry.runtime.shares import current_caller
 
-#: A step of this many bytes lets smaller ones overtake it for one second.
+#: Smaller steps may overtake a waiting step for one second per this many bytes of its size.
 _BYTES_PER_S: Final = 10_000
 
-#: A shorter step is within the loop's budget, so the next one may run in the next iteration.
+#: A step shorter than this needs no pause after it.
 _PAUSE_S_MIN: Final = 0.005
 
 _Step = Callable[[], object]
 
-#: The queues of each loop that runs a step or pauses, by rounded size and longest wait.
+#: Event loop -> its queues by (rounded size, longest wait). A loop is listed only while it runs a
+#: step or pauses after one.
 _waiting: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[tuple[int, float], FairQueue]]
 _waiting = WeakKeyDictionary()
 
@@ -46,7 +47,8 @@ def call_in_turn(size_bytes: int, step: _Step) -> None:
 async def take_turn(size_bytes: int, *, may_refuse: bool = False) -> None:
     """Return when it is the caller's turn. The turn lasts until the caller waits again.
 
-    A request that has had no effect yet passes `may_refuse`, and may get `WaitedTooLong`.
+    Pass `may_refuse` only if the request has had no effect yet. Under overload it then raises
+    `WaitedTooLong`.
     """
     loop = asyncio.get_running_loop()
     if loop in _waiting:
@@ -69,7 +71,8 @@ def _run(loop: asyncio.AbstractEventLoop, step: _Step) -> None:
     try:
         step()
     finally:
-        loop.call_soon(_pause, loop, began_s)  # runs after a task that the step has woken
+        # Scheduled last, so that the measured time includes the task that the step woke.
+        loop.call_soon(_pause, loop, began_s)
 
 
 def _pause(loop: asyncio.AbstractEventLoop, began_s: float) -> None:
