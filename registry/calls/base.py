@@ -60,7 +60,7 @@ def with_token(target: CallTarget, token: str) -> CallTarget:
 
 
 def validate_receiver(server: Hello, need: Need) -> None:
-    """Raise `ServerTooOld` unless the server that said this Hello has the level.
+    """Raise `ServerTooOld` if the server's feature level is below `need`.
 
     Call it before a request is sent: an older server drops unknown fields without noticing.
     """
@@ -76,13 +76,13 @@ class Call(msgspec.Struct, Generic[T], frozen=True, array_like=True):
     #: The feature level that introduced this call (`registry.state.level`).
     level: ClassVar[int] = 1
 
-    #: Consul's name for the request, in metrics and logs. Only a call with a name counts against
-    #: the server's rate limits: the others run the cluster, or let an operator repair it.
+    #: Consul's name for the request, in metrics and logs. Calls without a name are exempt from rate
+    #: limits, because they keep the cluster running or repair it.
     rpc_name: ClassVar[str] = ""
-    #: Whether it counts against the rate limit for writes instead of that for reads.
+    #: Whether the call counts against the rate limit for writes, not the limit for reads.
     is_write: ClassVar[bool] = False
 
-    #: Whether an unknown token counts as one without permissions, instead of being refused.
+    #: Whether an unknown token is treated as having no permissions, instead of being refused.
     ignores_token: ClassVar[bool] = False
 
     def __init_subclass__(cls) -> None:
@@ -136,8 +136,8 @@ CallHandlers = Mapping[type[Call[Any]], Callable[[Any], Awaitable[Any]]]
 class LeaderCall(Call[T], Generic[T], frozen=True, array_like=True):
     """A call that only the leader can answer. Other servers forward it."""
 
-    #: How many fields a message must have. The default of `hop` makes all of them optional in
-    #: Python, but an empty message must not transfer leadership.
+    #: The fewest fields that a received message must have. All fields have defaults, so without
+    #: this check an empty message could, for example, transfer leadership.
     fields_min: ClassVar[int] = 1
 
     hop: int = 0

@@ -1,4 +1,4 @@
-"""Calls about the servers of a cluster: who they are, how they are, and who leads."""
+"""Calls about the servers of a cluster: their membership, health and leadership."""
 
 from __future__ import annotations
 
@@ -33,11 +33,10 @@ class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Readiness(msgspec.Struct, frozen=True):
-    """Whether the cluster could rely on a server just now. See
-    `registry.server.cluster.readiness`."""
+    """One server's answer to the checks of `ok-to-stop` (`registry.server.cluster.readiness`)."""
 
-    error: str = ""  # completes a sentence that starts with the server's name
-    #: The ids of the voters that it cannot reach.
+    error: str = ""  # why the server is not ready, worded to follow its name; "" if it is ready
+    #: The ids of the voters that the server cannot reach.
     unreached: tuple[str, ...] = ()
 
 
@@ -47,16 +46,16 @@ class AutopilotReport(msgspec.Struct, frozen=True):
     healthy: bool
     failure_tolerance: int
     servers: tuple[ServerHealth, ...]
-    #: Of the leader.
+    #: The leader's term, commit index and log status.
     term: int = 0
     commit_index: int = 0
     log: LogStatus = LogStatus()
-    #: Of each voter by id, if the caller has asked for it.
+    #: Each voter's readiness by id. Empty unless the caller set `with_readiness`.
     readiness: dict[str, Readiness] = {}
 
 
 class ReplicationSample(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The progress of the log `age_ms` ago. An age is right even if the clocks differ."""
+    """The log's progress `age_ms` ago. Unlike a timestamp, an age is immune to clock skew."""
 
     age_ms: int
     commit_index: int
@@ -65,7 +64,7 @@ class ReplicationSample(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PeersAnswer(msgspec.Struct, frozen=True, array_like=True):
-    """The answer of a server to the question `raft.peers`."""
+    """A server's answer to `PeersCall`: its cluster, or the servers it would form one with."""
 
     server_id: str
     cluster_id: str
@@ -76,7 +75,7 @@ class PeersAnswer(msgspec.Struct, frozen=True, array_like=True):
     node: str = ""
     #: Identifies this run of the process.
     run_id: str = ""
-    #: The `run_id`s of the blank servers that this server created its cluster with.
+    #: The `run_id` of each server with which this server bootstrapped its cluster.
     founders: tuple[str, ...] = ()
     term: int = 0
     #: The last log position on its disk, or the commit position if `leads`.
@@ -102,7 +101,7 @@ class ServerFacts(msgspec.Struct, frozen=True, array_like=True):
     configuration_index: int
     configuration: list[dict[str, Any]]
     log: LogStatus = LogStatus()
-    #: The autopilot settings of its files (None if hidden), and its default for `min_quorum`.
+    #: The autopilot settings from the server's config files; None if the token may not see them.
     autopilot: AutopilotSettings | None = None
     default_min_quorum: int = 0
 
@@ -115,8 +114,8 @@ class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
     ignores_token = True
 
     def visible(self, permissions: Permissions, value: ServerFacts) -> ServerFacts:
-        """The addresses are public. The configuration is for operators, and for snapshots."""
-        # Not recorded: most callers only want the addresses.
+        """Show the addresses to all, the Raft configuration only to operator read or acl write."""
+        # `would_allow` records no use of these permissions: most callers only want the addresses.
         is_operator = permissions.would_allow("operator", "", "read")
         if is_operator or permissions.would_allow("acl", "", "write"):
             return value
@@ -146,7 +145,10 @@ class RemoveCall(LeaderCall[None], frozen=True, array_like=True):
 
 
 class LeavingCall(Call[bool], frozen=True, array_like=True):
-    """Asks whether this is the server and it has requested its removal, which needs no token."""
+    """Asks a server to confirm that it is `server_id` and wants to leave.
+
+    A removal that the server itself confirms needs no token.
+    """
 
     method = "leaving"
     authorize = any_token
@@ -182,9 +184,10 @@ class AutopilotCall(LeaderCall[AutopilotReport], frozen=True, array_like=True):
 
 
 class ReadyCall(LeaderCall[str], frozen=True, array_like=True):
-    """Asks why `ok-to-stop` would not count on a server; "" if it would.
+    """Asks the leader why a server is not ready, by the checks of `ok-to-stop`; "" if it is.
 
-    Without an id, the leader only confirms that it leads. The answer names no host or user.
+    Without an id, the leader only confirms that it leads. Anyone may ask, so the answer names no
+    host or user.
     """
 
     method = "ready"
@@ -215,7 +218,7 @@ class HealthCall(Call[ClusterHealth], frozen=True, array_like=True):
 
 
 class ReadinessCall(Call[Readiness], frozen=True, array_like=True):
-    """Asks a server whether it has the entry at `index`, and whom it reaches."""
+    """Asks a server whether it has the entry at `index`, and which voters it can reach."""
 
     method = "raft.readiness"
     authorize = any_token
@@ -237,7 +240,7 @@ AbsenceReason = Literal["restarting", "no-gossip", "unknown"]
 
 
 class AbsentNode(msgspec.Struct, frozen=True, rename="pascal"):
-    """A node that gossip misses. Without a sign of life, it stays healthy for `seconds_left`."""
+    """A node that is gone from gossip, but stays healthy in the catalog for `seconds_left`."""
 
     node: str
     reason: AbsenceReason
@@ -245,7 +248,7 @@ class AbsentNode(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class AbsentNodesCall(LeaderCall[list[AbsentNode]], frozen=True, array_like=True):
-    """Asks which nodes are healthy in the catalog although gossip misses them."""
+    """Asks which nodes are still healthy in the catalog although they are gone from gossip."""
 
     method = "absent-nodes"
     authorize = any_token

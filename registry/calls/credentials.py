@@ -25,7 +25,7 @@ class ServerTokenCall(Call[bytes], frozen=True, array_like=True):
 
 
 class KeysCall(Call[list[PoolKeys]], frozen=True, array_like=True):
-    """An operation on a gossip key, for all gossip pools of a server. `key` is empty for a list.
+    """Lists, installs, uses or removes a gossip key in all pools of a server.
 
     The answer is empty if gossip is not encrypted.
     """
@@ -67,7 +67,7 @@ class CertificateCall(LeaderCall[IssuedCertificate], frozen=True, array_like=Tru
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.enforced.validate(
             "node", self.node, "write"
-        )  # a certificate outlasts observe mode
+        )  # enforced even in observe mode, because the certificate stays valid afterwards
 
 
 class AuthorityCall(LeaderCall[str], frozen=True, array_like=True):

@@ -42,7 +42,8 @@ class RelayCall(Call[bytes], frozen=True, array_like=True):
     content: bytes
     repeatable: bool
     waits_ms: int = 0
-    #: That of the call itself. The relay must have this level too, or it might not check it.
+    #: The feature level that the relayed call needs. The relaying server must have it too, because
+    #: an older server might not check it.
     need: Need = NO_NEED
 
     @property

@@ -19,7 +19,7 @@ DUMP_NEXT, DUMP_CLOSE = "dump-next", "dump-close"
 #: Time limit for fetching the whole state from the leader.
 DUMP_LIMIT_S: Final = 600.0
 
-#: A state dump up to this size is kept in memory on its way, a larger one in a file.
+#: A fetched dump is buffered in memory up to this size, and in a temporary file beyond it.
 _SPOOL_BYTES_MAX = 8 << 20
 _PIECE_BYTES = 256 << 10
 

@@ -17,29 +17,33 @@ class MigrationReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MigrateCall(LeaderCall[MigrationReport], frozen=True, array_like=True):
-    """Moves the log to an engine or to "raft", unless it is there. Raises `Rejected`."""
+    """Moves the log to the engine `to` or to "raft", if not already there. Raises `Rejected`."""
 
     method = "migrate"
     authorize = needs("operator", "write")
-    takes_s = 60.0  # the time limits of its steps
+    takes_s = 60.0  # covers the time limits of all steps of a migration
     fields_min = 2
 
     to: str = ""
 
 
 class SealCall(Call[None], frozen=True, array_like=True):
-    """Makes a server read the log that its leader has prepared. Raises `EngineUnavailable`."""
+    """Asks a server to check, before a migration, that it can read the new log.
+
+    Raises `EngineUnavailable` if it cannot.
+    """
 
     method = "raft.seal"
     authorize = any_token
     ignores_token = True
 
     seal: Seal
-    only_confirm: bool = False  # the follower's question whether the seal is the leader's
+    # Set when a follower asks the leader whether it really sent this seal.
+    only_confirm: bool = False
 
 
 class MovedCall(Call[None], frozen=True, array_like=True):
-    """Returns once a server knows a leader in this segment of the log. Raises `TimedOut`."""
+    """Waits until a server has moved to this log segment and has a leader. Raises `TimedOut`."""
 
     method = "raft.moved"
     authorize = any_token

@@ -11,7 +11,7 @@ from registry.state.acl.declarations import needs
 from registry.storage.store import Reader
 from registry.values.findings import Finding
 
-#: Stands for all hidden problems of the cluster, so that no token takes it for healthy.
+#: Replaces the problems that a token may not see, so that the cluster does not look healthy.
 HIDDEN = Finding(
     check="hidden",
     severity="unknown",
@@ -22,23 +22,23 @@ HIDDEN = Finding(
 
 class OwnFindings(msgspec.Struct, frozen=True):
     found: list[Finding]
-    #: What must be equal on all servers, by name. Keys appear only as digests.
+    #: The settings that must be equal on all servers. Secret keys appear only as digests.
     settings: dict[str, str] = {}
-    #: Whether it has also run the checks of the leader.
+    #: Whether the server leads, and so has also run the leader's checks.
     leads: bool = False
 
 
 class OwnFindingsCall(Call[OwnFindings], frozen=True, array_like=True):
-    """One server makes another server run its checks."""
+    """Asks a server to run its self-checks and return the findings."""
 
     method = "own-findings"
     authorize = needs("acl", "write")  # the answer is not filtered
-    ignores_token = True  # it must work without a leader
+    ignores_token = True  # token lookups need a leader, and this call must work without one
 
 
 class Findings(msgspec.Struct, frozen=True):
     found: list[Finding]
-    #: The names of the servers, only for `visible_to`.
+    #: The names of the servers, which `visible_to` needs for filtering.
     servers: tuple[str, ...] = ()
 
     def visible_to(self, permissions: Permissions) -> list[Finding]:
@@ -58,10 +58,13 @@ class Findings(msgspec.Struct, frozen=True):
 
 
 class AllFindingsCall(Call[Findings], frozen=True, array_like=True):
-    """Asks any server for the findings of all. Only an operator may insist on a new run."""
+    """Asks any server for the findings of all servers.
+
+    `is_fresh` runs the checks again, and needs operator read.
+    """
 
     method = "findings"
-    ignores_token = True  # it must work without a leader
+    ignores_token = True  # token lookups need a leader, and this call must work without one
 
     is_fresh: bool = False
 

@@ -19,7 +19,8 @@ from registry.state.results import decode_result
 from registry.state.txn import value_writes
 
 WRITE, READ, READ_ON = "write", "read", "read-on"
-#: The calls of a subscription to views (`registry.server.views.messages`).
+#: The RPC methods with which an agent subscribes to query results and fetches their updates
+#: (`registry.server.views.messages`).
 FOLLOW, NEXT = "views-follow", "views-next"
 
 #: Values above this size take some milliseconds to decode, so they are decoded in the background.
@@ -50,7 +51,7 @@ class CommandCall(LeaderCall[Any], frozen=True, kw_only=True):
 
     @property
     def takes_s(self) -> float:
-        """Large values get a second more for each MiB."""
+        """The command's own extra time, plus one second for each MiB of KV values."""
         size = sum([len(each.value) for each in value_writes(self.command)])
         return self.command.takes_s + (size >> 20)
 

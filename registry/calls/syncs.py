@@ -1,4 +1,4 @@
-"""The calls by which agents and servers learn whether the catalog has what the agents know."""
+"""Calls that keep the catalog in sync with the services and checks that agents have."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from registry.values.catalog import Adjustment
 #: After a reboot, how long reads of health wait until the catalog has the agent's own checks.
 OWN_CHECKS_WAIT_S = 2.0
 
-#: How long the leader holds a report without news. It forgets one after twice that time.
+#: How long the leader holds a `SyncReportCall` open. It forgets a report after twice this time.
 REPORT_WAIT_S: Final = 60.0
 
-#: The blocked records in one report, and the length of each of their texts.
+#: The most `BlockedRecord`s in one report, and the longest text in each.
 BLOCKED_MAX, TEXT_MAX = 32, 256
 
 
-#: The agents that sync per second when all have to. A smaller fleet syncs at once.
+#: How many agents sync per second when all of them must, as after an election.
 SYNCS_PER_S: Final = 200
 
 TokenKind = Literal["agent", "default", "dns"]
@@ -35,19 +35,23 @@ def spread_s(nodes: int) -> float:
 
 
 class Epoch(msgspec.Struct, frozen=True, array_like=True):
-    """Changes whenever the catalog may have lost records of a node, or an adjustment changes."""
+    """The version of a node's catalog data, as far as its agent cares.
+
+    It changes if the catalog may have lost the node's records, or if an adjustment such as a drain
+    changes.
+    """
 
     #: New for each leadership, and after each loss of data.
     id: str = ""
     #: The `create_index` of the node; 0 if the catalog lacks it.
     node_index: int = 0
-    #: Changes with `OwnRecords.adjustments`; 0 if the node has never had one.
+    #: The index of the last change to the node's adjustments; 0 if it never had any.
     adjusted_index: int = 0
     #: The last change of access control, if the agent has reported an unknown token; else 0.
     acl_index: int = 0
 
     def needs_sync_after(self, synced: Epoch) -> bool:
-        """A change of adjustments needs none."""
+        """Whether the agent must sync again. A change of adjustments alone does not require it."""
         may_have_token = self.acl_index not in (0, synced.acl_index)
         return may_have_token or (self.id, self.node_index) != (synced.id, synced.node_index)
 
@@ -67,14 +71,14 @@ class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class AgentProof(msgspec.Struct, frozen=True, array_like=True):
-    """Shows that the caller is the agent of a node: its gossip tag is the hash of the secret."""
+    """Proves that the caller is a node's agent, whose gossip tag has the hash of `secret`."""
 
     node: str = ""
     secret: str = ""
 
 
 class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
-    """Reports in which epoch an agent has synced, and waits for another one."""
+    """Tells the leader in which `Epoch` an agent has synced, and waits until the epoch changes."""
 
     method = "sync-report"
     takes_s = REPORT_WAIT_S
@@ -84,25 +88,25 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
     proof: AgentProof = AgentProof()
     synced: Epoch = Epoch()
     blocked: tuple[BlockedRecord, ...] = ()
-    #: Those that the agent has, for `registry.agent.self_checks.tokens`.
+    #: The agent's configured tokens, for `registry.agent.self_checks.tokens`.
     tokens: dict[TokenKind, str] = msgspec.field(default_factory=dict)
     #: The highest index that the agent has seen in a former cluster, or 0.
     former_index: int = 0
-    #: Why the agent refuses the requests of its programs, or "".
+    #: Why the agent refuses its clients' requests, or "".
     refusal: str = ""
 
 
 class OwnRecords(msgspec.Struct, frozen=True, array_like=True):
-    """The ids that the catalog has for a node."""
+    """The ids of the services and checks that the catalog has for a node."""
 
-    #: Only the checks that an agent has written, each with the id of its service.
+    #: Check id -> service id, only for the checks that an agent has written.
     checks: dict[str, str] = msgspec.field(default_factory=dict)
-    #: Of the services that are drained or have a set weight.
+    #: The adjustment of each service that is drained or has an overridden weight.
     adjustments: dict[str, Adjustment] = msgspec.field(default_factory=dict)
 
 
 class OwnRecordsCall(LeaderCall[OwnRecords], frozen=True, array_like=True):
-    """Asks for the ids on the caller's own node, which may be hidden from its agent token."""
+    """Asks for the ids on the caller's own node, even if its agent token may not read them."""
 
     method = "own-records"
     authorize = any_token  # the handler checks the proof
@@ -112,10 +116,10 @@ class OwnRecordsCall(LeaderCall[OwnRecords], frozen=True, array_like=True):
 
 
 class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_like=True):
-    """Asks what the agents cannot sync: of the service with this name, or of all.
+    """Asks which records the agents cannot sync, for one service or for all.
 
-    The first lists the silent agents of that service. The second leaves those to the self-checks,
-    and ends with the client agents of which nothing is known.
+    For one service, the answer also lists its agents that have stopped reporting. For all, it ends
+    with the client agents about which the leader knows nothing.
     """
 
     method = "blocked-records"
@@ -138,5 +142,6 @@ class CheckLossCall(LeaderCall[int], frozen=True, array_like=True):
     method = "check-loss"
     authorize = needs("operator", "write")
 
-    #: The cluster of an agent that has called the asking server, if that was not its own.
+    #: The id of a former cluster that an agent has reported. It suggests that the servers were
+    #: rebuilt without their data.
     former_cluster: str = ""
