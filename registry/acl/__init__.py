@@ -12,9 +12,10 @@ There are three ways to ask `Permissions` about a right:
 * `hides_some` and `hides_all`, about reading the names below a prefix. They look only at the rules,
   so a query can skip a scan, or report a filtered answer, without revealing which names exist.
 
-`allows_all` is no decision but a shortcut for lists: if it is false, ask for each name. `explain`
-names the rule behind a decision, for errors and for `registry acl explain`.
+`allows_all` is a shortcut for lists: if it is false, check each name. `explain` names the rule
+behind a decision, for errors and for `registry acl explain`.
 
-Only `observing` decides what observe mode opens, and callers do not ask for the mode. If observe
-mode must not open a decision, ask `permissions.enforced` in the same ways.
+In *observe mode*, most denials are only reported, so that operators can try out their policies
+(`observing`). Callers never check the mode. For a decision that must hold even then, they ask
+`permissions.enforced`.
 """

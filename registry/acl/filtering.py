@@ -14,8 +14,8 @@ class Filtered(enum.IntEnum):
     """What a caller is told about the completeness of a response."""
 
     NO = 0
-    #: For anonymous callers: their rules do not cover all that they asked for. As in Consul, they
-    #: do not learn whether hidden data exists.
+    #: The caller is anonymous and may not read all that it asked for. As in Consul, it does not
+    #: learn whether anything was really removed.
     MAYBE = 1
     YES = 2
 
@@ -25,14 +25,17 @@ def is_anonymous(token: str) -> bool:
 
 
 def team_of(token: str, client: str) -> str:
-    """The name of a caller in fair shares. An accessor could not be looked up in an outage."""
+    """Identify a caller for fair sharing: by a hash of its token, or by address if anonymous.
+
+    The token's accessor would need a lookup, which fails while the servers are unreachable.
+    """
     if is_anonymous(token):
         return client
     return hashlib.sha256(token.encode(errors="replace")).hexdigest()[:16]
 
 
 class FilteringPermissions(Permissions):
-    """The permissions of one read. `has_hidden` becomes true when they deny reading a name."""
+    """Wraps a token's permissions for one read, and sets `has_hidden` if they hide a name."""
 
     __slots__ = ("_permissions", "has_hidden")
 

@@ -14,7 +14,7 @@ from registry.values.hcl import quote_hcl, top_level_parts
 def translate_rules(text: str) -> str:
     """Return HCL that gives a policy the same permissions. Raises `InvalidRules` for bad syntax.
 
-    Levels are not checked. A comment inside a rule moves above that rule.
+    Access levels are not validated. A comment inside a rule moves above that rule.
     """
     try:
         read_document(text)

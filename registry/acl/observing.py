@@ -1,6 +1,6 @@
-"""Observe mode (`acl.mode = "observe"`): what the rules deny is reported, and allowed.
+"""Observe mode (`acl.mode = "observe"`): reports denied requests, but lets them through.
 
-This module alone decides what the mode opens.
+Operators use it to test policies before enforcing them. `_is_always_enforced` has the exceptions.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from registry.acl.usage import RecordingPermissions
 
 
 class ObservingPermissions(RecordingPermissions):
-    """Recording permissions that report a denial to `on_denial`, and allow the access."""
+    """Permissions for observe mode: they report a denial to `on_denial`, and allow the access."""
 
     __slots__ = ("_enforced", "_on_denial")
 
@@ -34,7 +34,8 @@ class ObservingPermissions(RecordingPermissions):
         return self._enforced
 
     def record(self, used: Iterable[Permission]) -> None:
-        # The other authorizer has already reported its denials.
+        # `used` was checked elsewhere, and its denials were reported there. Do not report them
+        # twice.
         quiet = ObservingPermissions(self._plain, self._on_use, lambda denial: None)
         RecordingPermissions.record(quiet, used)
 
@@ -58,7 +59,7 @@ class ObservingPermissions(RecordingPermissions):
 
 
 def _is_always_enforced(resource: str, name: str | bytes, access: str) -> bool:
-    """Whether observe mode still enforces a permission: it reveals secrets or runs programs."""
+    """Whether a permission can reveal secrets or run programs, so observe mode enforces it."""
     if resource in ("event", "key") and access == "write":
         text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
         return text.partition("/")[0] == "_rexec"  # `registry exec`

@@ -1,13 +1,15 @@
 """The permissions of one token: decides whether its rules allow an access.
 
-An exact rule beats each prefix, and the longest prefix beats the others. Among rules for the same
-name, deny beats write beats list beats read. Without a rule the default policy decides, but it
-never opens `acl` or the secrets of releases.
+An exact rule beats every prefix rule, and a longer prefix beats a shorter one. Among rules for the
+same name, the order of precedence is deny, write, list, read. If no rule matches, the default
+policy decides, but it never grants `acl` or the secrets of releases.
 
-The accesses are "read", "list" and "write". Keys have two more. "write-tree" needs write on each
-key that could be below a prefix. "read-secret" needs read on the key, and `secrets = "read"` in the
-most specific rule that has this attribute. "read-all" needs read on every name of a resource, for a
-caller that cannot filter; the name is ignored.
+Beside "read", "list" and "write", there are three derived accesses:
+
+- "write-tree" needs write on every key that could be below a prefix.
+- "read-secret" needs read on the key, and `secrets = "read"` in the most specific rule that has
+  this attribute.
+- "read-all" needs read on every name of a resource. It is for callers that cannot filter.
 """
 
 from __future__ import annotations
@@ -60,7 +62,7 @@ class _RuleTable:
         self._exact = {rule.name: rule for rule in rules if not rule.prefix}
         self._prefixes = {rule.name: rule for rule in rules if rule.prefix}
         self._lengths = sorted(set(map(len, self._prefixes)), reverse=True)
-        #: The accesses that each rule allows.
+        #: The accesses that all of these rules allow.
         self.everywhere = set(_ALLOWED["write"]).intersection(*(_ALLOWED[r.access] for r in rules))
 
     def find(self, name: str) -> AclRule | None:
@@ -86,10 +88,11 @@ _NO_RULES: Final = _RuleTable([])
 
 
 class Permissions:
-    """What one token may do. It never changes. A name is a text, or the bytes of a key.
+    """Decides what one token may do. Instances are immutable.
 
-    `rules` has the winning rule for each name and prefix. The package's docstring says which
-    method to use. Only `validate` calls `allows`, so a subclass can record the uses there.
+    `rules` has the winning rule for each name and prefix. The package's docstring says which method
+    to use. Among the methods, only `validate` calls `allows`, so a subclass can override `allows`
+    to record which permissions are really used.
     """
 
     __slots__ = ("_tables", "accessor", "default_policy", "rules")
@@ -114,18 +117,17 @@ class Permissions:
 
     @property
     def enforced(self) -> Permissions:
-        """These permissions for a decision that observe mode must not open."""
+        """The same permissions, but enforced even in observe mode."""
         return self
 
     def record(self, used: Iterable[Permission]) -> None:
-        """Record what another authorizer has allowed, if these permissions record
-        (`registry.acl.usage`)."""
+        """Record permissions that were checked elsewhere. Only `RecordingPermissions` does so."""
 
     def allows(self, resource: str, name: str | bytes, access: str) -> bool:
         return self._decide(resource, name, access)[0]
 
     def would_allow(self, resource: str, name: str | bytes, access: str) -> bool:
-        """Like `allows`, for a right that the request does not need. It is never recorded."""
+        """Like `allows`, but not recorded as a use. For a right that the request can do without."""
         return self._decide(resource, name, access)[0]
 
     def allows_all(self, resource: str, access: str) -> bool:
@@ -143,7 +145,7 @@ class Permissions:
         return not any(self._readable_below(resource, prefix))
 
     def _readable_below(self, resource: str, prefix: bytes) -> Iterator[bool]:
-        """The decision for names without a rule below the prefix, then that of each such rule."""
+        """Yield whether reading is allowed: for the prefix in general, then per rule below it."""
         yield self._decide(resource, prefix + b"\0", "read")[0]
         for rule in self._tables.get(resource, _NO_RULES).rules:
             if rule.name.encode().startswith(prefix):
@@ -224,7 +226,7 @@ class CommonPermissions(Permissions):
         return any(part.hides_some(resource, prefix) for part in self._parts)
 
     def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
-        """False if the parts show different names, and none in common."""
+        """Whether either part alone hides all names. Their combination may hide more."""
         return any(part.hides_all(resource, prefix) for part in self._parts)
 
     def explain(self, permission: Permission) -> Decision:

@@ -11,15 +11,15 @@ from registry.values import limits
 from registry.values.hcl import HclReader, quote_hcl
 from registry.values.quote import quote
 
-#: Resources whose rules have a name or a prefix, and resources with one level.
+#: `NAMED` resources have rules for names or prefixes. `UNNAMED` resources have a single rule.
 NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
 UNNAMED: Final = ("acl", "keyring", "operator", "mesh", "peering")
-#: Without a rule of their own, these follow the rule for `operator`.
+#: Resources that fall back to the rule for `operator` if they have no rule of their own.
 OPERATOR_PARTS: Final = ("mesh", "peering")
 #: Blocks that give no permissions, as in Consul's community edition.
 IGNORED_BLOCKS: Final = ("namespace", "partition", "identity")
 
-#: Resource -> a further attribute of its rules, and the resource that this attribute controls.
+#: Resource -> (extra attribute in its rules, the resource that this attribute controls).
 ATTRIBUTES: Final = {"service": ("intentions", "intention"), "key": ("secrets", "secret")}
 
 #: The longest text, in characters: about 3,000 rules. It bounds the time for one policy.
@@ -30,7 +30,7 @@ _LEVELS: Final = {"key": ("read", "list", "write", "deny"), "secret": ("read", "
 
 
 class AclRule(NamedTuple):
-    """One rule. Each of the `ATTRIBUTES` makes a rule of its own."""
+    """One parsed rule. An `intentions` or `secrets` attribute becomes a separate rule."""
 
     resource: str
     name: str
@@ -72,7 +72,7 @@ def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[A
 
 
 def read_document(text: str) -> dict[str, Any]:
-    """Return the members of a rule text, without checking them. Raises `InvalidRules`."""
+    """Parse a rule text into a dict, without validating the rules. Raises `InvalidRules`."""
     if len(text) > RULES_LENGTH_MAX:
         raise _unreadable(f"longer than {RULES_LENGTH_MAX} characters: use several policies")
     try:
@@ -84,7 +84,7 @@ def read_document(text: str) -> dict[str, Any]:
 def rules_error(text: str, policy: str = "") -> str | None:
     """The reason why the text cannot be the rules of a policy, or None."""
     try:
-        parse_rules(text, policy, legacy=False)  # as in the first use, which then finds it cached
+        parse_rules(text, policy, legacy=False)  # same arguments as later, to warm the cache
     except InvalidRules as error:
         return str(error)
     return None

@@ -75,7 +75,7 @@ class RenderedPolicy(NamedTuple):
 
 
 def is_identity_name(name: str) -> bool:
-    """Whether a template may contain the name. It has no character with a meaning in rules."""
+    """Whether the name is safe to insert into a template, and cannot inject rule syntax."""
     return re.fullmatch(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?", name) is not None
 
 
@@ -98,7 +98,10 @@ def template_error(policy: TemplatedPolicy) -> str | None:
 
 
 def render_template(policy: TemplatedPolicy) -> RenderedPolicy:
-    """An invalid policy gives no rules. It can come from a newer version, or a forged snapshot."""
+    """Return the rules of a templated policy.
+
+    An invalid policy, from a newer version or a forged snapshot, gives no rules.
+    """
     title = f"templated policy {policy.template_name} {policy.variable}".rstrip()
     rules = "" if template_error(policy) else _rules(policy.template_name, policy.variable)
     return RenderedPolicy(title, rules, policy.datacenters)

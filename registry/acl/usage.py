@@ -1,7 +1,7 @@
 """Records which permissions each token uses, for `registry acl suggest`.
 
-An authorizer wraps its `Permissions` in `RecordingPermissions` only if the agent records. Otherwise
-this module is not on the path of any request.
+`Permissions` are wrapped in `RecordingPermissions` only while recording is on, so it costs nothing
+otherwise.
 """
 
 from __future__ import annotations
@@ -15,21 +15,24 @@ from registry.acl.rules import NAMED, UNNAMED
 from registry.values.acl import TokenUsage
 from registry.values.bounded_dict import BoundedDict
 
-#: Different needs of one token. One policy cannot hold many more rules.
+#: The most permissions recorded for one token. A policy could not hold many more rules.
 TOKEN_PERMISSIONS_MAX: Final = 2000
-#: Needs of all tokens. Beyond this, the token that was unused for the longest time is forgotten.
+#: The most permissions recorded in total. Beyond this, the least recently used token is forgotten.
 PERMISSIONS_MAX: Final = 50_000
 NAME_BYTES_MAX: Final = 512
 
 
 class UsageLog:
-    """The needs of tokens, by accessor. Thread-safe, because long lists are filtered in threads."""
+    """The permissions that each token has used, by accessor id.
+
+    It is thread-safe, because long lists are filtered in threads.
+    """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
         self._lock = threading.Lock()
         self._tokens = BoundedDict[str, TokenUsage](PERMISSIONS_MAX)
-        self._since_ms = now_ms()  # nothing was forgotten after this time
+        self._since_ms = now_ms()  # the records are complete from this time on
 
     def add(self, accessor: str, permission: Permission) -> None:
         with self._lock:
@@ -89,7 +92,7 @@ class RecordingPermissions(Permissions):
         return self._plain.would_allow(resource, name, access)
 
     def allows_all(self, resource: str, access: str) -> bool:
-        """Return False for named resources, so that a filter asks for each name."""
+        """Return False for named resources, so that each name is checked, and so recorded."""
         return resource in UNNAMED and self.allows(resource, "", access)
 
     def explain(self, permission: Permission) -> Decision:
