@@ -1,4 +1,6 @@
-"""The processes between a command and its programs. This file runs as a script, without packages.
+"""The helper processes that start programs for a command, and kill them when the command ends.
+
+This file runs as a standalone script, so it may import only the standard library.
 
 The spawner forks one guardian for each program, which is ten times cheaper than a new interpreter.
 On Linux the guardian adopts orphans (`PR_SET_CHILD_SUBREAPER`), so it finds every process that the
@@ -27,12 +29,12 @@ from contextlib import suppress
 from math import inf
 from typing import Any, NoReturn
 
-if sys.platform != "win32":  # commands import this module there too
+if sys.platform != "win32":  # the CLI also imports this module on Windows
     import resource
 
 #: SIGKILL is repeated at this interval, because a process may fork just before it is killed.
 KILL_AGAIN_S = 0.05
-#: Children that survive SIGKILL for this long belong to another user or hang in the kernel.
+#: Give up on children that survive SIGKILL this long: they have another user or hang in the kernel.
 GIVE_UP_S = 5.0
 
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
@@ -63,7 +65,7 @@ class Guardian:
         self._status: int | None = None
         self._term_at = self._kill_at = inf
         self._is_stopping = self._has_expired = False
-        #: Whether the program has ended by itself, and its children may go on.
+        #: Whether the program has exited, and its background children are allowed to keep running.
         self._lingers = False
         while not (messages := self._receive()) and self._is_connected:
             pass
@@ -87,7 +89,8 @@ class Guardian:
         while self._step():
             self._wait(signals)
         if not _prctl and not self._job["keeps_background"]:
-            self._signal_all(signal.SIGKILL)  # we cannot wait for children that we did not adopt
+            # Without a subreaper we cannot wait for the program's children, so kill them now.
+            self._signal_all(signal.SIGKILL)
         if not self._lingers:
             send(self._channel, "ended", self._status, self._has_expired)
 
@@ -166,7 +169,8 @@ class Guardian:
         self._is_stopping = True
         self._kill_at = min(self._kill_at, now() + self._job["grace_s"])
         if now() < self._kill_at:
-            self._signal_all(signal.SIGTERM, signal.SIGCONT)  # a paused process must see it too
+            # SIGCONT lets a paused process handle the SIGTERM.
+            self._signal_all(signal.SIGTERM, signal.SIGCONT)
 
     def _reap(self) -> bool:
         """Collect the children that have ended. Returns whether any are left."""
@@ -218,18 +222,19 @@ def _signal_pipe(*numbers: int) -> int:
 
 
 def _exec(job: dict[str, Any], streams: list[int], errors: int) -> NoReturn:
-    """Replace this process by the program, or write the number of the error."""
+    """Replace this process by the program. On failure, write the errno to the pipe `errors`."""
     try:
         signal.set_wakeup_fd(-1)
         if _prctl:
-            _prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))  # if the guardian is killed
+            # Let the kernel kill the program if the guardian is killed.
+            _prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
         if not job["shares_terminal"]:
             os.setsid()
         for number, descriptor in enumerate(streams):
             os.dup2(descriptor, number)
-        with suppress(OSError):  # the command's directory may be closed to its user
+        with suppress(OSError):  # the user may have no access to the working directory
             os.chdir(job["directory"])
-        # Python ignores the first two, and the program would inherit that.
+        # Restore the defaults: the program would inherit that Python ignores SIGPIPE and SIGXFSZ.
         for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
@@ -266,7 +271,7 @@ def serve() -> None:
 
 
 def _collect_guardians(*_: object) -> None:
-    """With `SIG_IGN` the kernel would do this, but their CPU time would count for no process."""
+    """Reap exited guardians. With `SIG_IGN` instead, their CPU time would go unaccounted."""
     with suppress(ChildProcessError):
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass

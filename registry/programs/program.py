@@ -27,10 +27,11 @@ class Program:
 
     Only `wait` and the end of a `with` block, which stops the program, may block.
 
-    `stdin` is a file descriptor, or the whole input. `output` gets standard output and standard
-    error; None leaves them as ours. A program that `shares_terminal` stays in our process group, so
-    it can read from the terminal and gets the signals of the keyboard. `deadline` is the first
-    value of `set_deadline`. Another thread calls `on_start` if the program starts, and `on_end`.
+    - `stdin` is a file descriptor, or the whole input.
+    - `output` gets standard output and standard error; with None the program inherits ours.
+    - `shares_terminal` keeps the program in our process group, so it gets the terminal and Ctrl-C.
+    - `deadline` is the initial value of `set_deadline`.
+    - `on_start` and `on_end` are called from another thread.
 
     When the program exits by itself, its remaining children are stopped. With `keeps_background`
     they may run until this process ends, and daemons (which have a session of their own) for ever.
@@ -69,7 +70,7 @@ class Program:
             "deadline": deadline,
         }
         self._sending = threading.Lock()
-        #: Messages that wait for the job to be sent; None after that.
+        #: Messages for the guardian, queued until the job itself is sent. None after that.
         self._pending: list[tuple[object, ...]] | None = []
         self._channel, theirs = socket.socketpair()
         self._descriptors = [theirs.detach()]
@@ -201,7 +202,8 @@ def _input(data: bytes) -> int:
     reading, writing = os.pipe()
 
     def feed() -> None:
-        with suppress(BrokenPipeError), open(writing, "wb") as pipe:  # a program need not read
+        # The program may exit without reading its input.
+        with suppress(BrokenPipeError), open(writing, "wb") as pipe:
             pipe.write(data)
 
     threading.Thread(target=feed, name="program-input", daemon=True).start()
@@ -219,7 +221,7 @@ class _Spawner:
     def request(self, descriptors: list[int]) -> None:
         with self._lock:
             if self._socket is not None:
-                with suppress(ConnectionError):  # it was killed: start another
+                with suppress(ConnectionError):  # the spawner was killed: start a new one below
                     socket.send_fds(self._socket, [b"."], descriptors)
                     return
                 self.close()
@@ -247,18 +249,18 @@ class _Spawner:
             self._socket.close()
             self._socket = None
             with suppress(OSError):
-                os.kill(self._pid, signal.SIGKILL)  # it may be paused
+                os.kill(self._pid, signal.SIGKILL)  # SIGKILL also ends a paused spawner
                 os.waitpid(self._pid, 0)
 
 
 _spawner = _Spawner()
-#: The programs whose guardian runs.
+#: The programs whose guardian is still running.
 _running: set[Program] = set()
 
 
 @atexit.register
 def _stop_all() -> None:
-    """End all programs before this process. After a crash, the guardians do that by themselves."""
+    """Stop all programs before this process exits. After a crash, the guardians do that."""
     programs, began = list(_running), now()
     for program in programs:
         program.stop()

@@ -26,7 +26,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-if sys.platform != "win32":  # the agent imports this module there too
+if sys.platform != "win32":  # this module is also imported on Windows
     import fcntl
     import resource
 
@@ -55,7 +55,7 @@ class Script:
     """A running script. Its standard output and standard error share one pipe."""
 
     def __init__(self, words: list[str], environment: dict[bytes, bytes], files_max: int) -> None:
-        """Raises `OSError`, or `ValueError` for words that no command can have."""
+        """Start the script. Raises `OSError`, or `ValueError` for invalid arguments."""
         self._descriptors: list[int] = []
         try:
             # The write end stays open here too, so that the end of file does not wake the reaper.
@@ -83,7 +83,8 @@ class Script:
 
 
 def _spawn(words: list[str], environment: dict[bytes, bytes], files_max: int, output: int) -> int:
-    os.dup2(output, 1)  # `posix_spawn` refuses to copy a descriptor that is above the lower limit
+    # Done here, because `posix_spawn` cannot copy a descriptor above the lowered file limit.
+    os.dup2(output, 1)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max or soft, hard))
     try:
@@ -105,7 +106,7 @@ def _kill_on_close(pipe: tuple[int, int], group: int) -> None:
     The end that closes first makes the other end signal its owner (fcntl(2), "Managing signals").
     """
     if sys.platform == "linux":
-        with suppress(OSError):  # a sandbox may lack this
+        with suppress(OSError):  # a sandbox may not support these calls
             for end in pipe:
                 fcntl.fcntl(end, fcntl.F_SETOWN, -group)
                 fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
@@ -120,12 +121,12 @@ class Reaper:
         self._environment = dict(os.environb)
         self._poll = select.poll()
         self._received, self._unsent = bytearray(), bytearray()
-        self._scripts: dict[int, Script] = {}  # by run
-        self._runs_by_pid: dict[int, int] = {}  # until the script is collected
+        self._scripts: dict[int, Script] = {}  # by run number
+        self._runs_by_pid: dict[int, int] = {}  # kept until the script is reaped
         self._runs_by_output: dict[int, int] = {}
 
     def serve(self) -> None:
-        """Raises `ConnectionError` when the agent has ended."""
+        """Run scripts until the agent ends, then raise `ConnectionError`."""
         exits, wakeup = os.pipe()
         os.set_blocking(wakeup, False)
         signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
@@ -192,9 +193,15 @@ class Reaper:
 
 
 def main() -> None:
-    """Standard output is the agent's socket. The argument is the scripts' limit of files, or 0."""
+    """Run the reaper.
+
+    Standard output is the socket to the agent, and the argument is the scripts' limit of open
+    files, or 0.
+    """
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    if sys.platform == "linux":  # the agent may be process 1, and it collects no orphans
+    # Adopt orphans here. They would otherwise go to the agent if it is PID 1, which never reaps
+    # them.
+    if sys.platform == "linux":
         import ctypes
 
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
