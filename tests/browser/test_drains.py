@@ -132,7 +132,7 @@ def test_the_overview_warns_of_what_only_seems_healthy(
     drain = {"Service": "web", "ServiceID": "web-a", "Label": "eureka:DOWN"}
     site.client.put(PATH, json_body=drain)
     page.goto("overview")
-    for text in ("The check port of db1 is not run", "registry docs traffic"):
+    for text in ("The check port of db1 is not run", "registry docs agentless"):
         expect(page.get_by_role("region", name="Most urgent")).to_contain_text(text)
     expect(listed(page)).to_contain_text("eureka:DOWN")
     take_picture(page, "overview-doubts")

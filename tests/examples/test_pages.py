@@ -13,9 +13,16 @@ from support.project.terminal import Step, copy_demo, follow, steps
 
 README = REPOSITORY / "README.md"
 PAGES = [
-    "tutorial.md",
-    "developer.md",
+    "services.md",
+    "discovery.md",
+    "keys.md",
+    "differences.md",
     "config-server.md",
+    "rollouts.md",
+    "connect.md",
+    "config-reference.md",
+    "traffic.md",
+    "agentless.md",
     "plugins.md",
     "plugin-recipes.md",
     "operator.md",
@@ -42,7 +49,17 @@ def test_a_reader_can_follow(page: str, tmp_path: Path) -> None:
     follow(DOCS / page, tmp_path)
 
 
-@pytest.mark.parametrize("page", PAGES)
+@pytest.mark.slow
+def test_a_reader_can_follow_the_tutorial_and_causes_each_warning(tmp_path: Path) -> None:
+    follow(DOCS / "tutorial.md", tmp_path)
+    log = (tmp_path / "tutorial/agent.log").read_text()
+    assert set(re.findall(r"\[(?:TRACE|DEBUG|WARN|ERROR)\] +(.*?)(?: output=| from=|\n)", log)) == {
+        "agent: Check is now critical: check=service:web",  # the reader stops the file server
+        "agent.http: Request error: method=PUT url=/v1/kv/motd",  # the reader's plugin refuses it
+    }
+
+
+@pytest.mark.parametrize("page", ["tutorial.md", *PAGES])
 def test_each_block_is_run_or_says_why_not(page: str) -> None:
     assert steps((DOCS / page).read_text())
 
@@ -53,7 +70,8 @@ def test_a_reader_can_follow_the_readme(tmp_path: Path) -> None:
     follow(README, tmp_path, {"MAKEFLAGS": ""})
     screen = (tmp_path / "terminal.log").read_text()
     suggested = re.findall(r"(?m)^     ((?:\.|echo|registry) .*)", screen)
-    assert suggested == [step.command for step in steps(README.read_text())[1:7]]
+    typed = [step.command for step in steps(README.read_text())]
+    assert suggested == typed[1:4] + typed[-3:]
 
 
 @pytest.mark.slow
@@ -78,7 +96,7 @@ def test_each_command_of_the_readme_is_typed() -> None:
 
 
 def test_the_first_application_has_fewer_than_ten_lines() -> None:
-    (program,) = re.findall(r"(?ms)^```python\n(.*?)^```", (DOCS / "tutorial.md").read_text())
+    program, _plugin = re.findall(r"(?ms)^```python\n(.*?)^```", (DOCS / "tutorial.md").read_text())
     assert len(program.splitlines()) < 10
 
 

@@ -12,7 +12,7 @@ async def checks_not_run(agent: AgentFacade) -> list[Finding]:
         Finding(
             severity="warning",
             text=f"The check {each.check_id} of {each.node} is not run: {each.problem}.",
-            remedy='See "External checks" in `registry docs traffic`.',
+            remedy='See "External checks" in `registry docs agentless`.',
             node=each.node,
             service=each.service,
             is_public=True,
