@@ -859,7 +859,6 @@ DEV: dict[str, Any] = {
     "enable_debug": True,
     "disable_keyring_file": True,
     "bind_addr": "127.0.0.1",
-    "log_level": "DEBUG",
     "performance": {"raft_multiplier": 1},
     "gossip_lan": _DEV_GOSSIP,
     "gossip_wan": _DEV_GOSSIP,

@@ -71,7 +71,7 @@ def test_development_mode() -> None:
     assert config.dev_mode
     assert (config.server, config.ui_config.enabled, config.enable_debug) == (True, True, True)
     assert (config.bind_addr, config.advertise_addr) == ("127.0.0.1", "127.0.0.1")
-    assert (config.data_dir, config.log_level, config.ports.grpc) == ("", "DEBUG", -1)
+    assert (config.data_dir, config.log_level, config.ports.grpc) == ("", "INFO", -1)
     assert config.performance.raft_multiplier == 1
     assert config.consul.raft.election_timeout_ns == 52 * MILLISECOND
     assert config.gossip_lan.suspicion_mult == config.gossip_wan.suspicion_mult == 3
