@@ -58,7 +58,7 @@ def test_pages_fit_a_phone_and_are_accessible(page: Page, scheme: str) -> None:
     expect(page.locator("body")).to_have_attribute("data-md-color-scheme", theme)
     assert_accessible(page, {})
     page.set_viewport_size(PHONE)
-    page.goto("architecture.html")  # its code and tables are wider than a phone
+    page.goto("contributors/architecture.html")  # its code and tables are wider than a phone
     assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
     assert_accessible(page, {})
 

@@ -16,7 +16,7 @@ from registry.cli.table import COMMANDS, longest_name
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 DOCS = REPOSITORY / "registry" / "docs"
-DOCUMENTS = [REPOSITORY / "README.md", *sorted(DOCS.glob("*.md"))]
+DOCUMENTS = [REPOSITORY / "README.md", *sorted(DOCS.rglob("*.md"))]
 
 #: Consensus has numbered rules (R-), invariants (I-) and rules of storage and promises (S-).
 _RULE = re.compile(r"\b[RIS]-[1-9]\d*\b")
@@ -64,7 +64,7 @@ def cited_sections(path: Path) -> Iterator[tuple[str, str]]:
     """Pairs of document and section number. A citation without a source means the document itself,
     or the one about the package."""
     default = "gossip" if "membership" in path.parts else "consensus"
-    default = path.stem if path.parent == DOCS else default
+    default = path.stem if DOCS in path.parents else default
     text = " ".join(line.strip(" #:*") for line in path.read_text().splitlines())
     for found in _SECTIONS.finditer(text):
         before = text[max(0, found.start() - 40) : found.start()]
@@ -76,7 +76,7 @@ def cited_sections(path: Path) -> Iterator[tuple[str, str]]:
 
 
 def test_cited_rules_are_in_the_document_about_consensus() -> None:
-    text = (DOCS / "consensus.md").read_text()
+    text = (DOCS / "contributors/consensus.md").read_text()
     defined = set(re.findall(r"(?m)^(?:\*\*|\| )([RIS]-\d+)\b", text))
     missing = {
         f"{name_of(path)}: {rule}"
@@ -88,7 +88,7 @@ def test_cited_rules_are_in_the_document_about_consensus() -> None:
 
 
 def test_cited_sections_exist() -> None:
-    known = {document.stem: sections(document) for document in DOCS.glob("*.md")}
+    known = {document.stem: sections(document) for document in DOCS.rglob("*.md")}
     missing = {
         f"{name_of(path)}: {document}.md, section {number}"
         for path in sources()

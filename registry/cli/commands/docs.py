@@ -17,7 +17,8 @@ def show(call: Invocation) -> None:
     $ registry docs operations
     $ registry docs settings
     """
-    documents = {path.stem: path for path in sorted(DIRECTORY.glob("*.md"))}
+    for_users, for_contributors = DIRECTORY.glob("*.md"), DIRECTORY.glob("contributors/*.md")
+    documents = {path.stem: path for path in (*sorted(for_users), *sorted(for_contributors))}
     if not call.arguments:
         summaries = {name: _summary(path) for name, path in documents.items()}
         if call.wants_json:

@@ -136,7 +136,7 @@ def build(folder: Path) -> Path:
         shutil.rmtree(folder / old, ignore_errors=True)
     listed: set[Path] = set()
     nav = navigation(CONFIG["nav"], Pages(folder / "pages"), listed)
-    if missing := sorted(page.name for page in set(DOCS.glob("*.md")) - listed):
+    if missing := sorted(page.name for page in set(DOCS.rglob("*.md")) - listed):
         raise ManualError(f"add {', '.join(missing)} to `nav` in registry/docs/site/zensical.toml")
     (folder / "pages" / "site").mkdir()
     for asset in ASSETS:

@@ -16,13 +16,14 @@ def test_without_a_name_all_documents_are_listed(cli: RunCommand) -> None:
     shown = cli("docs")
     assert (shown.status, shown.err) == (0, "")
     names = [line.split()[0] for line in shown.out.splitlines()]
-    assert names == sorted(path.stem for path in DIRECTORY.glob("*.md"))
+    assert sorted(names) == sorted(path.stem for path in DIRECTORY.rglob("*.md"))
+    assert names.index("tutorial") < names.index("architecture")  # the pages for users come first
     assert all(len(line.split()) > 1 for line in shown.out.splitlines())
 
 
 @pytest.mark.parametrize("name", ["consensus", "consensus.md"])
 def test_a_document_is_printed(cli: RunCommand, name: str) -> None:
-    assert cli("docs", name).out == (DIRECTORY / "consensus.md").read_text()
+    assert cli("docs", name).out == (DIRECTORY / "contributors/consensus.md").read_text()
 
 
 def test_notes_for_tests_are_left_out(cli: RunCommand) -> None:
@@ -47,7 +48,7 @@ def test_a_terminal_gets_a_pager(cli: RunCommand, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(pydoc, "pager", paged.append)
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     assert cli("docs", "gossip").out == ""
-    assert paged == [(DIRECTORY / "gossip.md").read_text()]
+    assert paged == [(DIRECTORY / "contributors/gossip.md").read_text()]
 
 
 @pytest.mark.slow
