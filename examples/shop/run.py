@@ -30,7 +30,7 @@ SHOP = Path(__file__).resolve().parent
 WORK = Path("build/demo")
 CONFIG, LOG = WORK / "config", WORK / "log"
 
-AGENT_FLAGS = ("-dev", "-log-level=info", "-enable-local-script-checks", "-config-dir=config.d")
+AGENT_FLAGS = ("-dev", "-enable-local-script-checks", "-config-dir=config.d")
 AGENT_PORTS = (8500, 8600, 8300, 8301, 8302)
 SERVICES = {8010: "storefront", 8001: "pricing", 8002: "pricing", 8003: "pricing"}
 START_SECONDS_MAX = 120.0
@@ -46,14 +46,14 @@ Each start resets keys, releases and {config}. Your files in config.d stay.
 Three things to try, in a second terminal in this directory:
      {prepare}
 
-1. Release a bad value, and watch it roll itself back:
+1. Register a service with a file:
+     echo '{{"service": {{"name": "cache", "port": 6379}}}}' > config.d/cache.json
+     registry catalog services    # a second later
+2. Release a bad value, and watch it roll itself back:
      echo 'currency: CHF' > {config}/pricing/prod.yaml
      registry release apply {config} -m "Sell in francs"
-2. See what happened:
-     registry timeline -kind=release,check
-3. Register a service with a file:
-     echo '{{"service": {{"name": "cache", "port": 6379}}}}' > config.d/cache.json
-     registry catalog services    # a second later"""
+3. See what happened:
+     registry timeline -kind=release,check"""
 
 
 class Demo(ExitStack):

@@ -139,6 +139,8 @@ def test_one_command_opens_the_shop_again_and_again(tmp_path: Path) -> None:
     host = loopback_address()
     docs_port = re.findall(r"DOCS_PORT \?= (\d+)", (tmp_path / "Makefile").read_text())[0]
     with socket.create_server((host, int(docs_port))), open_shop(tmp_path, host) as shop:
+        # Other tests may overload this machine, and so delay the checks.
+        assert not re.findall(r"WARN(?!.*checks are late).*", shop.log.read_text())
         checks = shop.agent.get("/v1/health/state/any").json()
         assert {each["Status"] for each in checks} == {"passing"}
         assert {each["ServiceName"] for each in checks} >= {"web", "pricing", "storefront"}
@@ -156,7 +158,7 @@ def test_one_command_opens_the_shop_again_and_again(tmp_path: Path) -> None:
     assert log.startswith("==> Starting registry agent...")
     assert re.findall(r".*(?:Consul|DEBUG|script.checks).*", log) == ["==> Consul agent running!"]
     assert f"  Web UI:   http://{host}:8500/ui/" in screen.splitlines()[-20:]
-    assert "registry catalog services" in screen.splitlines()[-1]
+    assert "registry timeline" in screen.splitlines()[-1]
     assert not re.findall(r".*(?:ERROR|Traceback|cannot).*", log)
 
     failing = '{"service": {"name": "mine", "check": {"ttl": "1h"}}}'
