@@ -50,7 +50,7 @@ _MAYBE_FILTERED = "x-registry-results-may-be-filtered"
 class ApiError(Rejected):
     """The agent returned an error status; `text` is the body of its response.
 
-    If the token lacks a permission, `denial` is the JSON text that explains it (security.md).
+    If the token lacks a permission, `denial` explains it in JSON (access-control.md).
     """
 
     def __init__(self, status: int, text: str, denial: str = "") -> None:

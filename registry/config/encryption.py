@@ -1,4 +1,4 @@
-"""Rules and warnings for the keys that protect the ports between agents (security.md)."""
+"""Rules and warnings for the keys that protect the ports between agents (encryption.md)."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@
 - `CallBudget` is for short calls, which wait for their turn instead.
 - `FairOrder` chooses which stored entry, such as a lease, is dropped when a store is full.
 
-The numbers are in operations.md, "Fair shares".
+The main numbers are in troubleshooting.md, "Fair shares".
 """
 
 from __future__ import annotations

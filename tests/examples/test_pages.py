@@ -25,7 +25,10 @@ PAGES = [
     "agentless.md",
     "plugins.md",
     "plugin-recipes.md",
-    "operator.md",
+    "access-control.md",
+    "encryption.md",
+    "operations.md",
+    "troubleshooting.md",
 ]
 
 #: The commands that the README names outside its blocks, with what it says of them.

@@ -156,7 +156,7 @@ def test_commands_and_make_targets_exist(document: Path) -> None:
 
 
 def test_log_lines_for_operators_are_in_the_code() -> None:
-    _, _, table = (DOCS / "operations.md").read_text().partition("\n## Log lines\n")
+    _, _, table = (DOCS / "troubleshooting.md").read_text().partition("\n## Log lines\n")
     lines = re.findall(r"(?m)^\| `([^`]+)` \|", table)
     code = "".join(path.read_text() for path in (REPOSITORY / "registry").rglob("*.py"))
     joined = re.sub(r'"\s*\n\s*f?"', "", code)  # texts that continue on the next line

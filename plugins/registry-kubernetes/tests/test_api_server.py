@@ -49,7 +49,7 @@ def kube() -> Iterator[KubeApiServer]:
         readme = PLUGINS / "registry-kubernetes/README.md"
         server.create_account("default", "mirror", rules_in(readme))
         server.create_account(
-            "default", "reviewer", rules_in(REPOSITORY / "registry/docs/security.md")
+            "default", "reviewer", rules_in(REPOSITORY / "registry/docs/access-control.md")
         )
         server.create_account("default", "nobody")
         yield server

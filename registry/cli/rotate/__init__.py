@@ -1,4 +1,4 @@
-"""`registry rotate`, which replaces a key of a running cluster (`security.md`, "Rotations").
+"""`registry rotate`, which replaces a key of a running cluster (`encryption.md`, "Rotations").
 
 Each rotation has three steps: all agents accept the new key, all use it, and all drop the old one.
 Agents that are one step apart work together, and a step begins only when every agent has reported

@@ -26,7 +26,7 @@ from registry.runtime.certificates import (
 )
 from registry.values.goflags import switch
 
-_BY_HAND = f'follow "Rotations" in `{PROGRAM} docs security`'
+_BY_HAND = f'follow "Rotations" in `{PROGRAM} docs encryption`'
 
 
 @command(

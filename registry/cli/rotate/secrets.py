@@ -49,7 +49,7 @@ def rotate_secrets(call: Invocation) -> None:
             raise UsageError("-reencrypt changes no files, and takes only -wait and the HTTP flags")
         _reencrypt(addressed_agents(call))
         return
-    by_hand = f'use -reencrypt: see "Rotations" in `{PROGRAM} docs security`'
+    by_hand = f'use -reencrypt: see "Rotations" in `{PROGRAM} docs encryption`'
     with open_rotation(call, "secrets", by_hand) as rotation:
         keys = _Keys(rotation)
         keys.survey()

@@ -1,4 +1,4 @@
-"""Decides what rules allow, from their description in security.md and without `registry.acl`."""
+"""Decides what rules allow, as compatibility.md describes them and without `registry.acl`."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ from support.leaks.oracle import NAMED, UNNAMED, OracleRule, permits
 ALL_ROWS = (*ROWS, *TRICKS, *READ_TRICKS)
 REQUESTS_PER_TOKEN = 50
 
-#: Requests whose answer tells whether the object exists. security.md gives the reasons.
+#: Requests whose answer tells whether the object exists. threat-model.md lists them.
 TELLS_EXISTENCE = re.compile(
     r"<local_id>|<local_check>|/session/(destroy|renew)|/query/|'Verb': 'get'|near=|/acl/clone/"
     r"|SkipNodeUpdate|'Repository'|'Remove'"

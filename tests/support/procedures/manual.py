@@ -1,4 +1,4 @@
-"""The procedures of `operator.md`, `operations.md` and `engines.md`."""
+"""The procedures of `operations.md`, `encryption.md` and `engines.md`."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ PARTS: dict[str, tuple[Callable[[Any], object], object]] = {
     "catalog services -node=none": (lambda found: found, {}),
     "config list -kind=service-splitter": (type, list),
     "docs": (lambda found: "operations" in found, True),
-    "docs operator": (lambda found: found["Text"][:2], "# "),
+    "docs operations": (lambda found: found["Text"][:2], "# "),
     "info": (lambda found: found["raft"]["state"], "Leader"),
     "kv get json/a": (lambda found: found["Value"], "MQ=="),
     "kv get -keys json/": (lambda found: found, ["json/a"]),
