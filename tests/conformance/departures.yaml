@@ -1,6 +1,6 @@
 # Where the registry answers otherwise than a recording, on purpose.
 #
-# `what` and `why` are a row of "Departures on purpose" in registry/docs/compatibility.md, word for
+# `what` and `why` are a row of "Departures on purpose" in compatibility.md, word for
 # word. `cases` names each case, and in it the steps by the numbers that a failing replay prints.
 # The keys given for a step replace the recorded ones; the other keys and steps still count.
 # `adds` is for a new field in many answers: in the steps whose request matches `to`, each expected

@@ -32,7 +32,7 @@ def test_each_departure_changes_recorded_steps() -> None:
 
 
 def test_users_find_each_departure() -> None:
-    text = (HERE.parents[1] / "registry" / "docs" / "compatibility.md").read_text()
+    text = (HERE.parents[1] / "registry" / "docs" / "contributors/compatibility.md").read_text()
     table = text.partition("\n## Departures on purpose\n")[2].partition("\n## ")[0]
     rows = re.findall(r"(?m)^\| (.+) \| (.+) \|$", table)[1:]
     assert sorted(rows) == sorted((each["what"], each["why"]) for each in DEPARTURES)

@@ -11,7 +11,7 @@ import pytest
 
 import registry
 
-DOCUMENT = Path(registry.__file__).parent / "docs" / "contributing.md"
+DOCUMENT = Path(registry.__file__).parent / "docs" / "contributors/contributing.md"
 
 #: Runs in a process of its own, because the list of features belongs to the process.
 PROGRAM = """

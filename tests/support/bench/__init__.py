@@ -1,4 +1,4 @@
-"""The benchmark behind `make bench`. `registry/docs/benchmarks.md` explains its figures.
+"""The benchmark behind `make bench`. `benchmarks.md` explains its figures.
 
 It does to the registry and to a real Consul, *the peer*, what fleets do. Start at `rows`: its table
 lists the rows of each scene. A scene (`scenes.py`) starts the agents of one program, which is a

@@ -1,4 +1,4 @@
-"""The registry beside a real Consul. `registry/docs/benchmarks.md` explains rows and columns."""
+"""The registry beside a real Consul. `benchmarks.md` explains rows and columns."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ async def sent(agent: Guarded, method: str, shape: Shape) -> tuple[int, bytes]:
 
 
 def test_the_document_has_the_same_table() -> None:
-    text = files("registry").joinpath("docs/compatibility.md").read_text("utf-8")
+    text = files("registry").joinpath("docs/contributors/compatibility.md").read_text("utf-8")
     section = text.partition("## 9.1 Sizes")[2].partition("\n#")[0]
     rows = re.findall(r"^\| ([^|]+) \| ([\d,]+) ([^|]+) \|", section, re.MULTILINE)
     documented = [(subject, int(most.replace(",", "")), unit) for subject, most, unit in rows]

@@ -192,7 +192,7 @@ async def test_the_life_of_a_write_names_each_object_on_the_way(
     monkeypatch.setattr(RaftDriver, "submit", noted)
     await agent.ok("PUT kv/followed", body="value")
     root = Path(registry.__file__).parent
-    page = (root / "docs" / "architecture.md").read_text()
+    page = (root / "docs" / "contributors/architecture.md").read_text()
     section = page[page.index("## The life of a write") :].partition("\n## ")[0]
     names = {each.removeprefix(f"{root.parent}/") for each in passed}
     objects = {re.sub(r"(::\w+).*", r"\1", each) for each in names}
