@@ -137,7 +137,7 @@ def test_links_lead_somewhere(document: Path) -> None:
         if target.startswith(("http://", "https://")):
             continue
         file, _, anchor = target.partition("#")
-        path = document.parent / file if file else document
+        path = (document.parent / file).resolve() if file else document
         if not path.exists() or (anchor and anchor not in anchors(path)):
             broken.append(target)
     assert not broken
