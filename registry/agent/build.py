@@ -385,7 +385,7 @@ class AgentParts:
             self._role.pools.lan.respond(query, answer)
 
     def _config_changed(self) -> None:
-        # read first, so that it is never newer than the TLS contexts
+        # Read the files first, so that no fingerprint is reported before TLS uses its certificate.
         files = LoadedFiles(self.facade.config)
         self._role.configure(self.facade)
         self._files = files

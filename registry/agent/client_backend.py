@@ -12,7 +12,7 @@ When a request fails:
 * If no server answers, it waits up to the hold time (`rpc_hold_timeout`) and raises `NoLeader`.
 * A server's `NoLeader` is not retried, because that server has already waited for a leader. The
   exception is `NotServing`.
-* If a rate limit refuses it, it is retried with growing pauses during the hold time.
+* If a rate limit refuses it, it tries the next server, with growing pauses, for the hold time.
 * If the server is overloaded, only the agent's own calls are retried, because retries add load.
 
 A server without a leader still answers stale reads, so no error makes these reads leave it. The

@@ -37,15 +37,11 @@ class AgentExtension(msgspec.Struct, frozen=True, kw_only=True):
     query_caches: Sequence[Callable[[StateMachine], QueryCache]] = ()
     #: Functions that measure the state. A server runs them when metrics are read after a change.
     state_gauges: Sequence[MeasureState] = ()
-    #: Creates `api.configurations` for a plugin, or for the client of its route.
+    #: These five create the parts of `api` with their names, for a plugin or its route's client.
     configurations: Callable[[Actor], Configurations] | None = None
-    #: Creates `api.releases`.
     releases: Callable[[Actor], Releases] | None = None
-    #: Creates `api.drains`.
     drains: Callable[[Actor], Drains] | None = None
-    #: Creates `api.timeline`.
     timeline: Callable[[Actor], Timeline] | None = None
-    #: Creates `api.leases`.
     leases: Callable[[Actor], Leases] | None = None
     #: Functions that return warnings for a client about the check definitions that it has written.
     check_warnings: Sequence[Callable[[AgentFacade, Sequence[Check]], Awaitable[list[str]]]] = ()

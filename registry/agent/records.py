@@ -53,7 +53,7 @@ class CheckProgress(msgspec.Struct):
     successes: int = 0
     failures: int = 0
     extensions: int = 0  # restarts that have extended its TTL since the last report
-    #: When the last successful run began, or the last heartbeat came. None after a failure.
+    #: When the last run began or heartbeat came; None if it was critical. Lost in a restart.
     passed_at: float | None = None
 
 

@@ -54,7 +54,6 @@ class SnapshotRow(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The row's key as text."""
         return self.key.decode("utf-8", "backslashreplace")
 
     def render(self) -> Any:

@@ -51,8 +51,7 @@ def check_body(check: CheckDefinition, check_types: Iterable[CheckType] = ()) ->
         body[name] = f"{value}ns" if field.endswith("_ns") else value
     key, settings = check.plugin_type, check.plugin_settings
     declares = not key or any(kind.key == key and kind.fields for kind in check_types)
-    # Undo what the reader did: for a type without declared fields, it wraps a plain value in `{key:
-    # value}`.
+    # For a type without declared fields, the reader has wrapped a plain value in `{key: value}`.
     return body | (settings if declares or settings.keys() == {key} else {key: settings})
 
 

@@ -127,9 +127,7 @@ def check_kind(
 
 
 def _check(kinds: Mapping[str, CheckType | CheckSyntax], /, **found: Any) -> CheckDefinition:
-    """Build a check. Unknown fields go to `plugin_settings`; if they name several types, the last
-    wins.
-    """
+    """Build a check, with plugins' fields in `plugin_settings`. Of several types, the last wins."""
     others = [name for name in found if name not in CheckDefinition.__struct_fields__]
     values = {name: found.pop(name) for name in others}
     check = CheckDefinition(**found)

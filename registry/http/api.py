@@ -96,7 +96,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
     argument: str  # key, name or id: the rest of the path if the route's pattern ends in "/"
     query: Parameters
     headers: Mapping[str, str]  # names in lower case
-    read_body: Callable[[int | None], Awaitable[bytes]]  # takes a limit in bytes
+    read_body: Callable[[int | None], Awaitable[bytes]]  # takes a limit in bytes; 413 beyond it
     client: tuple[str, int] = ("", 0)
     pattern: str = ""  # the pattern of the route that matched
     read_parts: Callable[[int], AsyncIterator[bytes]] | None = None
@@ -164,7 +164,7 @@ class ApiResponse(msgspec.Struct):
     #: Whether `body` is JSON that `?pretty` may re-indent. Set by `json_response`.
     is_json: bool = False
     #: Replaces `body` if that is long. A handler sets JSON arrays, which together form one array
-    #: (`registry.http.responses.long_responses`). After `pipeline`, these are the parts of the
+    #: (`registry.http.responses.long_responses`). After the pipeline, these are the parts of the
     #: body.
     pieces: deque[bytes] | None = None
     #: Replaces `body`: chunks to send as they arrive (monitor, snapshot).
@@ -176,7 +176,7 @@ class ApiResponse(msgspec.Struct):
     is_feed: bool = False
     #: Whether `body` is a file, which is compressed more thoroughly.
     is_file: bool = False
-    #: The status line and the encoded headers. `pipeline` sets it when the response is finished.
+    #: The status line and the encoded headers. The pipeline sets it when the response is finished.
     head: bytes = b""
 
 
@@ -192,7 +192,7 @@ def json_response(
 ) -> ApiResponse:
     """Return a JSON response, for reads with the index headers.
 
-    `pipeline` later escapes `<>&` and applies `?pretty`.
+    The pipeline later escapes `<>&` and applies `?pretty`.
     """
     response = ApiResponse(status, encode_json(value), JSON_TYPE, is_json=True)
     if meta is not None:

@@ -67,7 +67,7 @@ _HEADERS: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
     "X-Consul-Reason": ("The health that the status code stands for.", {"type": "string"}),
 }
 
-#: Errors that `pipeline` may return for any request, and for one with an argument in its path.
+#: Errors that the pipeline may return for any request, and for one with an argument in its path.
 _BY_PIPELINE: Final = (
     ErrorResponse(400, "…"),
     ErrorResponse(403, BLOCKED),

@@ -41,7 +41,7 @@ def of_service(name: str) -> list[Subject]:
 
 
 def of_instances(*names: str) -> list[Subject]:
-    """Return the subjects of these services. No names means all, so any blocked service blocks."""
+    """Return the subjects of these services, or of all services if there are no names."""
     if not names:
         return [Subject(each.path, is_prefix=True) for each in of_service("")]
     return [each for name in names for each in of_service(name)]

@@ -113,7 +113,7 @@ def isolate_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> St
 
 
 def isolate_log_engine(engine: LogEngine, record: PluginRecord, hook: str) -> LogEngine:
-    """Wrap a log engine's `open` to be async. The opened log is trusted, and is not wrapped."""
+    """Make `open` async; the caller limits its time. The opened log is trusted, and not wrapped."""
     wrong_settings = (ValueError, OSError)
     return replace(
         engine,

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from registry.values.recorder import Recorder
 
-#: Most series per plugin, because all plugins and the core share a limit of a few thousand.
+#: Most series per plugin; further series are dropped. Plugins and core share a few thousand.
 SERIES_MAX = 256
 LABELS_MAX = 8
 LABEL_CHARACTERS_MAX = 128

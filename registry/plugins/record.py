@@ -136,7 +136,7 @@ class PluginRecord:
     #: None unless the plugin is started. Change it with `set_context`.
     context: PluginContext | None = field(default=None, init=False)
     _started: asyncio.Event = field(default_factory=asyncio.Event)
-    #: The context of the last successful start, and an event for the end of the current start.
+    #: The context of the latest start, None unless it succeeded, and an event for that start's end.
     _last_context: PluginContext | None = None
     _start_ended: asyncio.Event = field(default_factory=asyncio.Event)
     _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(ISOLATED_CALLS_MAX))
@@ -167,7 +167,7 @@ class PluginRecord:
         return self.context
 
     async def context_for_request(self) -> PluginContext:
-        """Return the context for a route or panel. Raises `Unavailable` if the start has failed.
+        """Return the context for a route or panel. Raises `Unavailable` unless a start succeeded.
 
         Requests can arrive before the plugin starts (they wait) and after it stops (they get the
         last context).

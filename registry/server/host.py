@@ -102,7 +102,7 @@ class ReplicatedState(msgspec.Struct, frozen=True):
 async def try_write(proposal: Awaitable[object], logger: logging.Logger, action: str) -> bool:
     """Await a leader task's proposal, and return whether it was applied.
 
-    Raises `NotLeader` and `StorageError`, which must end the task. Other errors are logged.
+    Raises `NotLeader` and `StorageError`, which end the task. Logs any other `RegistryError`.
     """
     try:
         return not isinstance(await proposal, Refused)

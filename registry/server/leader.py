@@ -66,7 +66,10 @@ class LeaderTasks:
         first: Task,
         tasks: Sequence[Task],
     ) -> None:
-        """When leadership begins or a freeze ends, `on_start` runs, then `first`, then `tasks`."""
+        """A term runs `on_start`, the barrier, `first` to its end, and then `tasks`.
+
+        After a freeze, all but the barrier run again.
+        """
         self._consensus, self._machine, self._recorder = consensus, machine, recorder
         self._on_start, self._first, self._tasks = on_start, first, tasks
         self._leading = asyncio.Event()

@@ -80,7 +80,7 @@ class WriteRouter(msgspec.Struct, frozen=True):
         return self.forwarding.to_leader(CommandCall(command=command), answer, token=token)
 
     async def _hold_while_frozen(self, before: Freeze) -> None:
-        """Hold a write until the freeze ends, because errors would make clients back off."""
+        """Wait up to the hold time for the freeze to end: early errors make clients back off."""
         with suppress(TimeoutError):
             async with asyncio.timeout(self.forwarding.hold_timeout_s):
                 # A follower may not have applied the freeze yet.

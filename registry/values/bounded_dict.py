@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class BoundedDict(MutableMapping[K, V]):
-    """A dictionary whose entries have a total size of at most `size_max`. Not thread-safe.
+    """A dictionary, oldest entry first, with a total size of at most `size_max`. Not thread-safe.
 
     An entry has the size 1, unless `put` gives it another one, such as its bytes. Writing an entry
     makes it the newest. Reading does not, except with `use`.

@@ -1,7 +1,7 @@
 """Groups failing instances by their likely common cause, so that an operator sees a few groups.
 
-An instance belongs to its zone's group if the zone has failed, else to its node's group if the node
-has failed, else to its service's group. Groups are ranked by their harm to services.
+An instance that has failed with its zone or node is in the group of that zone or node. Any other is
+in its service's group. Groups are ranked by their harm to services.
 """
 
 from __future__ import annotations
@@ -171,9 +171,7 @@ def _drained_place(check: CheckState) -> tuple[Kind, str] | None:
 
 
 def _failed_zones(nodes: Sequence[CheckState], zones: Mapping[str, Locality]) -> dict[str, str]:
-    """Return the zone of each node that failed along with most of its zone, unless all
-    zones did.
-    """
+    """Return the zone of each node that failed with most of its zone, unless all zones did."""
     sizes, down = Counter(zones.values()), defaultdict[tuple[Locality, str], dict[str, float]](dict)
     for each in nodes:
         if each.status == CRITICAL and (place := zones.get(fold(each.node))) and place.zone:

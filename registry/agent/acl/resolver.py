@@ -60,8 +60,7 @@ from registry.values.recorder import NullRecorder, Recorder
 
 logger = logging.getLogger("registry.agent")
 
-#: Most tokens in the cache. Unknown tokens are not cached, so that guessing cannot evict valid
-#: tokens.
+#: Most tokens in the cache. Unknown tokens are left out, so guessing cannot evict valid tokens.
 KEPT_MAX: Final = 4096
 #: Time limit of one blocking read that waits for a change of permissions.
 WAIT_MS: Final = 60_000
@@ -286,7 +285,7 @@ class TokenResolver:
     def _may_extend(self, token: str) -> bool:
         """Whether the token's last known permissions may be used if a lookup is slow.
 
-        A server uses only the permissions that it stored before its restart.
+        On a server, this applies only after a restart, until it hears from a leader.
         """
         known = self._stored_grant(token) if self._is_server else self._last_grant(token)
         return known is not None and self._acl.down_policy != "deny"

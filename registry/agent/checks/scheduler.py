@@ -72,7 +72,6 @@ def counted_result(check: LocalCheck, result: CheckResult) -> CheckResult | None
     if count >= needed or result.status == check.status:
         return result
     logger.log(
-        # warn only at the first result of a series
         logging.WARNING if count == 1 else logging.DEBUG,
         "Check %s but has not reached %s threshold: check=%s status=%s count=%d threshold=%d",
         outcome, kind, check.check_id, result.status, count, needed,

@@ -34,8 +34,7 @@ class UdpRunner(BoundRunner):
             # not send an empty datagram.
             with socket.socket(family_of(address), socket.SOCK_DGRAM) as sock:
                 sock.setblocking(False)
-                # `getaddrinfo` keeps the zone of an IPv6 address. With this flag it makes no DNS
-                # query.
+                # `getaddrinfo` keeps the zone of an IPv6 address. The flag avoids a DNS query.
                 sock.connect(socket.getaddrinfo(address, port, flags=socket.AI_NUMERICHOST)[0][4])
                 sock.send(self._body)
                 self._is_sent = True

@@ -188,9 +188,7 @@ class AntiEntropy:
         self._set_outdated(self._local.has_lost_states)
 
     async def stop(self, wait_s: float = STOP_WAIT_S) -> None:
-        """Stop syncing. Call this before a leave, or a later write would register the
-        node again.
-        """
+        """Stop syncing. Call it before a leave, or a later write would register the node again."""
         self._is_stopped = True
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s), self._syncing:
@@ -258,8 +256,7 @@ class AntiEntropy:
                 self._note_failure(error)
                 is_outage = isinstance(error, Unavailable)
                 is_outdated = self._is_outdated or self._has_bad_news()
-                # Only in an outage. Another error may be permanent, and would keep the node
-                # unhealthy.
+                # Set the tag only in an outage: a permanent error would keep the node unhealthy.
                 self._set_outdated(is_outage and is_outdated)
                 await self._back_off(is_outage=is_outage)
                 continue
@@ -406,7 +403,7 @@ class AntiEntropy:
         elif kind == "service" and (found := self._local.services.get(name)):
             service = found.definition.name
         elif kind != "node":
-            # Hide the check's id: without its service we cannot tell which tokens may see it.
+            # The record is gone, so we cannot tell which tokens may see its id.
             shown = "(removed)"
         self._denied[kind, name] = BlockedRecord(
             "", kind, shown[:TEXT_MAX], service[:TEXT_MAX], cause, error[:TEXT_MAX]
@@ -434,11 +431,11 @@ class AntiEntropy:
 
     async def _compare(self) -> None:
         options = ReadOptions(datacenter=self._node.datacenter)
-        known, checks = None, []  # the agent token cannot read the node: write everything
+        known, checks = None, []  # if the read is denied, everything is written again
         with self._unless_denied("node", self._node.node):
             known = (await self._backend.read(NodeServices(node=self._node.node), options)).value
             if self._is_outdated and not self.has_caught_up.is_set():
-                # The server holds back reads of checks until the agents have written theirs.
+                # On a server agent, a read of checks would wait for this very sync to end.
                 self._trigger_full_soon()
             else:
                 query = NodeChecks(node=self._node.node)
@@ -615,7 +612,7 @@ class AntiEntropy:
                     await self._write_checks(part, token)
                 except Rejected:
                     await self._report_failed(records)
-                    # not if the service itself was denied
+                    # The checks of a denied service are bound to be rejected.
                     if ("service", service_id) not in self._denied:
                         raise
 

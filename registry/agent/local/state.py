@@ -77,9 +77,8 @@ logger = logging.getLogger("registry.agent")
 #: Room beyond the output limit for text that the check adds itself, such as the HTTP status.
 _WORDS_BYTES_MAX = 1024
 
-#: The first changes of a check's output, up to this number, are written to the catalog at once.
-#: Later changes are written once per `check_update_interval`, because each write wakes every reader
-#: of the service.
+#: How many changes of a check's output may reach the catalog in a burst. On average it gets one per
+#: `check_update_interval`, because each write wakes every reader of the service.
 OUTPUT_BURST = 10
 
 _ANY = ("any",)
@@ -215,9 +214,7 @@ class LocalState:
         return self._topics.waiting((("service", fold(service_id)),))
 
     def waiting_for_any(self) -> AbstractContextManager[Waiter]:
-        """Return a waiter for any change, and for the passing results that
-        `fresh_results` awaits.
-        """
+        """Return a waiter for any change, and for the passes that `fresh_results` awaits."""
         return self._topics.waiting((_ANY,))
 
     @property

@@ -24,11 +24,11 @@ logger = logging.getLogger("registry.agent")
 #: A view that is not used for this long is dropped.
 IDLE_S: Final = 3600.0
 
-#: After a result was too large to cache, its query is read without a view for this long.
+#: A query is read without a view for this long if its result was too large, or a server refused it.
 REFUSED_S: Final = 60.0
 _REFUSED_BYTES_MAX: Final = 1 << 20
 
-#: Longer tokens get no view. They are never valid, and would only waste memory.
+#: Longer tokens get no view, because a client can send any text as a token.
 _TOKEN_LENGTH_MAX: Final = 1024
 
 #: While this many callers wait for a first read, `has_room` is false.
@@ -42,8 +42,7 @@ class CachedView(View):
         super().__init__(views, query, key[1], result)
         self.key = key
         self.is_dropped = False
-        #: One future for each waiting caller of `changed`. A view with waiters does not count as
-        #: idle.
+        #: One future for each waiting caller of `changed`. A view with waiters is not idle.
         self.waiters: dict[asyncio.Future[None], None] = {}
 
 

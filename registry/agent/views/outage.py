@@ -1,8 +1,7 @@
 """What the views of a client agent do while the servers are away (DESIGN.md, "In an outage").
 
 A view keeps its last result. A file has those results for the next run: if no server answers the
-first read, the view begins with its stored result. The agent subscribes to it like to any view, so
-the first server that returns replaces that result.
+first read, the view begins with its stored result. The first server that returns replaces it.
 """
 
 from __future__ import annotations

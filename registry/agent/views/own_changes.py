@@ -82,7 +82,7 @@ class OwnChanges:
     async def ask_leader(
         self, backend: Backend, query: Query, options: ReadOptions
     ) -> ReadResult | None:
-        """Send a stale read to the leader. If that fails, later reads skip the leader."""
+        """Send a stale read to the leader. On failure, forget the changes and return None."""
         try:
             async with asyncio.timeout(LEADER_WAIT_S):
                 result = await backend.read(query, replace(options, mode="default"))

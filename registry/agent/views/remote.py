@@ -385,7 +385,7 @@ class RemoteViews(ViewCache[RemoteView]):
             self._suspend_outdated(changed)
 
     def _suspend_outdated(self, changed: dict[str, TokenTerms]) -> None:
-        """Stop serving the views of changed tokens until the server has sent their new results."""
+        """Stop serving the views of changed tokens now: the server may fail before their update."""
         for view in self.table:
             if view.token in changed and view.terms != changed[view.token]:
                 view.terms = None

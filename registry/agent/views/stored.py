@@ -97,9 +97,7 @@ class _File(msgspec.Struct):
 
 
 class ViewFile:
-    """Reads and writes the file, blocking. It is valid for one `owner`: a cluster and
-    its settings.
-    """
+    """The file of views, valid for one `owner`: a cluster and its settings. The methods block."""
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / FILE_NAME

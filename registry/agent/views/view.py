@@ -127,9 +127,7 @@ class Views:
     """The views of one agent. Tokens must be "" while access control is off."""
 
     def __init__(self, backend: Backend, calls: SingleFlight | None = None) -> None:
-        """Pass the agent's `calls` to the short-lived `Views` of a request to
-        another datacenter.
-        """
+        """Requests to other datacenters each create `Views`, and pass the agent's `calls`."""
         self.backend = backend
         #: The index of the last change of permissions that this agent has seen. No view is read
         #: from an older state.
@@ -152,7 +150,7 @@ class Views:
         return False
 
     def is_cacheable(self, query: Query, token: str) -> bool:
-        """Like `covers`, but also False if the query or its last result was too large."""
+        """Like `covers`, but also False if the query is too long or its view was just refused."""
         return False
 
     def has_room(self) -> bool:

@@ -76,7 +76,7 @@ class Watches:
         self._start(watches)
 
     def _old_events(self) -> list[str]:
-        """Return the ids of the events that a new watch skips: handled, or watched by no watch."""
+        """Return the ids that a new watch skips: all events but those that await a handler."""
         definitions = (watch.definition for watch in self._watches.values())
         names = {each.name for each in definitions if each.type == "event"}
         listed = self._facade.events.list() if self._has_begun and "" not in names else ()

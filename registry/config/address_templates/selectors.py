@@ -110,9 +110,7 @@ def unknown(what: str, name: str, known: Iterable[str]) -> ValueError:
 
 
 def _flags(value: str) -> Condition:
-    """Match if the interface has all interface flags in `value`, or the address any
-    address flag.
-    """
+    """Match if the interface has all listed interface flags, or the address any address flag."""
     names = value.lower().split("|")
     for name in names:
         if name not in _INTERFACE_FLAGS | _ADDRESS_FLAGS:

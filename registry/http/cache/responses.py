@@ -187,7 +187,7 @@ class ResponseCache:
         return cached
 
     async def _watch(self, read: _Read, options: ReadOptions) -> CachedResponse:
-        """Answer a blocking read. The first watcher waits alone, because most have no company."""
+        """Answer a blocking read. Most queries have one watcher, so the first forms no group."""
         name = read.key, options.min_index
         self._watchers[name] = watchers = self._watchers.get(name, 0) + 1
         try:

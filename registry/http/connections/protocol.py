@@ -253,7 +253,7 @@ class ApiProtocol(asyncio.Protocol):
             self._memory.hold_requests(size, self._displace_requests)
 
     def _displace_requests(self) -> None:
-        """Drop the requests to free memory. Only an incomplete request is told to retry."""
+        """Drop the requests. Only an incomplete request had no effect, and is told to retry."""
         if self._is_parsing and list(self._queue) in ([], [self._receiving]):
             text = "Too many large requests from this address at the same time; retry later"
             self._reject(429, text, RETRY_AFTER)

@@ -224,7 +224,7 @@ class _Follower:
                         if len(unsent) >= PIECE_BYTES:
                             yield unsent
                             unsent = b""
-                            await asyncio.sleep(0)  # yield: sending may not wait for megabytes
+                            await asyncio.sleep(0)  # a socket can take megabytes without yielding
                 self._seen = found
                 yield unsent + _ready(found)
                 long_s = min(PAUSE_MAX_S, PAUSE_FACTOR * (loop.time() - began_s))

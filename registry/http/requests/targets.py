@@ -286,7 +286,7 @@ _name_warnings = LogLimiter(period_s=1.0)
 
 
 def warn_unless_in_dns(*names: str) -> None:
-    """Log a warning for the first of these names that is not a valid DNS name."""
+    """Log a warning for the first of these names that breaks the length limits of DNS."""
     name = next((each for each in names if each and not fits_dns(each)), None)
     if name and _name_warnings.admits():
         text = "a name cannot be found in DNS, as a part is empty or too long: name=%.300r"

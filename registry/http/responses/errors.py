@@ -82,7 +82,10 @@ def denial_headers(error: BaseException | None) -> list[tuple[str, str]]:
 
 
 def _rule_text(denial: errors.PermissionDenied) -> str:
-    """Return the rule behind a denial, without its name if that would reveal a hidden key."""
+    """Return the rule behind a denial. Hide its name if it lies inside the tree being written.
+
+    The caller has not sent that name, and may not be allowed to read it.
+    """
     word, _, rest = denial.rule.partition(" ")
     name, denies, _ = rest.rpartition('" { policy = "deny" }')
     if denial.access == "write-tree" and denies and not quote(denial.name).startswith(name):

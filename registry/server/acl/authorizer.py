@@ -166,9 +166,7 @@ class Authorizer:
         return grant and replace(grant, denies_by_default=self._default_policy != "allow")
 
     def admit(self, query: Query, token: str) -> ResolvedToken:
-        """Authorize a query, and return the permissions to run it with.
-        Raises `PermissionDenied`.
-        """
+        """Return the permissions with which a query runs. Raises `PermissionDenied`."""
         token = query.captured_token(self._reader) or token
         resolved = self.resolved(token, query.ignores_token)
         query.authorize(resolved.permissions, self._reader)

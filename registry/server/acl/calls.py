@@ -53,8 +53,7 @@ class CheckedCalls(msgspec.Struct, frozen=True, kw_only=True):
     async def _current_permissions(self, call: Call[Any], token: str) -> Permissions:
         """The permissions as the leader knows them: a follower may have missed a revocation.
 
-        Only calls that need no token use this server's own state instead: they must work without a
-        leader.
+        Calls with `ignores_token` must work without a leader, so they may use this server's state.
         """
         consensus, authorizer = self.consensus, self.authorizer
         if token or self.is_secondary:

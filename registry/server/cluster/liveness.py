@@ -74,7 +74,7 @@ class _Absence:
     def grace_ended(self) -> None:
         text = "member has not returned from its restart within restart_grace: member=%s"
         logger.warning(text, self.member.name)
-        self.reason = "unknown"  # so that the warning is not repeated
+        self.reason = "unknown"  # warn only once
 
     def answered(self, now: float) -> None:
         if self.reason != "no-gossip" and self.member.status is MemberStatus.FAILED:

@@ -35,7 +35,7 @@ logger = logging.getLogger("registry.server.rejoin")
 
 
 class Promised(msgspec.Struct, frozen=True):
-    """Upper bounds of the votes and log entries that a server may have acknowledged.
+    """Upper bounds of the term and log position that a server may have acknowledged.
 
     See `RaftCore.resume`.
     """

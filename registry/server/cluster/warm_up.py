@@ -2,7 +2,8 @@
 
 Until then the catalog is *cold* (`registry.state.data_loss`), and reads of it wait, because an
 empty answer would take all instances out of service. The wait ends when every live agent has
-reported a sync, or at a time limit. A new leader starts over, because reports are only in memory.
+reported a sync, even a denied sync, or at a time limit. A new leader starts over, because reports
+are only in memory.
 """
 
 from __future__ import annotations

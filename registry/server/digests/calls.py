@@ -32,7 +32,7 @@ class ReportCall(Call[ComparisonReport], frozen=True, array_like=True):
 
     method = "comparison"
     authorize = needs("operator", "read")
-    ignores_token = True  # check the token locally, so that the call works without a leader
+    ignores_token = True  # without a leader, the token is then checked against the local state
     takes_s = WAIT_S
 
 

@@ -61,7 +61,7 @@ class ServerVerdict(msgspec.Struct, frozen=True):
     id: str
     name: str
     status: Literal["equal", "different", "not-compared"]
-    #: Why the server was left out of the last comparison, or "".
+    #: Why the last comparison proves nothing about the server, or "".
     reason: str
     finding: Finding
 

@@ -317,7 +317,7 @@ def _character(escape: re.Match[str]) -> str:
 def _resolve(path: tuple[str, ...], selectors: Selectors) -> tuple[tuple[str, ...], FilterField]:
     """Return the path and type of the selected field. Raise `InvalidFilter` if it does not exist.
 
-    After a map such as `Meta`, the rest of the path is one key, which may contain dots.
+    After a field whose name ends in `Meta`, the rest of the path is one key, which may have dots.
     """
     field: Any = selectors
     for at, part in enumerate(path):

@@ -426,7 +426,7 @@ class Subscriptions:
     def is_held(self, view: _FollowedView) -> bool:
         """Whether to hold updates back because the catalog is incomplete after a loss of data.
 
-        A change of the token's permissions is never held back.
+        The hold ends if the token's permissions differ from those of this server's last update.
         """
         if not self._reads.may_lack_records(view.query):
             return False

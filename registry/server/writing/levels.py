@@ -61,8 +61,7 @@ class FeatureLevels:
         if needs != self._level_found:
             servers, members = needs[1].servers, self._members.servers()
             if state_level(self._reader) >= level:
-                # Skip servers that gossip has forgotten. They had this level when the state reached
-                # it.
+                # Skip servers that gossip has forgotten: they had the level when the state got it.
                 known = {member.id for member in members}
                 servers = tuple(server for server in servers if server.id in known)
             validate_level(need, servers, members)

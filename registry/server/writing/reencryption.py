@@ -17,7 +17,7 @@ from registry.state.reencryption import NewCiphertext, Reencrypt
 from registry.state.secret_rows import SECRET_TABLES
 from registry.storage.store import Reader, prefix_stop
 
-#: Rows and bytes that one command covers, so that it does not block the event loop for long.
+#: Limits of one command, to keep the event loop responsive. The last row may exceed the bytes.
 ROWS_MAX: Final = 128
 _BYTES_MAX: Final = 128 << 10
 
