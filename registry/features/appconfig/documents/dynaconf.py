@@ -24,7 +24,7 @@ def unquoted(text: str) -> str:
 
 
 def merged(old: Any, new: Any, is_merged: bool) -> Any:
-    """`new` without its marks, with what it keeps of `old`."""
+    """Merge `new` into `old` where dynaconf's merge marks ask for it, and remove the marks."""
     if isinstance(new, list):
         items = [each for each in new if each not in (MARK, _UNIQUE)]
         kept = old if isinstance(old, list) and (is_merged or len(items) < len(new)) else []

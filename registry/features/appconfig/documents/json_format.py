@@ -41,12 +41,12 @@ def without_comments(text: str) -> str:
 
 
 def _blanked(match: re.Match[str]) -> str:
-    """Keep a group, and replace the rest by spaces, so an error names the right line and column."""
+    """Keep a match with a group, and blank any other. Errors then keep their line and column."""
     return match[0] if match.lastindex else re.sub(".", " ", match[0])
 
 
 def guessed(value: Any) -> Any:
-    """Untyped text as the number, boolean, null, list or mapping that it is in JSON, if any."""
+    """Parse untyped text as a JSON number, boolean, null, list or mapping, if it is valid."""
     if not isinstance(value, Untyped) or not value.startswith(tuple("-0123456789tfn[{")):
         return value
     try:

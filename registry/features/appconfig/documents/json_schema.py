@@ -1,4 +1,4 @@
-"""A JSON Schema, and the errors that it finds. They name places, never values.
+"""Validates values against a JSON Schema. The errors name paths, never values.
 
 A few kilobytes of schema can take any time and memory: use this only in `registry.runtime.sandbox`.
 """
@@ -12,13 +12,13 @@ from registry.errors import InvalidInput
 
 
 class InvalidSchema(InvalidInput):
-    """The text is the reason, in one line."""
+    """The schema itself is invalid. The message gives the reason in one line."""
 
 
 class Violation(NamedTuple):
-    path: tuple[str | int, ...]  # in the value
-    keyword: str  # of the schema, such as "type"
-    message: str  # it can quote the names in an object
+    path: tuple[str | int, ...]  # where in the validated value the error is
+    keyword: str  # the schema keyword that failed, such as "type"
+    message: str  # may quote the keys of an object
     branches: tuple[tuple[Violation, ...], ...] = ()  # the errors of each branch of anyOf or oneOf
 
     def __str__(self) -> str:
@@ -34,7 +34,7 @@ class Schema:
 
     def __init__(self, document: object) -> None:
         """`document` is decoded JSON. Raises `InvalidSchema`."""
-        import jsonschema_rs  # late: only the sandbox loads it
+        import jsonschema_rs  # imported here, so that only the sandbox loads it
 
         if not isinstance(document, dict | bool):
             raise InvalidSchema("a schema is an object, true or false")

@@ -1,4 +1,4 @@
-"""Lays documents and assignments over each other.
+"""Merges documents and assignments into one tree, in which higher layers win.
 
 Mappings are merged. Any other value, also a list or null, replaces what a lower layer has. A name
 keeps its first place and spelling, and is found however a file nests it: `db.host: x` replaces
@@ -81,14 +81,14 @@ class Layers:
         documents = {
             at: Document.decode(it.document) for at, it in enumerate(sources) if it.document
         }
-        #: That of the highest document. It also applies to assignments.
+        #: The dialect of the highest document. It also applies to assignments.
         self.dialect = next((each.dialect for each in reversed(documents.values())), "")
-        #: Whether a document is a list of full names, whose order the tree alone would lose.
+        #: Whether any document is a flat list of full names. The tree alone would lose their order.
         self.is_flat = any(map(_is_flat, documents.values()))
         is_env = next((each.format == "env" for each in reversed(documents.values())), False)
         self._fold = str.lower if self.dialect in ("dotnet", "dynaconf") else str
         self._root = Node((), "")
-        self._leaves: dict[str, Node] = {}  # by folded name, as `_branches`
+        self._leaves: dict[str, Node] = {}  # keyed by folded name, like `_branches`
         self._branches: dict[str, Node] = {}
         self._spellings: dict[str, str] = {}  # Spring: a name by its `_relaxed` form
         self._indexes: dict[tuple[Node, str], int] = {}  # .NET: the position of an index in a list
@@ -118,7 +118,8 @@ class Layers:
         is_dynaconf = document.dialect == "dynaconf"
         for path, value in self._replacing(document) if is_dynaconf else leaves_in(document):
             if document.dialect == "spring" and ON_PROFILE.fullmatch(name_of(path)):
-                continue  # Spring would take the condition of one document for that of all
+                # Drop the profile condition, or Spring would apply it to the whole merged result.
+                continue
             if document.dialect == "dotnet" and self._set_in_list(path, value):
                 continue
             node = self._place(path, is_flat, is_split=document.format == "properties")
@@ -134,7 +135,7 @@ class Layers:
             node.is_variable |= document.format == "env"
 
     def _replacing(self, document: Document) -> Iterator[Leaf]:
-        """The leaves of a document of dynaconf. Clears the place of each top-level name first."""
+        """Yield the leaves of a dynaconf document, after clearing each top-level name it sets."""
         tree = (
             mapped(document.tree, dynaconf.unquoted) if document.format == "ini" else document.tree
         )
@@ -154,7 +155,7 @@ class Layers:
                 node = self._place(path, is_flat=True, is_split=True)
                 if is_variable and node.value is ABSENT and VARIABLE.fullmatch(node.name):
                     node.is_variable = True
-                if node.value is ABSENT:  # an override moves no name
+                if node.value is ABSENT:  # an overridden name keeps its position
                     node.binding_rank = -self._layer, next(self._ranks)
                 self._set(node, self._assigned(node.value, rest, each), self.is_flat)
         except InvalidInput as error:
@@ -184,7 +185,7 @@ class Layers:
         return node
 
     def _gives_way(self, node: Node, word: str, is_flat: bool) -> bool:
-        """Whether the value of a node is dropped for a name below it."""
+        """Whether a node loses its value when a name below it is set."""
         if not is_flat or node.value == {} or (node.value is None and self.dialect != "spring"):
             return True
         return type(word) is Index and node.layer < self._layer
@@ -256,7 +257,7 @@ class Layers:
         return name.replace(":", ".") if self.dialect == "dotnet" else name
 
     def _list_at(self, path: Path) -> int:
-        """The number of words that name a list which `path` leads into, or 0."""
+        """If `path` leads into a list, return the length of the list's own path. Otherwise 0."""
         for at in range(1, len(path)):
             if (leaf := self._leaf(path[:at])) and isinstance(leaf.value, list):
                 return at
@@ -273,7 +274,7 @@ class Layers:
         return True
 
     def _step(self, value: Any, path: Path) -> tuple[int | str, Any, Path]:
-        """The index or key in `value` at which `path` starts, what is there, and the rest."""
+        """Follow `path` one step into `value`. Return the key, the item and the remaining path."""
         if isinstance(value, dict):
             keys = {self._fold(each): each for each in value}
             for length in range(len(path), 0, -1):
@@ -333,7 +334,7 @@ def _assigned_value(source: Source) -> Any:
 
 
 def _respelled(old: Any, new: Any) -> Any:
-    """`new`, but with the spelling of `old` where both are equal. So the digest stays."""
+    """Return `new`, but keep the spelling of `old` for equal values, so the digest is stable."""
     if isinstance(old, list) and isinstance(new, list):
         return [*map(_respelled, old, new), *new[len(old) :]]
     if isinstance(old, dict) and isinstance(new, dict):
@@ -357,7 +358,7 @@ def _merged_by_index(old: Any, new: Any) -> Any:
 
 
 def _relaxed(name: str) -> str:
-    """What Spring compares of a name. Text in brackets is exact."""
+    """Normalize a name as Spring's relaxed binding does. Text in brackets is kept as it is."""
     head, bracket, rest = name.partition("[")
     return head.replace("-", "").replace("_", "").lower() + bracket + rest
 

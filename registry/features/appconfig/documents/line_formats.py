@@ -48,7 +48,8 @@ def read_properties(text: str, dialect: str) -> list[dict[str, str]]:
 def _logical_lines(text: str) -> Iterator[tuple[int, str | None]]:
     """Each property with the number of its last line; None separates documents."""
     parts: list[str] = []
-    comment = ""  # the mark of the line before. Next to a comment, `#---` is a comment too
+    # The comment character of the previous line. Next to a comment, `#---` separates nothing.
+    comment = ""
     lines = [*_NEWLINE.split(text), ""]
     for number, whole in enumerate(lines, 1):
         line = whole.lstrip(" \t\f")
@@ -73,12 +74,12 @@ def _unescaped(text: str) -> str:
 
     if "\\" not in text:
         return text
-    # Through UTF-16, which joins two escaped surrogates.
+    # The round trip through UTF-16 joins an escaped surrogate pair into one character.
     return _ESCAPE.sub(character, text).encode("utf-16", "surrogatepass").decode("utf-16")
 
 
 def write_properties(properties: dict[str, str]) -> bytes:
-    """In ASCII, which readers of Latin-1 and of UTF-8 both understand."""
+    """Write properties in ASCII, which readers of both Latin-1 and UTF-8 understand."""
     lines = []
     for name, value in properties.items():
         key = _ENDS_KEY.sub(r"\\\g<0>", _NEEDS_ESCAPE.sub(_escaped, name))
@@ -178,7 +179,8 @@ def read_ini(text: str) -> dict[str, Any]:
     if any(each and each[1] == "[[" for each in map(_HEADER.fullmatch, lines)):
         lines = list(_with_full_headers(lines))
     try:
-        parser.read_file(["[\r]", *lines])  # no line of the file can name it
+        # A section for the names before the first header. No real section can have this name.
+        parser.read_file(["[\r]", *lines])
     except configparser.ParsingError as error:
         raise _ini_error("expected name = value", error.errors[0][0]) from None
     except (configparser.DuplicateOptionError, configparser.DuplicateSectionError) as error:

@@ -29,7 +29,7 @@ class Setting(NamedTuple):
     json: bytes
     origin: str
     is_secret: bool  # whether it is or contains a secret
-    identity: bytes  # differs if the value does; of a secret it has only the id
+    identity: bytes  # changes with the value; for a secret, it covers only the id
 
 
 class Configuration:
@@ -45,7 +45,7 @@ class Configuration:
 
     @cached_property
     def digest(self) -> str:
-        """Covers names, values and their order, but no origins, and of a secret only its id."""
+        """Hash the names, values and their order. Origins are left out, and a secret is its id."""
         names = [(each.path, each.is_variable) for each in self.nodes]
         values = [each.value for each in self.nodes]
         tree_order = [each.name for each in self.layers.nodes]
@@ -69,7 +69,10 @@ class Configuration:
         return Setting(json, origin, is_secret, pack(node.value) if is_secret else json)
 
     def by_name(self) -> dict[str, Node]:
-        """If two paths have one name, as in `{a.b: 1, a: {b: 2}}`, the later is `["a","b"]`."""
+        """Index the values by full name.
+
+        If two paths have one name, as in `{a.b: 1, a: {b: 2}}`, the later is named `["a","b"]`.
+        """
         found: dict[str, Node] = {}
         for node in self.nodes:
             found[json_of(node.path).decode() if node.name in found else node.name] = node
@@ -127,11 +130,12 @@ def typed_value(text: str, name: str, configuration: Configuration) -> str:
 
 
 def _readings(text: str) -> dict[str, str]:
-    """The JSON that a text can stand for, by its kind. The likeliest is the first."""
+    """Return the JSON values that a text may mean, by type, the most likely first."""
     values: list[Any] = [text]
     with suppress(InvalidInput), reading():
         if text.startswith(("[", "{")):
-            value = guessed(Untyped(text))  # only JSON beats text, which may be `[::1]` or `{id}`
+            # Prefer a list or mapping only if it is valid JSON: `[::1]` and `{id}` are likely text.
+            value = guessed(Untyped(text))
             values = [text, *read_yaml(text)[:1]] if isinstance(value, str) else [value, text]
         elif text:
             values = [scalar_of(text), text]

@@ -80,7 +80,7 @@ def tree_of(leaves: Iterable[Leaf]) -> dict[str, Any]:
         word = path[at] if at == len(path) - 1 else name_of(path[at:])
         if word not in branch:
             branch[word] = value
-        elif value is not None:  # a word with dots has made a mapping of the same name
+        elif value is not None:  # a dotted word has already created a mapping with this name
             names = {name_of(rest): each for rest, each in leaves_of({word: branch[word]})}
             if any(branch.get(name) is not None for name in names):
                 raise Unwritable(f"two values have the name {name_of(path)}: rename one")
@@ -116,7 +116,8 @@ def scalars_of(path: Path, value: Any, show: Callable[[Any], Any] = text_of) -> 
             yield from scalars_of((*path, word), each, show)
     elif isinstance(value, list):
         for index, each in enumerate(value):
-            yield from scalars_of((*path, f"[{index}]"), "" if each == {} else each, show)  # no gap
+            # An empty mapping becomes "", so that the indexes have no gap.
+            yield from scalars_of((*path, f"[{index}]"), "" if each == {} else each, show)
         if not value:
             yield path, ""
     else:

@@ -13,10 +13,10 @@ from registry.features.appconfig.documents.json_schema import InvalidSchema, Sch
 from registry.features.appconfig.documents.parsing import reading
 from registry.features.appconfig.documents.values import Secret, Untyped, bare, json_of, secrets_in
 
-#: The errors that are reported. People mend the first ones and try again.
+#: The most errors that are reported. Users fix the first errors and try again.
 ERRORS_MAX: Final = 100
 
-#: The keywords that text may fail although it stands for a valid number or boolean.
+#: Schema keywords that can reject untyped text such as "5" although the number 5 would pass.
 _OF_TYPES: Final = ("type", "enum", "const", "anyOf", "oneOf")
 #: The keywords that judge a list or a mapping by the values in it.
 _OF_CONTENTS: Final = ("enum", "const", "contains", "uniqueItems", "anyOf", "oneOf")
@@ -51,7 +51,7 @@ def _errors(schema: Schema, tree: dict[str, Any]) -> list[Violation]:
     instance = _plain(tree)
     errors = list(schema.violations(instance))
     tried: set[_Place] = set()
-    # A new type can switch on a `then`, which needs further types.
+    # Repeat, because converting one value can activate a `then` that needs further conversions.
     while places := set(_mistyped(errors)) - tried:
         tried |= places
         for place in places:
@@ -94,7 +94,7 @@ def _retype(instance: Any, tree: dict[str, Any], place: _Place) -> None:
 
 
 def _is_unknown(error: Violation, tree: dict[str, Any]) -> bool:
-    """Whether the error may be gone with the real values of the hidden secrets."""
+    """Whether the error may only be due to a secret whose real value is hidden."""
     if error.branches and all(error.branches):
         return any(all(_is_unknown(it, tree) for it in branch) for branch in error.branches)
     _, value = _find(tree, error.path)
@@ -103,7 +103,7 @@ def _is_unknown(error: Violation, tree: dict[str, Any]) -> bool:
 
 
 def _masked(error: Violation, tree: dict[str, Any]) -> Violation:
-    """An error can quote the names in a value, and those of a secret are secret."""
+    """Mask an error about a secret, because its message may quote the keys inside the secret."""
     path, value = _find(tree, error.path)
     if isinstance(value, Secret):
         return Violation(path, error.keyword, "the secret does not fit the schema")

@@ -25,9 +25,9 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One input of a merge: a document, or the assignment of an override or a secret."""
 
     origin: str  # for people: the path of the file, or which override it is
-    document: bytes = b""  # encoded
-    profile: str = ""  # the one to which the file or the section of the document belongs
-    position: int = 0  # of that profile among the active ones, from 1
+    document: bytes = b""  # the encoded `Document`
+    profile: str = ""  # the profile of the document's file or section
+    position: int = 0  # the position of that profile among the active profiles, from 1
     name: str = ""
     value: str = ""  # JSON; empty for a secret that is not revealed
     secret: str = ""  # identifies the version of a secret

@@ -1,4 +1,7 @@
-"""Reads and writes TOML. Published writers move tables to the end, and take floats, not text."""
+"""Reads and writes TOML.
+
+The writer is our own, because libraries move tables to the end and lose the spelling of floats.
+"""
 
 from __future__ import annotations
 

@@ -15,9 +15,10 @@ from registry.errors import InvalidInput
 
 HIDDEN: Final = "<hidden>"
 SERVE_WHOLE: Final = "To serve the file as it is, give it `format: whole` in the manifest"
-#: Readers and writers are recursive, ours and those of the applications.
+#: The deepest nesting. Parsers and writers are recursive, both here and in applications.
 DEPTH_MAX: Final = 64
-#: Of an encoded document or a written result. Both leave the sandbox, so its limits end there.
+#: The size limit of an encoded document or a written result. Both leave the sandbox, so the
+#: sandbox's memory limit does not cover them.
 BYTES_MAX: Final = 16 << 20
 
 
@@ -38,7 +39,10 @@ class TypedKey(str):
 
 
 class Scalar:
-    """A scalar with the `text` that its file has. `canonical` is TOML, and JSON if JSON has it."""
+    """A scalar that keeps its spelling.
+
+    `text` is as in the file. `canonical` is valid TOML, and also valid JSON if JSON has the type.
+    """
 
     __slots__ = ("canonical", "kind", "text")
 
@@ -140,7 +144,7 @@ def unpack(data: bytes | memoryview) -> Any:
 
 
 class _Box:
-    """Takes a `TypedKey` to the hook: msgspec encodes each key that is a `str` as plain text."""
+    """Wraps a `TypedKey` so that it reaches our hook. msgspec would encode it as a plain `str`."""
 
     def __init__(self, key: TypedKey) -> None:
         self.key = key
@@ -158,7 +162,8 @@ def _with_boxed_keys(value: Any) -> Any:
 def _to_extension(value: Any) -> Any:
     if isinstance(value, _Box):
         value = value.key
-    if isinstance(value, Secret):  # only in a digest; no other value is bytes
+    # Secrets are encoded only for digests, as bytes, which no other value is.
+    if isinstance(value, Secret):
         return value.id.encode()
     if isinstance(value, Scalar):
         return msgspec.msgpack.Ext(_SCALAR, pack([value.kind, value.text, value.canonical]))

@@ -41,7 +41,10 @@ _NOT_IN_VARIABLE: Final = re.compile(r"[^A-Za-z0-9_]|^(?=[0-9]|$)")
 
 
 def write(configuration: Configuration, style: Style) -> bytes:
-    """Raises `Unwritable`, as all functions here do. Properties and env have only one style."""
+    """Write a configuration in the given style. Properties and env files have only one style.
+
+    Raises `Unwritable`, as all functions of this module do.
+    """
     if style.format == "properties":
         data = write_properties(properties(configuration))
     elif style.format == "env":
@@ -75,7 +78,7 @@ def properties(configuration: Configuration) -> dict[str, str]:
 
 
 def property_source(configuration: Configuration) -> bytes:
-    """The same as a JSON object. Higher layers come first, which is how Spring fills a map."""
+    """Return Spring's properties as a JSON object. Higher layers come first, as in Spring."""
     nodes = configuration.nodes
     if configuration.layers.dialect == "spring":
         nodes = sorted(nodes, key=lambda each: each.binding_rank)
@@ -118,7 +121,7 @@ def property_sources(configuration: Configuration) -> bytes:
 
 
 def _for_java(value: Any) -> str | msgspec.Raw:
-    """A number or a boolean has its type if Java keeps its text then."""
+    """Return a typed number or boolean if Java would print it unchanged, and otherwise text."""
     text = text_of(value)
     return msgspec.Raw(text) if not isinstance(value, str) and _STABLE.fullmatch(text) else text
 
@@ -158,7 +161,7 @@ def environment(configuration: Configuration) -> dict[str, str]:
 
 
 def offered_variables(configuration: Configuration) -> dict[str, str | None]:
-    """Like `environment`, for a reader that takes only some. One with two values is None."""
+    """Like `environment`, but a variable with conflicting values is None instead of an error."""
     found, clashes = _environment(configuration)
     return {name: None if name in clashes else text for name, text in found.items()}
 
@@ -180,13 +183,17 @@ def _environment(configuration: Configuration) -> tuple[dict[str, str], dict[str
 
 
 def _variables(node: Node, dialect: str) -> Iterator[tuple[str, str]]:
-    """A list is JSON, but Spring binds `DB_HOSTS_0`, and .NET `DB__HOSTS__0`."""
+    """Yield the variables of one value.
+
+    A list is written as JSON, except for Spring (`DB_HOSTS_0`) and .NET (`DB__HOSTS__0`).
+    """
     if node.is_variable:
         yield node.name, text_of(node.value)
     elif dialect in ("spring", "dotnet"):
         for path, text in scalars_of(node.path, node.value):
             words = (word.strip("[]") for word in path)
-            # .NET translates only `__`: with `_` for `.` or `-`, it would be another name.
+            # Keep `.` and `-` for .NET. It translates only `__`, so `_` would give a different
+            # name.
             name = "__".join(words).upper() if dialect == "dotnet" else _variable("_".join(words))
             yield name, text
     else:

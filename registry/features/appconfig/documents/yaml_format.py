@@ -62,7 +62,10 @@ def scalar_of(text: str, dialect: str = "") -> Any:
 
 
 def _old_scalar(text: str, is_go: bool) -> Any:
-    """`010` and `on` lose their text, because a reader of properties would take it otherwise."""
+    """Read a scalar by the rules of YAML 1.1.
+
+    `010` becomes 8 and `on` becomes true. A reader of properties would misread the old spelling.
+    """
     if text in (_ALL_WORDS if is_go else _OLD_WORDS):
         return _ALL_WORDS[text]
     if text[0] not in "+-.0123456789":
@@ -213,7 +216,8 @@ def _scalar_event(value: Any, tag: str | None) -> yaml.Event:
             text = f"{value.canonical[:-3]}.{value.canonical[-3:]}"
         else:
             text = value.canonical
-            tag = None if _PORTABLE.fullmatch(text) else f"{_STANDARD}float"  # 1e3
+            # A float such as 1e3 needs a tag, because YAML 1.1 reads it as text.
+            tag = None if _PORTABLE.fullmatch(text) else f"{_STANDARD}float"
     elif isinstance(value, str) and not isinstance(value, TypedKey):
         if _LINE_BREAK.search(text):
             style = '"'

@@ -16,7 +16,7 @@ from registry.features.appconfig.files.content import is_name, validate_name
 
 ALTERNATIVES_MAX: Final = 64
 TOKENS_MAX: Final = 100
-GROUP_MEMBERS_MAX: Final = 200  # in all groups of an application
+GROUP_MEMBERS_MAX: Final = 200  # the total over all profile groups of an application
 
 _CONDITION: Final = re.compile(rf"{ON_PROFILE.pattern}|spring\.profiles(?:\[\d+\])?", re.IGNORECASE)
 _PLATFORM: Final = re.compile(r"spring\.config\.activate\.on[-_]?cloud[-_]?platform", re.IGNORECASE)
@@ -35,7 +35,7 @@ ALWAYS: Final = (Condition(),)
 
 
 def conditions_of(properties: Mapping[str, str]) -> tuple[Condition, ...]:
-    """The document applies if one of these holds. Raises `InvalidInput`."""
+    """Return the alternative conditions under which a document applies. Raises `InvalidInput`."""
     if any(_PLATFORM.fullmatch(name) for name in properties):
         return ()
     found: list[Condition] = []
@@ -47,7 +47,10 @@ def conditions_of(properties: Mapping[str, str]) -> tuple[Condition, ...]:
 
 
 def without_conditions(tree: dict[str, Any], dialect: str, prefix: str = "") -> dict[str, Any]:
-    """Spring's own documents keep `on-profile`: its client gets it, and a merge leaves it out."""
+    """Remove the profile conditions from a document.
+
+    Spring's own documents keep `on-profile`, because its client gets it. A merge leaves it out.
+    """
     found = {}
     for key, value in tree.items():
         name = prefix + key
@@ -118,7 +121,10 @@ def groups_of(properties: Mapping[str, str]) -> dict[str, list[str]]:
 
 
 def joined_groups(documents: Iterable[Mapping[str, list[str]]]) -> dict[str, tuple[str, ...]]:
-    """All that each group activates, also through others. `documents` has the lowest first."""
+    """Return the profiles that each group activates, directly or through other groups.
+
+    `documents` has the lowest first.
+    """
     direct: dict[str, list[str]] = {}
     for groups in documents:
         direct |= {**groups, "": groups.get("", []) + direct.get("", [])}

@@ -1,4 +1,7 @@
-"""What a directory says about one application. Releases store it, so it imports no parser."""
+"""The files and layers that one application can select from a directory.
+
+Releases store these types, so this module imports no parser.
+"""
 
 from __future__ import annotations
 
@@ -21,12 +24,12 @@ _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,127}")
 
 
 class File(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    path: str  # in the directory
+    path: str  # relative to the directory
     digest: str
     size_bytes: int
     role: str  # "values", "schema", "manifest" or "whole"
-    name: str = ""  # under which it is served whole
-    profile: str = ""  # "" for all
+    name: str = ""  # the name under which the file is served whole
+    profile: str = ""  # "" for all profiles
     priority: int = 0  # a whole file hides those of a lower priority, whatever their profiles
     error: str = ""  # why it cannot be read, with its path and line
 
@@ -35,7 +38,7 @@ class Layer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One document of a file. A document for "dev | test" is two layers."""
 
     path: str
-    digest: str  # of the encoded document
+    digest: str  # the digest of the encoded document
     #: The layer applies only if the reader names this profile, and needs its permission.
     profile: str = ""
     needs: tuple[str, ...] = ()  # further profiles that must be active
@@ -49,10 +52,11 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     files: tuple[File, ...] = ()
     layers: tuple[Layer, ...] = ()
-    terms: Terms = Terms()  # of its rollouts
-    approval: tuple[str, ...] = ()  # the profiles whose changes need it
-    prefers_first_file: bool = False  # among the whole files of profiles, as Spring does
-    #: A profile, and all others that it activates. Those of "" are always active.
+    terms: Terms = Terms()  # the steps and times of its rollouts
+    approval: tuple[str, ...] = ()  # the profiles whose changes need approval
+    # If several profiles have a whole file, the first wins, as in Spring.
+    prefers_first_file: bool = False
+    #: Pairs of a profile and the profiles that it activates. The group "" is always active.
     groups: tuple[tuple[str, tuple[str, ...]], ...] = ()
 
     @property
@@ -64,12 +68,12 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def digests(self) -> dict[str, str]:
-        """Of its files, by path."""
+        """Return the digest of each file, by path."""
         return {each.path: each.digest for each in self.files}
 
     @property
     def schemas(self) -> list[File]:
-        """The result has to satisfy each: the shared schema, then the application's own."""
+        """Return the schemas that the result must satisfy: the shared, then the application's."""
         return [each for each in self.files if each.role == "schema"]
 
     @property
@@ -106,7 +110,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return positions
 
     def activators(self, profile: str) -> list[str]:
-        """The other profiles whose readers get this one too; "" if they need to name none."""
+        """Return the profiles that activate this profile, with "" if it is active by default."""
         groups = [name for name, members in self.groups if profile in members]
         return [*groups, ""] if DEFAULT in (profile, *groups) else groups
 
@@ -116,7 +120,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         `logback-prod.xml` is the `logback.xml` of the profile `prod`.
         """
         stem, suffix = posixpath.splitext(name)
-        keys = []  # a name and a profile, the best first
+        keys = []  # pairs of a name and a profile to look for, the best first
         for profile in profiles if self.prefers_first_file else reversed(profiles):
             variant = name if profile == DEFAULT else f"{stem}-{profile}{suffix}"
             keys += [(name, profile), (variant, profile), (variant, "")]

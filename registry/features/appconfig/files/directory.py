@@ -41,7 +41,8 @@ from registry.features.appconfig.files.tree import (
 from registry.values.quote import first_few
 
 APPLICATIONS_MAX: Final = 1000
-#: Of a tree, and of the contents of its applications together. Both are decoded on the event loop.
+#: The most entries in a tree, and in the contents of all its applications together. The limit
+#: exists because both are decoded on the event loop.
 ENTRIES_MAX: Final = 30_000
 WARNINGS_MAX: Final = 200
 _PATHS_SHOWN_MAX: Final = 10
@@ -59,7 +60,7 @@ class Directory(msgspec.Struct, frozen=True):
 
 
 def wanted_paths(paths: list[str], manifest: bytes | None, only: Sequence[str] = ()) -> list[str]:
-    """The files that all applications need, or `only` these. Raises `InvalidInput`."""
+    """Return the paths that the applications in `only` (or all) need. Raises `InvalidInput`."""
     names, places = set(only), survey(paths, read_manifest(manifest)).places
     may_import = any(each.dialect == "spring" for each in places)
 
@@ -74,7 +75,7 @@ def wanted_paths(paths: list[str], manifest: bytes | None, only: Sequence[str] =
 
 
 def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Directory:
-    """`paths` may add the names of the files that are not wanted.
+    """Parse the files into a tree. `paths` may also list files that were not sent.
 
     Raises `InvalidInput` for a fault of the whole directory. A broken file only has an `error`.
     """
@@ -102,10 +103,14 @@ def read_directory(files: dict[str, bytes], paths: Sequence[str] = ()) -> Direct
 
 
 def _checked(place: Place, parser: Parser, is_spring: bool) -> Place:
-    """A bad profile stops one application. Raises `InvalidInput` if the application is bad."""
+    """Validate the names in a place.
+
+    An invalid profile stops only its application. An invalid application raises `InvalidInput`.
+    """
     is_parsed = place.path in parser.parsed or place.path in parser.errors
     if is_spring and is_parsed and place.role == "whole":
-        return replace(place, owners=(ANY,))  # so it concerns only those that import it
+        # An imported file must affect only the applications that import it.
+        return replace(place, owners=(ANY,))
     advice = f"or add it to `ignore` in {MANIFEST}"
     try:
         for name in set(place.owners) - {ANY} if is_spring else place.owners:
@@ -191,7 +196,10 @@ def _validate_claims(tree: Tree) -> None:
 
 
 def _stopped_names(tree: Tree) -> tuple[str, ...]:
-    """Select once for each name. Raises `InvalidInput`, so that `content_of` never has to."""
+    """Return the names that could select a broken file.
+
+    This also checks each name's limits and raises `InvalidInput`, so `content_of` never has to.
+    """
     stopped, total, applications = [], 0, set(tree.applications)
     for name in sorted({"", *tree.positions, *applications}):
         try:
@@ -215,7 +223,7 @@ def _entries(content: Content) -> int:
 
 
 def _validate_distinct(tree: Tree, name: str) -> None:
-    """A name has one schema of its own, and a rule does not serve two files under one name."""
+    """Reject two schemas for one application, and two files that a rule serves under one name."""
     seen: dict[object, str] = {}
     for each in (tree.places[at] for at in tree.positions.get(name, ())):
         if each.role == "values" or each.dialect == "spring":
@@ -252,7 +260,7 @@ def _meaning(place: Place, tree: Tree) -> str:
 
 
 def _about_whole_files(places: list[Place]) -> Iterator[str]:
-    """Warn of what may surprise in Spring's layout."""
+    """Warn about the files that Spring's layout serves whole, where that may surprise."""
     whole = [each for each in places if each.role == "whole" and each.dialect == "spring"]
     paths = sorted({each.path for each in whole if each.owners != (ANY,)})
     if unread := [each for each in paths if each.endswith(spring.SUFFIXES)]:
@@ -266,7 +274,7 @@ def _about_whole_files(places: list[Place]) -> Iterator[str]:
 
 
 def _left_out(paths: list[str], unselected: list[str], places: list[Place]) -> Iterator[str]:
-    """Warn of the files that look like configuration, first of those beside released ones."""
+    """Warn about files that look like configuration but are not released."""
     folders = {posixpath.dirname(each.path) for each in places}
     owners = {name for each in places for name in each.owners}
     scripts = set(scripts_beside(paths, (it.path for it in places if not it.dialect)))
@@ -282,6 +290,7 @@ def _looks_like_configuration(path: str, owners: set[str]) -> bool:
     if posixpath.dirname(path) in owners:
         return not (is_project_file(path) or _NEVER_MISSED.search(path))
     format = format_of(path)
-    is_usual = format == "env" or "/.secrets." in f"/{path}"  # although they are hidden
+    # Hidden files that often hold configuration.
+    is_usual = format == "env" or "/.secrets." in f"/{path}"
     is_known = format is not None or is_server_file(path)
     return is_usual or (is_known and not (is_hidden(path) or is_project_file(path)))

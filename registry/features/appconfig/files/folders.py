@@ -22,7 +22,7 @@ SHARED: Final = "_shared"
 
 
 def is_typical(path: str) -> bool:
-    """Whether only this layout has such a file of values."""
+    """Whether this path is a file of values that only our layout would have."""
     is_ours = stem_of(path) == DEFAULT or path.startswith(f"{SHARED}/")
     return is_ours and path.count("/") == 1
 
@@ -39,7 +39,8 @@ def places(paths: Iterable[str], manifest: Manifest) -> Iterator[Place]:
 
 
 def _is_code(name: str) -> bool:
-    return is_project_file(name) and stem_of(name) != "compose"  # that is a usual profile, too
+    # "compose" is also a common name for a profile.
+    return is_project_file(name) and stem_of(name) != "compose"
 
 
 def _folder(owner: str, names: list[str], manifest: Manifest) -> Iterator[Place]:
@@ -65,7 +66,10 @@ def _folder(owner: str, names: list[str], manifest: Manifest) -> Iterator[Place]
 
 
 def _whole(owner: str, name: str, profiles: Container[str]) -> Place:
-    """`logback-prod.xml` and `prod/logback.xml` are only for the readers of `prod`."""
+    """Place a file that is served whole.
+
+    `logback-prod.xml` and `prod/logback.xml` are served only to readers of the profile `prod`.
+    """
     path = f"{owner}/{name}"
     folder, _, rest = name.partition("/")
     if rest and folder in profiles:

@@ -1,4 +1,4 @@
-"""Parses a file of values into its parts."""
+"""Parses a configuration file into its parts: its documents or sections."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from registry.features.appconfig.files.spring import SUFFIXES, format_of
 from registry.features.appconfig.files.tree import Part
 from registry.values.quote import first_few
 
-#: The marks of Jasypt and sops.
+#: Matches a value that Jasypt or sops has encrypted.
 _ENCRYPTED: Final = re.compile(r"\s*ENC[(\[]")
 _UTF8_IN_VALUE: Final = re.compile(rb"(?m)^[ \t]*[^\s#!].*[\xc2-\xf4][\x80-\xbf]")
 #: What dynaconf evaluates while it loads a file.
@@ -67,11 +67,12 @@ class Parser:
 
     def _parse(self, place: Place) -> Iterator[Part]:
         data = self._as_utf8(place)
-        # Listing all names takes longer than parsing, and few files have what we look for.
+        # A quick test that lets most files skip listing all names, which is slower than parsing.
         is_plain = place.dialect != "spring" and not re.search(rb"ENC|spring|\$\{", data)
         documents = parse(data, place.format, place.dialect)
         self.warnings += (f"{place.path}: {each}" for each in _unevaluated(place, data))
-        # Elsewhere, as in the values of a chart, `spring.profiles` is an ordinary name.
+        # Only in these files does `spring.profiles` select a document. In other files, such as the
+        # values of a Helm chart, it is an ordinary name.
         is_chosen = place.dialect == "spring" or (not place.dialect and len(documents) > 1)
         for number, document in enumerate(documents):
             properties = {} if is_plain else document.properties()
@@ -150,7 +151,7 @@ class Parser:
 
 
 def _unevaluated(place: Place, data: bytes) -> Iterator[str]:
-    """What the usual reader of such a file would evaluate."""
+    """Find syntax that the file's own framework would evaluate, but the registry does not."""
     if place.dialect == "dynaconf" and (code := _COMPUTED.search(data)):
         yield f"{code[0].decode()} is served as it is"
     if place.format == "yaml" and re.search(rb"(?m)^[^#\n]*<%", data):

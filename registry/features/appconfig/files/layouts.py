@@ -28,8 +28,8 @@ from registry.features.appconfig.files.tree import ANY, Tree
 
 ADVICE: Final = f"run `registry release init`, which writes a {MANIFEST}"
 
-#: The files by which a program or another framework shows itself. They never give a file a
-#: meaning: they only make us ask for a manifest.
+#: Matches files that reveal a program or another framework. A match does not change how files are
+#: read. It only makes the release ask for a manifest.
 _OTHER_FRAMEWORK: Final = re.compile(
     r"package\.json|go\.mod|pyproject\.toml|Gemfile|Cargo\.toml|(.*/)?(Chart\.yaml|appsettings\.json)"
     r"|(values|settings|default|prod|production|config\.\w+)\.(ya?ml|json|toml)"
@@ -43,8 +43,9 @@ class Survey(NamedTuple):
 
     layout: str  # "" if the manifest's rules take all files
     places: list[Place]
-    left_out: list[str]  # although the manifest does not ignore them
-    foreign_file: str  # if set, only the content can prove that the directory is Spring's
+    left_out: list[str]  # files that are not released, although the manifest does not ignore them
+    # A file of another framework. If set, only file contents can prove Spring's layout.
+    foreign_file: str
 
     @property
     def paths(self) -> set[str]:
@@ -84,7 +85,7 @@ def survey(paths: Iterable[str], manifest: Manifest) -> Survey:
 
 
 def _claimed(places: list[Place], manifest: Manifest) -> list[Place]:
-    """Spring's places without those that only unclaimed names could select."""
+    """Drop the places of Spring's layout that no claimed application could select."""
     ruled = (name for rule in manifest.files for name in rule.apps)
     claims = Tree(claims=(*(manifest.applications or [ANY]), *ruled))
     names = {name for each in places for name in each.owners}
@@ -99,7 +100,7 @@ def _with_shared_below(place: Place) -> Place:
 
 
 def recognize(paths: list[str], has_rules: bool = False) -> tuple[str, str]:
-    """The layout, and the file that casts doubt on it, if any. Raises `InvalidInput`."""
+    """Return the layout, and any file that suggests another framework. Raises `InvalidInput`."""
     values = [each for each in paths if format_of(each) and not is_project_file(each)]
     readable = [each for each in values if each.endswith(spring.SUFFIXES)]
     top = [each for each in readable if "/" not in each]

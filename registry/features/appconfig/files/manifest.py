@@ -21,12 +21,12 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """The meaning of the files that match a pattern. A later rule's values override."""
 
     path: _Text
-    app: _Text | _Texts = ()  # without it and without {app}: each application of the directory
+    app: _Text | _Texts = ()  # if unset and the pattern has no {app}: all applications
     profile: _Text = ""
     format: _Text = ""  # also "whole" or "schema"; by default the suffix tells
     dialect: _Text = ""
     sections: bool = False  # the top-level keys are profiles
-    name: _Text = ""  # under which a whole file is served
+    name: _Text = ""  # the name under which a whole file is served
 
     def __post_init__(self) -> None:
         _validate_choice("format", self.format, [*FORMATS, "whole", "schema"])
@@ -72,8 +72,8 @@ class Policies(Policy, frozen=True, kw_only=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    layout: Literal["", "folders", "spring"] = ""  # of the files that match no rule
-    search_paths: _Texts = ()  # as the setting of Spring's server; implies that layout
+    layout: Literal["", "folders", "spring"] = ""  # for the files that match no rule
+    search_paths: _Texts = ()  # as in Spring Cloud Config Server; implies its layout
     applications: _Texts = ()  # what the directory claims: names, and prefixes that end in *
     profiles: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=100)] = ()
     files: Annotated[tuple[Rule, ...], msgspec.Meta(max_length=1000)] = ()

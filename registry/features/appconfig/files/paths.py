@@ -35,12 +35,12 @@ class Place(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What a file is, and for whom. A file may have several places."""
 
     path: str
-    owners: tuple[str, ...] = ()  # none: each application of the directory
+    owners: tuple[str, ...] = ()  # the applications; empty for all
     role: str = "values"  # as in `File`
     profile: str = ""
     needs: tuple[str, ...] = ()  # as in `Layer`
     unless: tuple[str, ...] = ()  # as in `Layer`
-    name: str = ""  # under which it is served whole
+    name: str = ""  # the name under which the file is served whole
     format: str = ""
     dialect: str = ""
     has_sections: bool = False

@@ -20,7 +20,7 @@ _NAME: Final = "[^/.][^/]*"
 
 
 def compiled(pattern: str, app: str = _NAME) -> re.Pattern[str]:
-    """`app` is the regular expression for that placeholder."""
+    """Compile a pattern. `app` is the regular expression that `{app}` stands for."""
     known = {**_WILDCARDS, "{app}": f"(?P<app>{app})", "{profile}": f"(?P<profile>{_NAME})"}
     parts = []
     for token in _TOKEN.split(pattern.removeprefix("./").strip("/")):
@@ -43,12 +43,12 @@ class _Matcher:
     def __init__(self, rule: Rule, rank: int) -> None:
         self.rule, self.rank = rule, rank
         self.pattern = compiled(rule.path)
-        self._by_length: dict[int, re.Pattern[str]] = {}  # of the application's name
+        self._by_length: dict[int, re.Pattern[str]] = {}  # keyed by the length of the app's name
         literal = _TOKEN.sub("", rule.path)
         self.precision = literal == rule.path, sum(map(str.isalnum, literal))
 
     def _matches(self, path: str) -> Iterator[re.Match[str]]:
-        """`{app}-{profile}` matches a-b-c in two ways."""
+        """Find each way to match a path: `{app}-{profile}` matches a-b-c in two ways."""
         if not (longest := self.pattern.fullmatch(path)):
             return
         yield longest
@@ -114,7 +114,7 @@ def places(paths: Iterable[str], manifest: Manifest) -> list[Place]:
 
 
 def _chosen(readings: list[Place], listed: set[str]) -> Iterable[Place]:
-    """A file counts for each application that it can be read for, or else for the listed ones."""
+    """Choose one reading of a path per application. Prefer valid names, and listed applications."""
     valid = [it for it in readings if all(map(is_name, (*it.owners, it.profile or DEFAULT)))]
     chosen = [each for each in valid if listed.intersection(each.owners)] or valid or readings
     first: dict[tuple[str, ...], Place] = {}

@@ -24,14 +24,14 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     steps: tuple[str, ...] = ()  # the last one is "all"
     bake_ms: int = 0  # how long the instances of a step are watched
     grace_ms: int = 0  # how long an instance may be down, to restart
-    timeout_ms: int = 0  # how long it may take to give evidence
+    timeout_ms: int = 0  # how long an instance may take to show that the release works
     services: tuple[str, ...] = ()  # further services whose instances read the application
 
     @classmethod
     def parse(
         cls, steps: Iterable[str], bake: str, grace: str, timeout: str, services: Iterable[str]
     ) -> Terms:
-        """Raises `InvalidInput`."""
+        """Parse the terms from their text form. Raises `InvalidInput`."""
         listed = ["all" if each == "100%" else each for each in steps]
         terms = cls(
             steps=(*listed, "all") if listed and listed[-1] != "all" else tuple(listed),
@@ -44,7 +44,7 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return terms
 
     def validate(self) -> None:
-        """Raises `InvalidInput`."""
+        """Raise `InvalidInput` unless the terms are valid."""
         for step in self.steps[:-1]:
             if not _STEP.fullmatch(step):
                 raise InvalidInput(
@@ -65,7 +65,7 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             raise InvalidInput("bake, grace and timeout must be between 1ms and 24h")
 
     def over(self, lower: Terms) -> Terms:
-        """These terms, with those of `lower` where they are not set."""
+        """Return these terms, with the unset fields taken from `lower`."""
         names = self.__struct_fields__
         return Terms(**{name: getattr(self, name) or getattr(lower, name) for name in names})
 
@@ -74,7 +74,7 @@ DEFAULT_TERMS: Final = Terms(
     steps=("1", "25%", "all"), bake_ms=120_000, grace_ms=30_000, timeout_ms=120_000
 )
 
-#: In a list of profiles that need approval: each configuration does.
+#: In the `approval` list of a manifest, this means that every profile needs approval.
 EACH_PROFILE: Final = "*"
 
 

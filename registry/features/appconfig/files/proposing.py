@@ -37,7 +37,8 @@ _SKIPPED: Final = re.compile(
     r"(^|/)(\.[^/]*|node_modules|vendor|target|obj|bin|dist|src/test|tests|testdata|templates"
     r"|ci|hack|crds|locales|i18n)/|[{}*:\\]"
 )
-#: Not all files with values: a repository may have megabytes of data.
+#: The files whose content helps to recognize a framework. Other files are not read, because a
+#: repository may have megabytes of data.
 _TELLING: Final = re.compile(
     r"(.*/)?(settings|config)\.[^/]*"
     r"|([^/]*/|.*(conf|nacos|_GROUP).*/)?[^./][^/]*\.(ya?ml|properties)"
@@ -53,7 +54,7 @@ _PROFILE: Final = re.compile(
     re.IGNORECASE,
 )
 _CONFIG_FOLDERS: Final = ("config", "configs", "configuration", "conf", "etc", "settings")
-#: These folders do not name an application either.
+#: Folder names that are too generic to be the name of an application.
 _GENERIC: Final = ("", "src", "main", "resources", "wwwroot", "env", "environments")
 #: Where a project states its name.
 _TITLES: Final = {
@@ -100,9 +101,10 @@ def _has_values(path: str) -> bool:
 
 
 def propose_manifest(paths: list[str], files: dict[str, bytes], framework: str = "") -> str:
-    """The manifest for one of `FRAMEWORKS`, or else for those whose files the directory has.
+    """Write a manifest for `framework`, or for the frameworks that the files suggest.
 
-    Its first line names them. `files` has some of the telling ones. Raises `InvalidInput`.
+    The first line names the frameworks. `files` has the content of some files for which
+    `is_telling` holds. Raises `InvalidInput`.
     """
     choice = f"name one of {', '.join(FRAMEWORKS)}"
     if framework and framework not in FRAMEWORKS:
@@ -228,7 +230,7 @@ def _plain(folder: _Folder) -> list[Rule]:
     ]
 
 
-#: If several fit a folder, the first is suggested.
+#: The rules of each framework. If several frameworks fit a folder, the first is suggested.
 _RULES: Final[dict[str, Callable[[_Folder], list[Rule]]]] = {
     "dotnet": lambda it: it.rules(
         "appsettings.json", "appsettings.{profile}.json", dialect="dotnet"
@@ -248,7 +250,7 @@ FRAMEWORKS: Final = ("spring", "nacos", "folders", *_RULES, "nginx")
 
 
 def _for_plain(folders: list[_Folder]) -> list[str]:
-    """The folders for configuration, or else those of profiles, or else the root."""
+    """Choose the folders to release: config folders, else profile folders, else the root."""
     paths = [each.path for each in folders]
     chosen = [each for each in paths if posixpath.basename(each) in _CONFIG_FOLDERS]
     chosen = chosen or [each for each in paths if _is_stage(posixpath.basename(each))]
@@ -294,7 +296,7 @@ def _placed(rule: Rule, folder: str, app: str) -> Rule:
 
 
 def _application_names(folders: list[str], files: Mapping[str, bytes]) -> dict[str, str]:
-    """The last telling word of each folder, or all of them if that is not unique."""
+    """Name each folder's application after its last specific word, or its path if that clashes."""
     titles = (re.search(pattern, files.get(name, b"")) for name, pattern in _TITLES.items())
     title = next((each[1].decode() for each in titles if each), "app")
     generic = {*_CONFIG_FOLDERS, *_GENERIC}
@@ -341,7 +343,8 @@ def _is_served(folder: _Folder) -> bool:
     """Whether the files of a folder seem to be named after applications of Spring."""
     names = [each for each in folder.names if each.endswith(spring.SUFFIXES)]
     own = [each for each in names if not each.startswith((spring.COMMON, "bootstrap", "."))]
-    if not own or folder.path.endswith("/resources"):  # those are the files of one program
+    # `resources` holds the files of a single program.
+    if not own or folder.path.endswith("/resources"):
         return False
     texts = (folder.files.get(posixpath.join(folder.path, each), b"") for each in own)
     return (
@@ -352,7 +355,7 @@ def _is_served(folder: _Folder) -> bool:
 
 
 def _may_be_served(folder: _Folder) -> bool:
-    """Beside a folder of Spring, a properties file or the name of a profile is enough."""
+    """A weaker test for neighbours of a Spring folder: a properties file or a profile's name."""
     has_profile = any(_is_stage(stem_of(each).rpartition("-")[2]) for each in folder.names)
     is_likely = has_profile or any(each.endswith(".properties") for each in folder.names)
     return is_likely and not folder.path.endswith("/resources")

@@ -1,10 +1,11 @@
 """The layout of Spring Cloud Config Server.
 
-The lowest first: the files without a profile, then those of each profile. Among these: the root,
-then each search path. In a folder: `application`, then `APP`.
+Files override each other in this order, the lowest first: the files without a profile, then the
+files of each profile. Within a profile, the root comes before each search path. Within a folder,
+`application` comes before `APP`.
 
-Nothing decides whose file `a-b.yml` is. It has a place as the base of the application `a-b`, and
-another as the profile `b` of `a`.
+The name `a-b.yml` is ambiguous, and both meanings are kept. It has a place as the base of the
+application `a-b`, and another as the profile `b` of `a`.
 """
 
 from __future__ import annotations
@@ -27,9 +28,10 @@ from registry.features.appconfig.files.patterns import compiled
 from registry.features.appconfig.files.tree import ANY
 
 COMMON: Final = "application"
-#: The lowest first.
+#: In order of precedence, the lowest first.
 SUFFIXES: Final = (".yaml", ".yml", ".properties")
-#: Each application has an entry for each of these files. Those nearest to the root are taken.
+#: The most files that are served whole, since each adds an entry to every application. The files
+#: nearest to the root are kept.
 WHOLE_FILES_MAX: Final = 400
 #: Finds a setting that only Spring has.
 SETTING: Final = re.compile(rb"(?m)^(spring|eureka|management)[.:]|^server\.")
@@ -56,7 +58,7 @@ def is_in_own_folder(path: str) -> bool:
 
 
 def places(paths: Sequence[str], manifest: Manifest) -> list[Place]:
-    """The lowest first. Source code, documentation and files with unsafe names are left out."""
+    """Place the files, the lowest first. Skip source code, documentation and unsafe names."""
     paths = list(filter(is_valid_path, paths))
     locations = _locations(paths, manifest)
     ordered = []
@@ -82,7 +84,7 @@ def _folders_above(path: str) -> Iterator[str]:
 
 
 def _locations(paths: Sequence[str], manifest: Manifest) -> dict[str, _Location]:
-    """By folder. The default search path is `{app}`."""
+    """Return the searched locations, by folder. The default search path is `{app}`."""
     given = [each.replace("{application}", "{app}") for each in manifest.search_paths]
     patterns = [compiled(each) for each in ("", *(given or ["{app}"]))]
     # A folder that is listed by its name is not an application.
@@ -126,7 +128,8 @@ def format_of(path: str) -> str:
 def _whole(path: str, locations: dict[str, _Location], own_folders: set[str]) -> Iterator[Place]:
     """A file is served by its path below each location. Spring looks into the root first."""
     folders = [each for each in _folders_above(path) if each in locations]
-    # Otherwise each change in the folder of one application would concern all applications.
+    # A file in an application's own folder belongs to that application. Otherwise a change of the
+    # file would affect all applications.
     only_for = next(((locations[it].app, ANY) for it in folders if it in own_folders), ())
     for folder in folders:
         location = locations[folder]

@@ -15,10 +15,11 @@ from registry.features.appconfig.files.content import DEFAULT, Content, File, La
 from registry.features.appconfig.files.paths import Place
 from registry.features.appconfig.files.policy import Terms
 
-#: As a claim: all names. As the name of a reader in Spring's layout: it can fetch each file whole.
+#: As a claim, this covers all names. In Spring's layout it is also the name of a reader that can
+#: fetch every file whole.
 ANY: Final = "*"
-#: Servers select layers on the event loop. An entry is a file, a layer, or a profile in a
-#: condition, a group or the manifest.
+#: Limited because servers select layers on the event loop. An entry is a file, a layer, or a
+#: profile in a condition, a group or the manifest.
 ENTRIES_PER_APPLICATION_MAX: Final = 2000
 IMPORT_DEPTH_MAX: Final = 16
 #: In Spring, the profile variants of an imported file override the files of all profiles.
@@ -44,14 +45,14 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     claims: tuple[str, ...] = ()  # sorted names, and prefixes that end in *
     applications: tuple[str, ...] = ()  # the names that the layout or the manifest gives
-    stopped_names: tuple[str, ...] = ()  # they could select a broken file; `ANY` if all could
+    stopped_names: tuple[str, ...] = ()  # names that could select a broken file; `ANY` for all
     is_spring: bool = False
     by_path: dict[str, File] = {}
     parsed: dict[str, tuple[Part, ...]] = {}  # by path
     places: tuple[Place, ...] = ()  # the lowest first
-    #: The positions in `places` for each name. Those of "" are for all names.
+    #: For each application, the indexes of its `places`. The key "" applies to all applications.
     positions: dict[str, tuple[int, ...]] = {}
-    #: The terms and the approval policy for each name. Those of "" are for the other names.
+    #: The rollout terms and the approval policy of each application. The key "" is the default.
     policies: dict[str, tuple[Terms, tuple[str, ...]]] = {}
 
     @property
@@ -61,7 +62,7 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def parts(self) -> list[str]:
-        """The digests of the files and documents that it needs."""
+        """Return the digests of the files and documents that the tree refers to."""
         documents = {part.digest for parts in self.parsed.values() for part in parts}
         return sorted(documents.union(each.digest for each in self.by_path.values()))
 
@@ -118,9 +119,9 @@ class _Imports:
     def __init__(self, parsed: Mapping[str, tuple[Part, ...]]) -> None:
         self._parsed = parsed
         self._loaded: set[str] = set()
-        #: Spring reads these before it knows the profiles, so no profile imports them again.
+        #: Files that Spring reads before it knows the profiles. No profile imports them again.
         self._early: set[str] = set()
-        #: For the profile variants of each file that a file without a profile imports.
+        #: The ranks of profile variants, for the files that a file without a profile imports.
         self._ranks: dict[tuple[str, str], int] = {}
 
     def steps(self, places: Sequence[Place]) -> list[tuple[Place, Part | None]]:

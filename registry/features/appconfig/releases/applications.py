@@ -55,11 +55,11 @@ class UnfinishedObject(ApiObject, frozen=True):
 
 
 class ApplicationObject(ApiObject, frozen=True):
-    """Without `HasDefault`, it can only be read with one of its `Profiles`.
+    """An application, with the release that it is served.
 
-    `Release` is the one that it is served, with its `Time` and `Message`. `Behind`: its repository
-    has newer files for it. `Unclaimed`: its repository no longer has it. `Overrides` counts those
-    that are no secrets.
+    `Time` and `Message` describe that `Release`. Without `HasDefault`, a reader must name one of
+    the `Profiles`. `Behind` means that the repository has newer files, and `Unclaimed` that it no
+    longer has the application. `Overrides` does not count secrets.
     """
 
     name: str
@@ -77,7 +77,7 @@ class ApplicationObject(ApiObject, frozen=True):
 
 
 class ListApplications(Listing, tag="config-release-applications", frozen=True, kw_only=True):
-    """The known applications, by name. With `app`, only that one, also if it is not known."""
+    """Lists the known applications by name. With `app`, returns only that name, known or not."""
 
     app: str = ""
     service: str = ""  # only the applications to which the instances of this service belong
@@ -133,7 +133,7 @@ def _application(
 
 
 def stays_behind(reader: Reader, current: Current) -> bool:
-    """An application is not behind while the files of the head are on their way to it."""
+    """Whether the application has older files than the head, and no rollout is bringing them."""
     if (rollout := unfinished_rollout(reader, current.app)) is None:
         return is_behind(reader, current, revision_of(reader, current))
     after = replace(current, files_number=rollout.files_number)
@@ -149,7 +149,7 @@ def _unfinished(permissions: Permissions, reader: Reader, app: str) -> Unfinishe
 
 
 class RepositoryObject(ApiObject, frozen=True):
-    """`Head` is its last release of all files, with its `Time`, `Message` and `Commit`."""
+    """A repository. `Time`, `Message` and `Commit` describe `Head`, its last full release."""
 
     name: str
     claims: list[str]
@@ -185,7 +185,7 @@ class ListRepositories(Listing, tag="config-repositories", frozen=True, kw_only=
 
 
 class GetOverrides(Query, tag="config-overrides", frozen=True, kw_only=True):
-    """The revision that an application is served, with the documents below its overrides."""
+    """Returns an application's current revision, and the documents that its overrides cover."""
 
     app: str
 

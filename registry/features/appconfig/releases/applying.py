@@ -52,29 +52,30 @@ MOVED: Final = Refused(
 
 
 class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What the leader has made of a proposal."""
+    """A proposal that the leader has checked and turned into changes of the state."""
 
-    #: The `modify_index` of each application that it has judged, and of the repository.
+    #: The `modify_index` of each judged application, and of the repository, as the leader saw it.
+    #: `apply` refuses the release if any has changed.
     expected: dict[str, int] = {}
     expected_repository: int = 0
     makes_release: bool = True  # False if it only ends rollouts
     is_rollback: bool = False
-    person: str = ""  # of the author, whose token may be gone by the time of `apply`
+    person: str = ""  # the author, whose token may be gone by the time of `apply`
     is_immediate: bool = False  # whether the instances of an ended rollout return together
 
-    name: str = ""  # of the repository
+    name: str = ""  # the repository's name
     repository: Repository | None = None  # with its new claims
     tree: str = ""  # the id of a new head
     held_claims: tuple[str, ...] = ()
-    claims: dict[str, tuple[str, str]] = {}  # the old and the new holder of each one that moves
+    claims: dict[str, tuple[str, str]] = {}  # claim -> its old and its new repository
 
-    rows: tuple[Current, ...] = ()  # of applications that become known, are held, or are moved
-    freed: tuple[str, ...] = ()  # names that were held, and read the head again
+    rows: tuple[Current, ...] = ()  # for applications that become known, held or moved
+    freed: tuple[str, ...] = ()  # names that stop being held on old files, and read the head again
     ended: tuple[str, ...] = ()  # the applications whose unfinished rollout is aborted
     rollouts: tuple[Rollout, ...] = ()
-    repeated: tuple[tuple[str, int], ...] = ()  # withdrawn rollouts whose changes it has again
+    repeated: tuple[tuple[str, int], ...] = ()  # withdrawn rollouts whose changes come back
 
-    objects: dict[str, Stored] = {}  # those that were not stored
+    objects: dict[str, Stored] = {}  # the objects that are not stored yet
     size_bytes: int = 0
 
 
@@ -109,7 +110,7 @@ class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
         if not prepared.makes_release:
             return Outcome()
         if not all(retain(tx, each, prepared.objects) for each in _used_objects(prepared)):
-            return MOVED  # the last release with one of its files was removed meanwhile
+            return MOVED  # The last release that used one of these objects was removed meanwhile.
         release = self._release(tx, prepared)
         put_release(tx, release)
         note_release(tx, release, "made", release.message)
@@ -188,7 +189,7 @@ def _move_names(tx: Transaction, prepared: Prepared, number: int) -> None:
         put_repository(tx, repository)
     for row in prepared.rows:
         old = CURRENT.get(tx, row.app) or row  # this command may have ended its rollout
-        if row.app in moved:  # it has read no head of its new repository
+        if row.app in moved:  # the old repository's head no longer counts
             old = replace(old, last_head=0)
         put_current(tx, replace(old, repository=row.repository, is_held=row.is_held))
     for app in prepared.freed:

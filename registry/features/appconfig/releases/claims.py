@@ -21,14 +21,15 @@ from registry.state.catalog.records import instances_of
 from registry.storage.store import Reader
 from registry.values.quote import first_few
 
-#: Services can make this many applications of a repository known that have no file of their own.
-#: Further ones read the head, so that registering services cannot make a release too large.
+#: The most applications without a file of their own that become known through a registered service.
+#: Further names are served from the head, so that registering services cannot make a release too
+#: large.
 WITHOUT_FILE_MAX: Final = 100
 _NAMED_MAX: Final = 5
 
 
 class Ownership(msgspec.Struct, frozen=True):
-    """What a release makes of the claims of one repository."""
+    """Which repository holds each claim, before and after a release of one repository."""
 
     repository: str
     before: dict[str, str]  # the holder of each claim, of all repositories
@@ -40,7 +41,10 @@ class Ownership(msgspec.Struct, frozen=True):
     def of(
         cls, old: Repository, claims: Collection[str], asserted: Collection[str], reader: Reader
     ) -> Ownership:
-        """The repository now has these `claims`. Only the `asserted` ones displace another's."""
+        """Compute the effect of new `claims`.
+
+        Only `asserted` claims displace another repository.
+        """
         name, asserted = old.name, set(asserted)
         before = {each.claim: each.repository for each in CLAIMS.scan(reader)}
         others = {claim: holder for claim, holder in before.items() if holder != name}
@@ -55,7 +59,7 @@ class Ownership(msgspec.Struct, frozen=True):
 
     @property
     def held(self) -> list[str]:
-        """Its claims after the release."""
+        """Return the claims that the repository holds after the release."""
         return sorted(claim for claim, holder in self.after.items() if holder == self.repository)
 
     @property
@@ -65,7 +69,7 @@ class Ownership(msgspec.Struct, frozen=True):
         return {each: (self.before.get(each, ""), self.after.get(each, "")) for each in claims}
 
     def owns(self, app: str) -> bool:
-        """It keeps an application that it no longer claims, until that is pruned."""
+        """Whether the repository owns the application. It keeps unclaimed ones until a prune."""
         if (row := self.rows.get(app)) and row.repository:
             return row.repository == self.repository or app in self.taken
         return self.repository == (_claimant(self.after, app) or _claimant(self.before, app))

@@ -25,12 +25,14 @@ from registry.features.appconfig.store.revisions import Override, Profiles, Revi
 if TYPE_CHECKING:
     from registry.features.appconfig.documents.merging import Configuration, Setting
 
-#: The size of the listed changes of a plan. That of a shared file appears for each configuration.
+#: The size limit for the changes that a plan lists. A change of a shared file counts once for each
+#: configuration.
 CHANGES_BYTES_MAX: Final = 2 << 20
 _ROW_BYTES: Final = 64
-#: The errors, and the warnings, of one application.
+#: The most errors, and the most warnings, that are listed for one application.
 ERRORS_MAX: Final = 10
-#: The reported sets of profiles of one application that are merged. Others count as changed.
+#: The most reported sets of profiles that are compared for one application. Further sets are
+#: assumed to have changed.
 REPORTED_MAX: Final = 64
 
 _FINGERPRINTS_MAX: Final = 32
@@ -44,26 +46,26 @@ class Case(msgspec.Struct, frozen=True):
     new: Revision
     objects: dict[str, bytes]  # their documents and schemas, compressed
     secrets: dict[str, str] = {}  # the values of new secrets, so that they are validated once
-    reported: list[Profiles] = []  # by its instances
+    reported: list[Profiles] = []  # the sets of profiles that its instances report
     withdrawn: dict[int, tuple[int, ...]] = {}  # fingerprints, by the number of their release
 
 
 class Comparison(msgspec.Struct):
-    room_bytes: int  # left for further changes; negative if some are left out
+    room_bytes: int  # the space left for further changes; negative if some are left out
     changes: list[Change] = []
-    #: Problems that are new. `override_errors` are those that the files alone do not have.
+    #: Problems that the release adds. `override_errors` appear only with the overrides applied.
     errors: list[str] = []
     override_errors: list[str] = []
     warnings: list[str] = []
     emptied: list[str] = []  # the profiles for which the files no longer give anything
-    #: The new value in the files below each override that hides a change, by "PROFILE NAME".
+    #: For each override that hides a change, the new value in the files. Keyed by "PROFILE NAME".
     hidden: dict[str, bytes | None] = {}
     changed: list[Profiles] = []
     unchanged: list[Profiles] = []
-    #: A sample of the fingerprints of its changes, and of the changes that it undoes.
+    #: Samples of the fingerprints of the changes that the release makes, and that it undoes.
     fingerprints: tuple[int, ...] = ()
     undone: tuple[int, ...] = ()
-    repeated: list[int] = []  # the withdrawn releases whose changes it all has
+    repeated: list[int] = []  # the withdrawn releases whose changes all come back
 
 
 def needed_objects(*revisions: Revision) -> set[str]:
@@ -93,7 +95,7 @@ class _Result(NamedTuple):
         return not (self.configuration.nodes or self.files)
 
     def values(self) -> dict[str, object]:
-        """Each value and each whole file, in a form that differs if it does."""
+        """Return each value and each whole file by name, in a form that can be compared."""
         settings = self.configuration.settings()
         values: dict[str, object] = {name: each.identity for name, each in settings.items()}
         return values | {f"\0{name}": digest for name, digest in self.files.items()}
@@ -146,7 +148,7 @@ class _Merger:
 
 
 def _whole_files(revision: Revision, profiles: Profiles) -> dict[str, str]:
-    """All that these readers can fetch. Of several with one name, `find_file` decides."""
+    """Return the files that these profiles can fetch whole. `find_file` resolves equal names."""
     found: dict[str, str] = {}
     content, named = revision.content, {"", *profiles}
     for file in (it for it in content.files if it.role == "whole" and it.profile in named):
@@ -157,7 +159,7 @@ def _whole_files(revision: Revision, profiles: Profiles) -> dict[str, str]:
 
 
 def _configurations(revision: Revision) -> list[Profiles]:
-    """No profile, and each profile alone. Without a default layer, a reader needs a profile."""
+    """Return the profile sets to check: each profile alone, and none if a default layer exists."""
     if not revision.content.files:
         return []
     single: list[Profiles] = [(name,) for name in revision.profiles]
@@ -228,7 +230,7 @@ def _shown(setting: Setting | None) -> bytes | None:
 
 
 def _fingerprints(profiles: Profiles, old: _Result, new: _Result) -> Iterator[int]:
-    """One for each name that changes, of its new value. If only their order does, one of that."""
+    """Yield a short hash of each changed name and its new value, or one hash for a new order."""
     before, after = old.values(), new.values()
     news = [(it, after.get(it)) for it in before | after if before.get(it) != after.get(it)]
     for each in news or [("", new.configuration.digest)]:
@@ -242,7 +244,7 @@ def _add_problems(
     profiles: Profiles,
     results: tuple[_Result, _Result],
 ) -> None:
-    """Only new problems count, so that an application can be repaired value by value."""
+    """Add only the problems that are new, so that an application can be repaired step by step."""
     old, new = results
     if not (problems := merger.problems(case.new, new)):
         return
@@ -283,7 +285,7 @@ def file_values(case: Case) -> list[bytes | None]:
 
 
 def needs_approval(case: Case) -> bool:
-    """Whether the policy changes, or the result for a set of profiles that it lists."""
+    """Whether the release changes the approval policy, or a configuration that it protects."""
     policy, merger = case.new.content.approval, _Merger(case)
     if set(policy) != set(case.old.content.approval) or EACH_PROFILE in policy:
         return True
@@ -301,7 +303,7 @@ def needs_approval(case: Case) -> bool:
 def without_contained(case: Case) -> Revision:
     """The new revision without the overrides that no longer change any value."""
     merger, kept = _Merger(case), case.new
-    # While a wider override stays, a narrower one of the same name is needed to undo it.
+    # An override for one profile stays while it undoes an override for all profiles.
     plain = (each for each in kept.overrides if not each.secret)
     for override in sorted(plain, key=lambda each: bool(each.profile)):
         fewer = replace(kept, overrides=tuple(it for it in kept.overrides if it is not override))

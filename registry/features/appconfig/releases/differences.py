@@ -14,7 +14,7 @@ from registry.features.appconfig.releases.comparing import CHANGES_BYTES_MAX, si
 from registry.features.appconfig.releases.proposals import Change
 from registry.features.appconfig.store.revisions import label_of
 
-#: The lines of one file in a diff.
+#: The size limit for the diff of one file.
 FILE_LINES_BYTES_MAX: Final = 256 << 10
 
 #: The documents of each file before and after, by path.
@@ -35,7 +35,7 @@ def documents_of(files: Files) -> set[str]:
 def changed_values(
     files: Files, objects: dict[str, bytes], room_bytes: int
 ) -> tuple[list[Change], int]:
-    """The changes of each file alone, and the room that is left; negative if some do not fit."""
+    """Return each file's changed values, and the bytes left (negative if some did not fit)."""
     changes = list[Change]()
     for path, pair in files.items():
         old, new = (_values(parts, objects) for parts in pair)

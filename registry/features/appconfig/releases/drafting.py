@@ -66,9 +66,9 @@ class Attempt:
 
     proposal: Proposal
     snapshot: Snapshot
-    team: str  # whose share of the sandbox it uses
+    team: str  # the team whose quota in the sandbox is used
     permissions: Permissions
-    is_dry_run: bool  # then it needs only the right to read
+    is_dry_run: bool  # a dry run needs only read access
     draft: Draft = field(default_factory=Draft)
     plan: Plan = field(default_factory=Plan)
 
@@ -84,7 +84,7 @@ class Attempt:
             validate_reader(self.permissions, prefix)
 
     def validate_stored_right(self, claims: Collection[str]) -> None:
-        """Likewise for names from the state. The error has none that the token may not read."""
+        """Like `validate_right`, for stored names. The error omits names hidden from the token."""
         for each in claims:
             validate_stored(self.permissions, "key", claim_prefix(each).decode(), "read")
         self.validate_right(claims)
@@ -99,7 +99,10 @@ class Attempt:
 
 
 async def draft_files(attempt: Attempt) -> dict[str, str]:
-    """Returns how each file was understood. It stops early if files are `missing` in the plan."""
+    """Draft a release of files, and return how each file was understood.
+
+    Stops early if the client has to send files that the plan lists as `missing`.
+    """
     upload, only, plan = attempt.proposal.upload, attempt.proposal.only, attempt.plan
     unsent = await in_sandbox(attempt.team, uploads.unsent, upload, only)
     stored = await attempt.read(_stored_files, attempt, set(unsent.values()))
@@ -114,9 +117,10 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
 
 
 def _stored_files(attempt: Attempt, digests: set[str], reader: Reader) -> dict[str, bytes]:
-    """Those of these files that the repository has and the token may read, compressed.
+    """Return the requested files that the repository has and the token may read, compressed.
 
-    Others do not count: a digest must not fetch a file, nor confirm a guess of one.
+    Other files count as missing. Knowing a digest must not let a client fetch a file, or confirm a
+    guess of its content.
     """
     repository = get_repository(reader, attempt.proposal.repository)
     head = get_tree(reader, repository.tree)
@@ -164,9 +168,10 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
 
 
 def _validate_same_directory(old: Tree, new: Tree) -> None:
-    """All directories without a name are one repository. Raises `Conflict` for a second one.
+    """Raise `Conflict` if a second unnamed directory would replace the first.
 
-    In other layouts than Spring's it does no harm: the first one's applications stay as they are.
+    All directories without a name share one repository. That does harm only in Spring's layout. In
+    other layouts, the applications of the first directory stay as they are.
     """
     first, second = (
         {PurePosixPath(it.path).stem: it.path for it in tree.places if set(it.owners) - {ANY}}
@@ -180,7 +185,7 @@ def _validate_same_directory(old: Tree, new: Tree) -> None:
 
 
 def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
-    """Some applications get their files, and the head stays."""
+    """Release the files of the chosen applications only, and leave the head as it is."""
     only, name = sorted(set(attempt.proposal.only)), attempt.proposal.repository
     for app in only:
         validate_name(app)
@@ -189,7 +194,7 @@ def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
     for app in (each for each in only if not tree.content_of(each).files):
         if app in added or not attempt.proposal.prunes:
             raise InvalidInput(f"the directory has no application {app}")
-        if head_of(reader, name).content_of(app).files:  # which it would read without its row
+        if head_of(reader, name).content_of(app).files:  # once pruned, it would be served the head
             raise InvalidInput(f"the repository still has {app}: first apply without -app")
     if added:
         _claim(attempt, sorted({*get_repository(reader, name).claims, *added}), added, reader)
@@ -245,8 +250,8 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree) -> None:
     ):
         draft.new, draft.files_number = Revision(content, draft.base.overrides), 0
         if content.errors and not draft.current.has_row and draft.old == EMPTY:
-            draft.row = None  # its reads get the error from the head
-    if draft.new is not None:  # its row may be all that ties it to the repository
+            draft.row = None  # without a row, readers get the error of the head's broken file
+    if draft.new is not None:  # the claims that were checked may not cover this application
         attempt.validate_stored_right([draft.app])
 
 
@@ -260,7 +265,7 @@ def _hold_or_free(attempt: Attempt, draft: AppDraft, content: Content) -> None:
 
 
 def draft_removal(attempt: Attempt, reader: Reader) -> None:
-    """A repository goes, with its applications."""
+    """Draft the removal of a repository and its applications."""
     name = attempt.proposal.repository
     ownership = _claim(attempt, (), (), reader)
     own = [app for app, row in ownership.rows.items() if row.repository == name]
@@ -285,7 +290,7 @@ def validate_repository(name: str) -> None:
 
 
 def draft_rollback(attempt: Attempt, reader: Reader) -> None:
-    """Secrets stay, because an old one may be revoked. So does the approval policy."""
+    """Draft a rollback. It keeps the approval policy, and the secrets: old ones may be revoked."""
     app, number = attempt.proposal.rollback, attempt.proposal.rollback_to
     validate_name(app)
     if not (attempt.is_dry_run and may_read_folder(attempt.permissions, app)):
@@ -310,7 +315,10 @@ def draft_rollback(attempt: Attempt, reader: Reader) -> None:
 
 
 def _validate_own_file(reader: Reader, current: Current, number: int) -> None:
-    """Any mistyped name reads the shared files of a Spring repository. Raises `NotFound`."""
+    """Raise `NotFound` for a name without a file of its own, which is probably mistyped.
+
+    A Spring repository serves its shared files under any name.
+    """
     release = get_release(reader, number)
     trees = head_of(reader, current.repository), get_tree(reader, release.tree if release else "")
     if not any(current.app in named_in(each) for each in trees):
@@ -349,7 +357,7 @@ async def draft_assignments(attempt: Attempt, stamp: Override, encrypt: Encrypt)
                 if each.value is not None:
                     overrides[target] = await make(each, value)
         draft.new = replace(base, overrides=tuple(overrides.values()))
-        # No repository could prune a name that has only had secrets.
+        # Remove an empty application that has no repository, because no prune would remove it.
         draft.is_removal = draft.new == EMPTY and not draft.current.repository
         for name in sorted({each.profile for each in own} - {"", *base.profiles}):
             attempt.plan.warnings.append(f"{app} has no file for the profile {name}")

@@ -1,4 +1,4 @@
-"""A draft: what a proposal wants, beside one state. It runs no parser.
+"""A draft: the changes that a proposal asks for, worked out on one snapshot without parsing.
 
 Each function that takes a reader runs in the background, and all get the same snapshot.
 """
@@ -40,9 +40,10 @@ from registry.features.appconfig.store.revisions import EMPTY, Override, Revisio
 from registry.features.appconfig.store.secrets import SECRETS_MAX
 from registry.storage.store import Reader
 
-#: Each read of a configuration decodes a revision on the event loop.
+#: Limited because each read of a configuration decodes a revision on the event loop.
 REVISION_BYTES_MAX: Final = 512 << 10
-#: `apply` counts the uses of each part of the old and the new revisions, while all writes wait.
+#: The most parts in the old and the new revisions together. `apply` updates the use count of each
+#: part, and all other writes wait meanwhile.
 PARTS_MAX: Final = 70_000
 
 
@@ -50,23 +51,23 @@ class AppDraft(msgspec.Struct):
     """What a proposal wants for one application."""
 
     current: Current
-    old: Revision  # what it is served
+    old: Revision  # the revision that is served now
     pending: Rollout | None  # its unfinished rollout
     pending_revision: Revision
     #: The release builds on the one that is being rolled out, or else on the current one.
     base: Revision
-    files_number: int  # the release from which the wanted files come; 0 for this one
-    #: Its row beside the release, which makes it known, holds it, or moves it; None for no row.
+    files_number: int  # the release that the wanted files come from; 0 for this release
+    #: The row to store for the application, which makes it known, held or moved. None for no row.
     row: Current | None
     new: Revision | None = None  # None if the proposal does not concern it
     is_removal: bool = False
     rollback_of: int = 0
-    needs_approval: bool = True  # if its policy says so
+    needs_approval: bool = True  # False skips the approval policy
 
     # The verdict
-    rollout: Rollout | None = None  # the new one
+    rollout: Rollout | None = None  # the new rollout
     ends_pending: bool = False
-    #: The withdrawn releases that it has again.
+    #: The withdrawn releases whose changes this release brings back.
     repeated: list[int] = msgspec.field(default_factory=list)
 
     @classmethod
@@ -105,7 +106,7 @@ class Draft:
 
     @property
     def base(self) -> str:
-        """Stands for the releases on which it builds."""
+        """Return a hash of the releases that the draft builds on, to detect an outdated plan."""
         concerned = (each.current for each in self.apps.values() if each.new is not None)
         numbers = [(each.app, each.number, each.rollout) for each in concerned]
         head = self.repository.head if self.repository and self.tree else 0
@@ -134,7 +135,7 @@ class Draft:
         }
 
     def prepared(self, reader: Reader) -> Prepared:
-        """What the log gets. Raises `InvalidInput` if that is too large."""
+        """Return the draft in its form for the log. Raises `InvalidInput` if it is too large."""
         store, apps = _Packer(dict(self.objects)), list(self.apps.values())
         rows = [
             each.row if each.current.has_row else replace(each.row, revision=store.add(each.old))

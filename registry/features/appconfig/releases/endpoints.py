@@ -115,14 +115,15 @@ async def _listed(
 
 
 async def _body(request: ApiRequest, kind: type[T]) -> T:
-    # The servers decide. This only keeps a stranger from making the agent compress megabytes.
+    # The servers check permissions. This early check only keeps an unauthorized client from making
+    # the agent compress megabytes.
     validate_any(await request.agent.permissions())
     raw = await request.body(2 * BYTES_MAX)
     return await in_background(lambda _: _decoded(raw, kind))
 
 
 def _decoded(body: bytes, kind: type[T]) -> T:
-    """Not `decode_json`: a directory may have more names than the maps of other requests."""
+    """Decode a body without the limit of `decode_json`, since a directory may have many files."""
     validate_shape(body)
     try:
         return msgspec.json.decode(body, type=kind)

@@ -70,7 +70,10 @@ class AgentReleases(msgspec.Struct, frozen=True):
         return self._result(outcome.plan, outcome.number)
 
     async def _planned(self, wanted: ReleaseFiles) -> tuple[Proposal, Plan]:
-        """It sends only the files that the servers need and lack, so a directory may be large."""
+        """Plan a release.
+
+        Send only the files that the servers ask for, so a directory may be large.
+        """
         actor, files = self._actor, dict(wanted.files)
         unreadable = dict(wanted.unreadable)
         if not (files or unreadable) or not all(
@@ -140,7 +143,7 @@ def _command(wanted: ReleaseFiles, proposal: Proposal) -> ApplyRelease:
 
 
 def _concerned(plan: Plan) -> list[str]:
-    """The claims and applications to which a release needs the right."""
+    """Return the claims and applications for which the release needs permission."""
     apps = [each.application for each in plan.applications]
     apps += (each.application for each in plan.stopped)
     return sorted({*plan.claims, *plan.taken_over, *apps})

@@ -1,4 +1,7 @@
-"""What an application was served before: its releases, and the heads from before it was known."""
+"""Finds what an application was served in the past, for rollbacks and diffs.
+
+Its history has its own releases, and the heads that it read before it became known.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +51,7 @@ def _history(reader: Reader, current: Current, until: int) -> Iterator[Earlier]:
 
 
 def revision_as_of(reader: Reader, current: Current, number: int) -> Revision:
-    """The revision in a stored release, or else the one that was served then. `EMPTY` if gone."""
+    """Return the application's revision as of a release, or `EMPTY` if that is no longer stored."""
     if rollout := get_rollout(reader, current.app, number):
         return get_revision(reader, rollout.revision)
     if get_release(reader, number) is None:
@@ -65,7 +68,7 @@ def _restored(revision: Revision) -> object:
 
 
 def served_before(reader: Reader, current: Current) -> Earlier | None:
-    """The last release with other files or overrides. After a rollback, the one before that."""
+    """Return the last release with other files or overrides. Repeated rollbacks go further back."""
     own = get_rollout(reader, current.app, current.number)
     until = (own.rollback_of if own and own.rollback_of else current.number) - 1
     present = _restored(revision_of(reader, current))
@@ -83,7 +86,7 @@ def _changed_only_secrets(reader: Reader, current: Current) -> bool:
 
 
 def rollback_target(reader: Reader, current: Current, number: int) -> Earlier:
-    """The release with this number, or with 0 the one before. Raises `NotFound`, `InvalidInput`."""
+    """Return the release to go back to; 0 means the previous. Raises `NotFound`, `InvalidInput`."""
     app, see = current.app, f"see `registry release list -app={current.app}`"
     if number:
         found = next(_history(reader, current, number), None)
@@ -92,7 +95,7 @@ def rollback_target(reader: Reader, current: Current, number: int) -> Earlier:
     elif (found := served_before(reader, current)) is None:
         raise NotFound(f"{app} has no earlier release with other files or overrides: {see}")
     elif _changed_only_secrets(reader, current):
-        # Somebody who wants to undo a wrong secret must not lose the last files instead.
+        # Refuse: a user who wants to undo a wrong secret would roll back the files instead.
         raise InvalidInput(
             f"release {current.number} has changed only secrets or the approval policy, which a "
             f"rollback leaves alone: set them again, or use -to={found.number} to undo the last "

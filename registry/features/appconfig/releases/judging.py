@@ -32,7 +32,7 @@ from registry.features.appconfig.store.rights import may_read_folder
 from registry.runtime.sandbox import in_sandbox
 from registry.storage.store import Reader
 
-#: The instances that a plan names for each step, and the errors in the reason for a stop.
+#: The most instances that a plan names per step, and the most errors in a stop's reason.
 _NAMED_MAX, _ERRORS_MAX = 5, 3
 
 _IMMEDIATE: Final = "it was asked for without a rollout"
@@ -42,8 +42,8 @@ _IMMEDIATE: Final = "it was asked for without a rollout"
 class Judge:
     attempt: Attempt
     attesting: Collection[str]  # the nodes whose agents confirm checks
-    judges: tuple[str, ...]  # of plugins
-    room_bytes: int  # for the changes that the plan lists
+    judges: tuple[str, ...]  # the names of the judges that plugins add
+    room_bytes: int  # the space left for the changes that the plan lists
     salt: str
 
     async def judge(self, draft: AppDraft) -> None:
@@ -108,7 +108,10 @@ class Judge:
         )
 
     def _is_stopped(self, draft: AppDraft, found: Comparison) -> bool:
-        """Nothing stops a rollback or a removal. An invalid override is refused."""
+        """Whether the application must stay on its present release.
+
+        A rollback or a removal is never stopped. An invalid override is refused instead.
+        """
         proposal = self.attempt.proposal
         if proposal.assignments and (errors := found.errors + found.override_errors):
             raise InvalidInput(f"invalid configuration of {draft.app}: {errors[0]}")
@@ -151,7 +154,7 @@ class Judge:
         terms = (proposal.terms or Terms()).over(case.new.content.terms).over(DEFAULT_TERMS)
         if reason := self._reason_to_skip(draft, found):
             return Planned(replace(rollout, reason=reason, terms=replace(terms, steps=())), [])
-        for service in terms.services:  # the verdict shows its health
+        for service in terms.services:  # the rollout's outcome reveals the service's health
             attempt.permissions.validate("service", service, "read")
         rollout = replace(rollout, terms=terms, salt=self.salt, judges=self.judges)
         return await attempt.read(plan_rollout, rollout, self.attesting)

@@ -35,7 +35,8 @@ from registry.state.authors import author_of
 from registry.state.base import ReadOptions, Refused, Transaction
 from registry.storage.store import Reader
 
-#: Each release of the same application in between costs one. A rollback has to get through.
+#: Each concurrent release of the same application uses up one attempt. There are enough attempts
+#: for a rollback to get through.
 _ATTEMPTS: Final = range(10)
 
 _TOO_SLOW: Final = Refused(
@@ -53,7 +54,7 @@ async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
     proposal = command.proposal or Proposal()
     deadline_s = asyncio.get_running_loop().time() + ApplyRelease.takes_s
     for _ in _ATTEMPTS:
-        await server.state.admit(ReadOptions())  # a new leader first applies what others wrote
+        await server.state.admit(ReadOptions())  # a new leader must first apply the earlier writes
         encryptor = server.secrets and server.secrets.encryptor
         try:
             async with asyncio.timeout_at(deadline_s):
@@ -69,7 +70,9 @@ async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
         if not isinstance(found, ApplyRelease):
             return found
         if server.secrets and server.secrets.encryptor is not encryptor:
-            continue  # a rotation may be about to remove the key of its secrets
+            # Encrypt the secrets again: a key rotation may be about to remove the key that was
+            # used.
+            continue
         commit = partial(_commit, write, proceed)
         if (result := await server.authorize.run(replace(write, command=found), commit)) != MOVED:
             return replace(result, plan=attempt.plan) if isinstance(result, Outcome) else result
@@ -77,7 +80,7 @@ async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
 
 
 async def _commit(judged: Write, proceed: Proceed, write: Write) -> Any:
-    """The token may have lost a right while its jobs waited for the sandbox."""
+    """Propose the release, unless the token's rules have changed while it was being prepared."""
     if write.permissions.rules != judged.permissions.rules:
         return Refused("the token's rules have just changed: try again", "conflict")
     return await proceed(write)
@@ -123,7 +126,7 @@ async def _prepare(
 
 
 async def _draft(server: ServerParts, attempt: Attempt, command: ApplyRelease) -> dict[str, str]:
-    """Returns how each file was understood."""
+    """Draft the proposal, whatever its kind. Return how each file was understood."""
     proposal = attempt.proposal
     if proposal.terms:
         proposal.terms.validate()
@@ -191,7 +194,10 @@ def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> Non
 
 
 def _excuse_earlier_stops(attempt: Attempt) -> None:
-    """One team's plan must not fail for the files that another team has already merged."""
+    """Turn a stop into a warning if the head already has the same files.
+
+    One team's plan must not fail because of files that another team has already merged.
+    """
     draft, plan = attempt.draft, attempt.plan
     stopped, plan.stopped = plan.stopped, []
     for each in stopped:
@@ -209,7 +215,10 @@ def _stays_behind(reader: Reader, draft: AppDraft) -> bool:
 
 
 async def _describe_file_values(attempt: Attempt, room_bytes: int) -> None:
-    """Most names of a Spring repository are not known, so its plan has each file's changes too."""
+    """Add each file's own changes to the plan.
+
+    Most names of a Spring repository are not known applications, so their changes appear only here.
+    """
     old, new, plan = attempt.draft.old_tree, attempt.draft.tree, attempt.plan
     if new and new.is_spring and may_read_claims(attempt.permissions, old.claims):
         files = differences.changed_files(old, new)

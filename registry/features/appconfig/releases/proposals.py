@@ -18,7 +18,7 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     profile: str = ""
     name: str
     value: str | None = None
-    type: str = ""  # "text", "json", or "" for the type that the name has
+    type: str = ""  # "text", "json", or "" to keep the type of the present value
     is_secret: bool = False
 
     def __repr__(self) -> str:
@@ -26,30 +26,34 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One of `upload`, `assignments`, `rollback` and `removes` says what is wanted."""
+    """A client's request for a release.
 
-    repository: str = ""  # of the upload, or the one to remove
+    It has one of `upload`, `assignments`, `rollback` and `removes`.
+    """
+
+    repository: str = ""  # the repository to upload to, or to remove
     upload: bytes = b""  # from `uploads.pack`
-    only: tuple[str, ...] = ()  # the applications that get the upload; none for all
+    only: tuple[str, ...] = ()  # the applications that get the upload; empty for all
     assignments: tuple[Assignment, ...] = ()
-    rollback: str = ""  # an application
-    rollback_to: int = 0  # a release; 0 for the one that was served before
+    rollback: str = ""  # the application to roll back
+    rollback_to: int = 0  # the number of a release; 0 for the previous release
     removes: bool = False
-    base: str = ""  # of the plan that was reviewed; "" for any
-    prunes: bool = False  # whether results may become empty, and unclaimed applications go
+    base: str = ""  # `Plan.base` of the plan that was reviewed; "" skips this check
+    prunes: bool = False  # allows empty results, and removes unclaimed applications
     takes_over: bool = False  # whether it may take applications from other repositories
     is_retry: bool = False  # whether it may have changes that were rolled back
-    lists_earlier_stops: bool = False  # a dry run otherwise only warns of them
+    # If False, a dry run only warns of applications already stopped.
+    lists_earlier_stops: bool = False
     is_immediate: bool = False  # whether it skips the rollout
-    terms: Terms | None = None  # over those of the manifest
+    terms: Terms | None = None  # overrides the rollout terms of the manifest
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One name. Its values are JSON, empty for a secret, and None if it does not exist."""
+    """The change of one setting. A value is JSON, empty for a secret, or None if absent."""
 
-    application: str  # "" for a change of one file
-    path: str  # of that file
-    profile: str  # or "default"
+    application: str  # "" if this is the change of a single file
+    path: str  # the path of that file
+    profile: str  # "default" if there is none
     name: str
     old: bytes | None
     new: bytes | None
@@ -59,14 +63,15 @@ FileAction = Literal["", "added", "changed", "removed"]
 
 
 class ReleaseFileObject(ApiObject, frozen=True):
-    """`Meaning` says how a plan has understood the file."""
+    """A file of a release. `Meaning` says how the plan has understood it."""
 
     path: str
     action: FileAction
     meaning: str
 
 
-#: "hides": it stays, and hides a change of the files. "contained": the files now have its value.
+#: "hides": the override stays, and hides a change in the files. "contained": the files now have the
+#: override's value.
 DriftAction = Literal["set", "kept", "hides", "dropped", "contained"]
 
 
@@ -78,15 +83,17 @@ class Drift(msgspec.Struct, frozen=True, array_like=True, gc=False):
     name: str
     value: str  # JSON; empty for a secret
     action: DriftAction
-    file_value: bytes | None = None  # the JSON that it hides
+    file_value: bytes | None = None  # the JSON value in the files that the override hides
 
 
 StopKind = Literal["broken", "invalid", "withdrawn", "empty"]
 
 
 class StoppedObject(ApiObject, frozen=True):
-    """An application that stays on its release. It could select a `broken` file, its result is
-    `invalid` or would become `empty`, or the changes were rolled back and are `withdrawn`.
+    """An application that stays on its present release.
+
+    Either it could select a `broken` file, or its result is `invalid` or would become `empty`, or
+    the same changes were rolled back before and are `withdrawn`.
     """
 
     application: str
@@ -95,7 +102,7 @@ class StoppedObject(ApiObject, frozen=True):
 
 
 class ReleaseStepObject(ApiObject, frozen=True):
-    """The step adds `Count` instances. `Instances` are the first few."""
+    """A planned step of a rollout. It adds `Count` instances, and `Instances` has the first few."""
 
     step: int
     name: str
@@ -114,7 +121,7 @@ class PlannedApplication(msgspec.Struct, frozen=True, kw_only=True):
     state: State
     reason: str = ""
     after_approval: State | None = None
-    replaces: int = 0  # an unfinished rollout
+    replaces: int = 0  # the number of the unfinished rollout that it replaces
     rollback_of: int = 0
     steps: list[ReleaseStepObject] = []
     bake_ms: int = 0
@@ -122,19 +129,19 @@ class PlannedApplication(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Plan(msgspec.Struct, kw_only=True):
-    """What a proposal does. With `missing`, nothing else is known yet."""
+    """What a proposal would do. If files are `missing`, the other fields are not known yet."""
 
     #: The files that were named by a digest, and have to be sent.
     missing: list[str] = []
     repository: str = ""
-    claims: list[str] = []  # the names and prefixes that it is about
+    claims: list[str] = []  # the application names and prefixes that the proposal concerns
     base: str = ""
     has_changes: bool = False  # whether anything is written
     applications: list[PlannedApplication] = []
     stopped: list[StoppedObject] = []
-    behind: list[str] = []  # afterwards
-    unclaimed: list[str] = []  # they are served, but the directory no longer has them
-    foreign: list[str] = []  # the directory has them, but they belong to another repository
+    behind: list[str] = []  # applications that will have older files than their repository
+    unclaimed: list[str] = []  # applications that are served, but no longer in the directory
+    foreign: list[str] = []  # applications in the directory that another repository owns
     taken_over: list[str] = []
     warnings: list[str] = []
     files: list[ReleaseFileObject] = []

@@ -49,7 +49,7 @@ def shown_time(time_ms: int) -> str:
 
 
 class ReleaseStandingObject(ApiObject, frozen=True):
-    """What became of a release for one application. It has had its `State` since `Time`.
+    """The outcome of a release for one application, which has been in `State` since `Time`.
 
     `Withdrawn`: it was taken back, in its rollout or later. `Removed`: it removes the application.
     `MayApprove`: it waits for an approval that this token can give.
@@ -68,7 +68,7 @@ class ReleaseStandingObject(ApiObject, frozen=True):
 class Summary(msgspec.Struct, frozen=True):
     """A release as one token sees it."""
 
-    release: Release  # without the id of its tree, which would confirm a guess of its files
+    release: Release  # without the tree's id, a digest that could confirm a guess of the files
     is_head: bool
     applications: list[ReleaseStandingObject]
 
@@ -160,7 +160,7 @@ class Side(msgspec.Struct, frozen=True):
     """The content of a release."""
 
     revisions: dict[str, Revision] = {}
-    tree: Tree = Tree()  # if it was a head, and the token may read all of it
+    tree: Tree = Tree()  # set if the release was a head, and the token may read all of it
 
     @property
     def parts(self) -> set[str]:
@@ -170,10 +170,10 @@ class Side(msgspec.Struct, frozen=True):
 class StoredRelease(msgspec.Struct, frozen=True):
     summary: Summary
     content: Side
-    earlier: Side  # for the same applications, if it was asked for
+    earlier: Side  # what the same applications were served before, if requested
     objects: dict[str, bytes]  # the files and documents of both, compressed
-    is_partial: bool  # whether the token may not read some of what was wanted
-    reported: dict[str, list[Profiles]]  # what instances report now, if it is compared
+    is_partial: bool  # whether parts are left out because the token may not read them
+    reported: dict[str, list[Profiles]]  # the instances' present profiles; only with `is_compared`
 
 
 class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
@@ -181,7 +181,7 @@ class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
 
     number: int
     app: str = ""
-    is_compared: bool = False  # with what each application was served before
+    is_compared: bool = False  # also return what each application was served before
 
     is_slow = True
     filtered_by = ("key",)

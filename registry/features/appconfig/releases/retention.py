@@ -1,6 +1,6 @@
 """Removes old releases to make room, and erases the files of a release on request.
 
-The constants here are a part of `apply`. A change of one needs a feature level.
+`apply` depends on the constants here, so changing any of them needs a new feature level.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ from registry.state.base import Command, Refused, Transaction
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 
-#: The room for all releases. Each counts as its packed size plus `_OVERHEAD_BYTES`, so there are
-#: about 1,024. One with many applications counts more, since each of them has a rollout.
+#: The space for all releases. Each counts as its packed size plus `_OVERHEAD_BYTES`, so about 1,024
+#: fit. A release with many applications counts more, since each has a rollout.
 STORED_BYTES_MAX: Final = 64 << 20
 _OVERHEAD_BYTES: Final = 64 << 10
 _APPLICATION_BYTES: Final = 1 << 10
 
-#: The letters of a name that tell teams apart.
+#: How many leading characters of a name are compared to tell teams apart.
 _PREFIX_MAX: Final = 12
 
 
@@ -56,11 +56,12 @@ def rollouts_in(reader: Reader, release: Release) -> list[Rollout]:
 
 
 def make_room(tx: Transaction) -> None:
-    """Remove releases until all fit. The newest stays, and so do those with unfinished rollouts.
+    """Remove old releases until all fit. Keep the newest, and any with unfinished rollouts.
 
-    Rules give a team a prefix of names, while its tokens may change with each login. So letter by
-    letter, the prefix that takes the most room loses its oldest release. If that is the new one,
-    the room is exceeded until the next. A team never pushes out what another may return to.
+    A busy team must not push out the releases to which another team may roll back. Teams are told
+    apart by the prefixes of their names, since tokens change with each login. The prefix that takes
+    the most space loses its oldest release. If that would be the new release, the limit stays
+    exceeded until the next release.
     """
     *older, new = RELEASES.scan(tx)
     if sum(map(_weight, (*older, new))) <= STORED_BYTES_MAX:
@@ -70,7 +71,7 @@ def make_room(tx: Transaction) -> None:
     unfinished.update(each.number for each in ACTIVITIES.scan(tx))
     ended = [each for each in older if each.number not in unfinished]
     excess_bytes = sum(map(_weight, (*ended, new))) - STORED_BYTES_MAX
-    # A burst of failed rollouts must not push out the release that they have left in place.
+    # Remove served releases last, so that a burst of failed rollouts does not push them out.
     ended.sort(key=lambda each: each.number in served)
     order = _largest_share_first([*ended, new], _first_name)
     for length in range(_PREFIX_MAX, 0, -1):
@@ -99,7 +100,7 @@ def _prefix_of(length: int, release: Release) -> str:
 def _largest_share_first(
     releases: list[Release], share_of: Callable[[Release], object]
 ) -> list[Release]:
-    """The order in which they go, if the share that is the largest by then loses its first."""
+    """Order releases for removal: always the first release of the group that is then largest."""
     shares, remaining = Counter[object](), {}
     for each in reversed(releases):
         shares[share := share_of(each)] += _weight(each)
@@ -128,7 +129,7 @@ class PurgeRelease(Command, tag="config-release-purge", frozen=True, kw_only=Tru
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         release = get_release(reader, self.number)
-        # Another team may have made a release with an unknown number by the time of `apply`.
+        # Refuse an unknown number now. By the time of `apply`, it could be another team's release.
         if release is None or not may_see(permissions, release):
             raise NotFound(unknown_release(self.number).reason)
         validate_writer(permissions, (*release.applications, *release.claims))

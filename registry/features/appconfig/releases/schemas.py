@@ -47,7 +47,7 @@ _Name = Annotated[str, Meta(max_length=512)]
 
 
 class UnsetBody(ApiObject, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """An override for all profiles, or for one `Profile`."""
+    """An override to remove, for all profiles or for one `Profile`."""
 
     application: _Name
     profile: _Name = ""
@@ -59,7 +59,7 @@ class UnsetBody(ApiObject, frozen=True, kw_only=True, forbid_unknown_fields=True
 
 
 class SetBody(UnsetBody, frozen=True, kw_only=True):
-    """Without `Type`, the value gets that of the old value. A secret is text."""
+    """An override to set. Without `Type`, it gets the old value's type. A secret is text."""
 
     value: str
     type: Literal["", "text", "json"] = ""
@@ -79,21 +79,23 @@ class DirectoryBody(ApiObject, frozen=True, forbid_unknown_fields=True):
 
 
 class InitBody(DirectoryBody, frozen=True):
-    """Without a `Framework`, the manifest is for the frameworks whose files the directory has."""
+    """The files for which to propose a manifest. Without `Framework`, they are used to guess it."""
 
     framework: _Name = ""
 
 
 class RollbackBody(ApiObject, frozen=True, forbid_unknown_fields=True):
-    """Without `To`, it ends a rollout, or else returns to the release that was served before."""
+    """A rollback. Without `To`, it ends a rollout, or else returns to the previous release."""
 
     application: Annotated[str, Meta(min_length=1, max_length=512)]
     to: Annotated[int, Meta(ge=0, le=1 << 53)] = 0
 
 
 class ReleaseBody(DirectoryBody, frozen=True):
-    """Either the files of a `Repository`, or `Set` and `Unset`, or a `Rollback`, or the name of a
-    repository to `Remove`.
+    """A request for a release.
+
+    It has either the files of a `Repository`, or `Set` and `Unset`, or a `Rollback`, or the name of
+    a repository to `Remove`.
 
     A file that the repository has may be in `Digests`. `Only` names the applications that get the
     files. `Prune` lets results become empty, and removes applications that are no longer claimed.
@@ -118,7 +120,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
     rollout: RolloutBody | None = None
 
     def proposal(self) -> Proposal:
-        """Raises `InvalidInput`. It compresses the files, so call it in the background."""
+        """Build the proposal, or raise `InvalidInput`. Call it in the background: it compresses."""
         has_files = bool(self.files or self.binary or self.digests)
         if not has_files and (self.only or self.prune or self.take_over):
             raise InvalidInput("Only, Prune and TakeOver need files")
@@ -143,7 +145,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
 
 
 class ManifestObject(ApiObject, frozen=True):
-    """If files are `Missing`, ask again with their content."""
+    """A proposed manifest. If files are `Missing`, ask again with their content."""
 
     manifest: str
     missing: list[str]
@@ -169,7 +171,9 @@ class ReleaseChangeObject(ApiObject, frozen=True):
 
 
 class ReleaseDriftObject(ApiObject, frozen=True):
-    """An override is `contained` if the files now have its value. It `hides` a change if the files
+    """What a release does to an override.
+
+    The override is `contained` if the files now have its value. It `hides` a change if the files
     now have another `FileValue`, or none. A secret has no `Value`.
     """
 
@@ -182,7 +186,7 @@ class ReleaseDriftObject(ApiObject, frozen=True):
 
 
 class ReleaseComparisonObject(ApiObject, frozen=True):
-    """`Lines` is a unified diff of the files.
+    """How a release differs from what was served before. `Lines` is a unified diff of the files.
 
     `More`: changes may be missing, because they are too many or the token may not read them.
     """
@@ -196,9 +200,12 @@ class ReleaseComparisonObject(ApiObject, frozen=True):
 
 
 class PlannedApplicationObject(ApiObject, frozen=True):
-    """A release `releases` to an application, or `removes` it. It `Replaces` an unfinished rollout.
-    If that rollout already has what is wanted, it `continues`; if the current release has, it
-    `ends`. Then `Release` is the number of that rollout. In a plan, a new release has the number 0.
+    """What a release does to one application.
+
+    `releases` and `removes` make a new release, which has the number 0 in a plan. `Replaces` names
+    the unfinished rollout that it replaces. `continues` means that an unfinished rollout already
+    has the wanted content. `ends` means that the current release has it, so the rollout is aborted.
+    In these two cases, `Release` is the number of that rollout.
 
     `State` is that of `Release` for this application. Without `Steps`, `Reason` says why it is
     served at once. If it is `waiting` for approval, it then begins in the state `AfterApproval`.
@@ -218,11 +225,11 @@ class PlannedApplicationObject(ApiObject, frozen=True):
 
 
 class ReleaseOutcomeObject(ApiObject, frozen=True):
-    """`Number` is that of the new release, or 0 if none was made. `Changed`: anything is written.
+    """The result of `apply`. `Number` is the new release, or 0 if none was made.
 
-    `Behind` are the applications that then have older files than their repository. The directory
-    no longer has the `Unclaimed` ones. It has the `Foreign` ones, but they belong to another
-    repository and are left alone.
+    `Changed` says whether anything is written. Applications in `Behind` are left with older files
+    than their repository. `Unclaimed` applications are no longer in the directory. `Foreign`
+    applications are in it, but belong to another repository and are left alone.
     """
 
     number: int
@@ -294,8 +301,10 @@ def _change_object(change: Change) -> ReleaseChangeObject:
 
 
 class ReleaseObject(ApiObject, frozen=True):
-    """`Applications` are the known ones that it concerns. `Head`: it has the whole directory of
-    its `Repository`, which all other claimed names read. `Purged`: its files were erased.
+    """A stored release, with the known `Applications` that it concerns.
+
+    `Head` means that it has the whole directory of its `Repository`, from which all other claimed
+    names are served. `Purged` means that its files were erased.
     """
 
     number: int
@@ -354,7 +363,10 @@ def override_object(app: str, override: Override, file_value: bytes | None) -> O
 
 
 class ReleaseContentObject(ApiObject, frozen=True):
-    """`Files`, `Binary` and `Digests` are as in `apply`. `More`: the token may not read all."""
+    """A release with its files. `Files`, `Binary` and `Digests` are as in `apply`.
+
+    `More` means that the token may not read all files.
+    """
 
     release: ReleaseObject
     files: dict[str, str]
@@ -365,7 +377,10 @@ class ReleaseContentObject(ApiObject, frozen=True):
 
 
 def content_object(stored: StoredRelease, throttle: Throttle) -> ReleaseContentObject:
-    """Raises `InvalidInput` if its applications have different versions of a file."""
+    """Describe a release with its files.
+
+    Raises `InvalidInput` if its applications have different versions of a file.
+    """
     digests = digests_of(stored.content.tree)
     found = ReleaseContentObject(
         release_object(stored.summary), {}, {}, digests, [], stored.is_partial

@@ -1,4 +1,7 @@
-"""The files of a proposal. All but `pack` runs in the sandbox, and only there imports parsers."""
+"""Packs and reads the files of a proposal.
+
+All functions but `pack` run in the sandbox. They import the parsers only there.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import MANIFEST
 from registry.features.appconfig.files.tree import Tree
 
-#: Limits of one release. What is new in it must fit into an entry of the log.
+#: The limits of one release. Its new content must fit into one entry of the log.
 BYTES_MAX: Final = 8 << 20
 PACKED_BYTES_MAX: Final = 1000 << 10
 PATHS_MAX: Final = 10_000
@@ -33,7 +36,7 @@ class Parsed(msgspec.Struct, frozen=True):
 
 
 def too_large(limit: str, sizes: Mapping[str, int] | None = None) -> InvalidInput:
-    """`sizes` has the bytes of each file, by path."""
+    """Return the error for an upload over `limit`. `sizes` has each file's bytes, by path."""
     if not sizes:
         return InvalidInput(f"a release has at most {limit}: release fewer files at a time")
     paths = heapq.nlargest(_LARGEST_SHOWN, sizes, key=sizes.__getitem__)
@@ -51,7 +54,7 @@ def validate_packed_size(size_bytes: int, sizes: Mapping[str, int]) -> None:
 
 
 def pack(upload: Upload) -> bytes:
-    """Raises `InvalidInput` if it is too large."""
+    """Compress an upload. Raises `InvalidInput` if it is too large."""
     packed = zlib.compress(msgspec.msgpack.encode(upload))
     validate_packed_size(len(packed), {path: len(data) for path, data in upload.files.items()})
     return packed
@@ -93,7 +96,8 @@ def parse(packed: bytes, stored: dict[str, bytes], only: tuple[str, ...] = ()) -
     }
     if sum(map(len, files.values())) > BYTES_MAX:
         raise too_large(f"{BYTES_MAX >> 20} MiB", {it: len(data) for it, data in files.items()})
-    if only:  # the other applications get no release, so empty files can stand for theirs
+    # The other applications are not released, so empty files can stand in for their files.
+    if only:
         files = dict.fromkeys(paths, b"") | files
     found = read_directory(files, paths)
     raw = {each.digest: files[each.path] for each in found.tree.files} | found.documents
@@ -102,7 +106,7 @@ def parse(packed: bytes, stored: dict[str, bytes], only: tuple[str, ...] = ()) -
 
 
 def proposed_manifest(upload: Upload, framework: str) -> tuple[str, list[str]]:
-    """A manifest for these files, or else the unsent ones whose content tells their meaning."""
+    """Propose a manifest, or list the unsent files whose content is needed to propose it."""
     from registry.features.appconfig.files.proposing import is_telling, propose_manifest
 
     if missing := [path for path, digest in upload.digests.items() if digest and is_telling(path)]:

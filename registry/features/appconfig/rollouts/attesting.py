@@ -1,7 +1,8 @@
 """The task of each agent that confirms, when a rollout asks, that checks have run and passed.
 
-The catalog only hears of changes. To it, a check that has passed again looks like one that has not
-run. Only a run that began after the agent has heard the request counts, so no clocks are compared.
+Agents tell the catalog only when a status changes, so the catalog cannot show that a check has
+passed again. A run counts only if it began after the agent received the request. That way, no
+clocks of different hosts are compared.
 """
 
 from __future__ import annotations
@@ -27,11 +28,12 @@ from registry.state.base import ReadOptions
 
 logger = logging.getLogger("registry.appconfig")
 
-#: How long a confirmation waits for others.
+#: How long a confirmation is delayed, so that several can be sent together.
 LINGER_S: Final = 0.05
 
 _WATCH_MS: Final = 600_000
-#: All agents retry, and nearly none is waited for. Both end well within a rollout's timeout.
+#: The pauses before a retry. They are long because all agents retry, while a rollout waits for few
+#: of them. Both stay well below a rollout's timeout.
 _OUTAGE, _REFUSAL = Backoff(0.1, 5.0), Backoff(5.0, 60.0)
 
 #: The id of an instance, and an `asked_index`.
@@ -117,7 +119,7 @@ class Attester:
             command = ConfirmChecks(node=agent.node_name, service=service, instances=part)
             try:
                 await backend.write(command)
-            except RegistryError as error:  # the sync of the service warns of the same
+            except RegistryError as error:  # no warning: the sync of the service already logs one
                 logger.debug("cannot confirm checks: service=%s error=%s", service, error)
                 return False
             self._answered.update(part)

@@ -12,7 +12,7 @@ from registry.features.appconfig.rollouts.records import LEFT, Instance, Rollout
 T = TypeVar("T")
 K = TypeVar("K", bound=Hashable)
 
-#: At most one of this many instances restarts at a time, of a service and of each group in it.
+#: At most one in this many instances restarts at a time, both per service and per group.
 PACE: Final = 4
 
 
@@ -27,9 +27,9 @@ class Group(NamedTuple):
     """The instances of a service with the same profiles."""
 
     service: str
-    present: Sequence[Trial]  # those that have got the release, and have not left
-    departed: Sequence[Trial]  # those that have left in this step
-    eligible: Sequence[Candidate]  # those that a step may take, in the order in which it does
+    present: Sequence[Trial]  # the instances that have got the release and have not left
+    departed: Sequence[Trial]  # the instances that have left during this step
+    eligible: Sequence[Candidate]  # the instances that a step may take, in order
 
     @property
     def size(self) -> int:
@@ -41,7 +41,7 @@ class Group(NamedTuple):
 
     @property
     def is_deserted(self) -> bool:
-        """Whether so many have left that they may have exited on the release."""
+        """Whether so many instances have left that the release may be making them exit."""
         is_settled = any(each.instance.is_new and each.runs_release for each in self.present)
         return len(self.departed) > self.departures_max and not is_settled
 
@@ -60,7 +60,7 @@ class Group(NamedTuple):
 
 
 def groups_of(rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]) -> list[Group]:
-    """The groups of a rollout. `trials` may have those of releases that it has replaced."""
+    """Group the instances of a rollout. `trials` may include trials of replaced releases."""
     changed = (each for each in trials if each.instance.profiles not in rollout.unchanged)
     by_group = grouped(changed, lambda each: each.instance.group)
     eligible = grouped(_eligible(rollout, trials, fleet), lambda each: each.instance.group)
@@ -76,10 +76,11 @@ def groups_of(rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candida
 def _eligible(
     rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
 ) -> list[Candidate]:
-    """The instances of the release that was replaced last come first, the harmed ones foremost.
+    """Return the instances that a step may take, in order.
 
-    A new instance is the least likely to be replaced by a deployment. Among equals, each release
-    has another order.
+    Instances that run a replaced release come first, above all if it has harmed them. New instances
+    are preferred, because a deployment is least likely to replace them. Ties are broken in a
+    different order for each release.
     """
     earlier = {it.instance.place: it for it in trials if it.number != rollout.number}
     taken = {it.instance.place for it in trials if it.number == rollout.number}
@@ -99,6 +100,9 @@ def _eligible(
 
 
 def paced(groups: Sequence[tuple[int, Sequence[Instance]]]) -> list[Instance]:
-    """Those of one service that may restart together, from the size and the queue of each group."""
+    """Choose the instances of a service that may restart together.
+
+    `groups` has the size of each group, and its waiting instances.
+    """
     batch = [each for size, queue in groups for each in queue[: max(1, size // PACE)]]
     return batch[: max(1, sum(size for size, _ in groups) // PACE)]

@@ -1,4 +1,4 @@
-"""The commands that move a rollout on: the leader's decisions, and those of people."""
+"""The commands that advance or end a rollout, from the leader or from an operator."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ class ResumeRollout(_Steering, tag="config-rollout-resume", frozen=True, kw_only
 
 
 def _afresh(tx: Transaction, rollout: Rollout) -> Rollout:
-    """After a standstill, the time limit begins again, and so do the confirmations."""
+    """Restart the time limit and the confirmations of a rollout that was paused or held."""
     if rollout.phase == BAKING:
         return rollout
     return in_phase(tx, rollout, STARTING if rollout.phase == STARTING else BAKING)
@@ -134,7 +134,7 @@ def is_second_person(permissions: Permissions, reader: Reader, release: Release)
 
 
 class ApproveRelease(Command, tag="config-release-approve", frozen=True, kw_only=True):
-    """Begin the rollouts of a release for those of these applications that wait for approval."""
+    """Approve a release for these applications, and begin the rollouts that waited for approval."""
 
     number: Unsigned
     applications: tuple[_App, ...]
@@ -144,7 +144,8 @@ class ApproveRelease(Command, tag="config-release-approve", frozen=True, kw_only
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         release = get_release(reader, self.number)
-        # An unknown number may belong to a release of the same person by the time of `apply`.
+        # Refuse an unknown number now. By the time of `apply`, it could be the approver's own
+        # release.
         if release is None or not may_see(permissions, release):
             raise NotFound(unknown_release(self.number).reason)
         for app in self.applications:
@@ -160,7 +161,7 @@ class ApproveRelease(Command, tag="config-release-approve", frozen=True, kw_only
         for rollout in waiting:
             note_rollout(tx, rollout, "approved", self.reason)
             approved = replace(rollout, state=State.APPLIED)
-            # The instances may be others than when it was planned.
+            # Decide again how it begins, because the instances may have changed since the plan.
             begin_rollout(tx, with_first_state(tx, approved) if rollout.steps else approved)
         return None
 
@@ -218,18 +219,24 @@ class AbandonRollout(LeaderCommand, tag="config-rollout-abandon", frozen=True, k
 
 
 class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, kw_only=True):
-    """Go to a step or a phase, or change trials, as in `Advance`. With a `reason`, it is held."""
+    """Apply an `Advance`: change the step, the phase or the trials.
+
+    A `reason` holds the rollout.
+    """
 
     step: Unsigned
     phase: str
     taken: tuple[Instance, ...] = ()
     baked: tuple[Place, ...] = ()
     freed: tuple[Place, ...] = ()
-    steps: tuple[Step, ...] = ()  # the new forecast, if it has one
+    steps: tuple[Step, ...] = ()  # the updated plan of steps, if any
     gaps: tuple[Gap, ...] = ()
 
     def fits(self, rollout: Rollout) -> bool:
-        """After its verdict, a rollout only stays in its phase, or ends it."""
+        """Whether the rollout may enter this phase.
+
+        After its verdict, it can begin no new phase.
+        """
         if rollout.state is State.RUNNING:
             return self.phase in (STARTING, BAKING, CONFIRMING)
         return self.phase in (rollout.phase, "")

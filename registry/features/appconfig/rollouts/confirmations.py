@@ -16,14 +16,14 @@ from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.bounds import Bound, Unsigned
 
-#: The instances in one command.
+#: The most instances in one command.
 CONFIRMED_AT_ONCE: Final = 64
 
 
 class AskedChecks(Query, tag="config-asked-checks", frozen=True, kw_only=True):
-    """The bucket and the `asked_index` of each trial on a node that waits for its checks.
+    """Returns the bucket and the `asked_index` of each trial on a node that waits for its checks.
 
-    A bucket names no instance, so this needs no permission.
+    A bucket is a hash of the instance's id and does not reveal it, so this needs no permission.
     """
 
     node: str

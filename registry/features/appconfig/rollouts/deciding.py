@@ -26,12 +26,12 @@ from registry.features.appconfig.rollouts.records import (
 )
 from registry.values.durations import MILLISECOND, format_duration
 
-#: One of this many instances of a group may fail for reasons of its own.
+#: One in this many instances of a group may fail without failing the release.
 TOLERANCE: Final = 10
-#: After a mere fetch, or without an agent, a check may pass by the old process. A restart shows
-#: within this time.
+#: The time within which a restart becomes visible. If an instance has only fetched the release, or
+#: has no agent, a passing check may until then come from the old process.
 SETTLE_MS: Final = 10_000
-#: The instances in one command.
+#: The most instances that one command takes.
 TAKEN_MAX: Final = 200
 
 
@@ -46,7 +46,7 @@ class Stopwatch:
         """Begin a decision that may ask about these indexes."""
         self._now_ms = now_ms
         self._seen = {index: self._seen.get(index, now_ms) for index in indexes}
-        #: The time at which an answer of `has_passed` will be another.
+        #: The next time at which `has_passed` will give a different answer.
         self.due_ms: int | None = None
 
     def has_passed(self, duration_ms: int, since_index: int) -> bool:
@@ -60,7 +60,7 @@ class Judgement(NamedTuple):
     """What the judges of plugins say about the present step."""
 
     verdict: str = "pass"  # or "fail", "wait" (not yet), "error"
-    reason: str = ""  # a wait has none if all judges have passed, but before the end of the bake
+    reason: str = ""  # empty for "wait" if all judges have passed, but the bake has not ended
 
 
 class Advance(NamedTuple):
@@ -68,9 +68,10 @@ class Advance(NamedTuple):
 
     step: int
     phase: str
-    taken: Sequence[Instance] = ()  # they get the release, or while returning the current one
-    baked: Sequence[Place] = ()  # they have served for a bake, and have to pass a check again
-    freed: Sequence[Place] = ()  # they lose a replaced release
+    # Instances that get the release, or that return to the current one.
+    taken: Sequence[Instance] = ()
+    baked: Sequence[Place] = ()  # instances that have baked, and must pass a check again
+    freed: Sequence[Place] = ()  # instances that stop being served a replaced release
     held: str = ""
 
 
@@ -87,7 +88,10 @@ def decide(
     watch: Stopwatch,
     now_ms: int,
 ) -> Advance | Verdict | None:
-    """What is due at this time of a monotonic clock. After None, `watch.due_ms` is the next."""
+    """Return the action that is due at `now_ms`, a monotonic time.
+
+    If it returns None, `watch.due_ms` says when to decide again.
+    """
     marks = [index for each in trials for index in (each.changed_index, each.taken_index)]
     watch.begin(now_ms, [rollout.phase_index, *marks])
     if rollout.phase == RETURNING:
@@ -122,7 +126,10 @@ def decide(
 
 
 def _harm_in(group: Group, terms: Terms, watch: Stopwatch) -> str:
-    """A program that crashes on a release rejects it and leaves, so its rejection still counts."""
+    """Describe the harm that the release has done to a group, or return "" if it is tolerable.
+
+    A rejection counts even after its instance has left, since the program may have crashed.
+    """
     trials = [*group.present, *(each for each in group.departed if each.error)]
     harms = [text for each in trials if (text := _harm(each, terms, watch))]
     if len(harms) <= len(trials) // TOLERANCE:
@@ -150,7 +157,10 @@ def _lacks_witnesses(group: Group) -> bool:
 
 
 def _is_abandoned(group: Group, terms: Terms, watch: Stopwatch) -> bool:
-    """Further departures do not prolong the wait, since programs may exit again and again."""
+    """Whether too many instances of a group have left, and none has replaced them in time.
+
+    Further departures do not prolong the wait, since programs may exit again and again.
+    """
     if not _lacks_witnesses(group) or any(each.instance.is_new for each in group.present):
         return False
     indexes = sorted(each.changed_index for each in group.departed)
@@ -182,7 +192,7 @@ def _next_instances(
 
 
 def _to_free(rollout: Rollout, trials: Sequence[Trial], groups: Sequence[Group]) -> list[Place]:
-    """Those that are down with a replaced release, unless they await their turn in the step."""
+    """Return the instances that are down with a replaced release, unless this step takes them."""
     step = rollout.terms.steps[rollout.step]
     wanted = {each.instance.place for group in groups for each in group.lacking(step)}
     down = (it.instance.place for it in trials if it.number != rollout.number and it.is_critical)
@@ -192,7 +202,10 @@ def _to_free(rollout: Rollout, trials: Sequence[Trial], groups: Sequence[Group])
 def _unwatched(
     rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
 ) -> list[Instance]:
-    """Those that count once all readers get the release: they serve, or have started with it."""
+    """Return the instances to begin watching once all readers get the release.
+
+    They either serve, or have registered since then.
+    """
     watched = {each.instance.place for each in trials if each.number == rollout.number}
     found = (it for it in fleet if it.is_serving or 0 < rollout.open_index < it.create_index)
     return [each.instance for each in found if each.instance.place not in watched]
@@ -225,7 +238,7 @@ def _is_settled(trial: Trial, terms: Terms, watch: Stopwatch) -> bool:
 
 
 def _start(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> Advance | Verdict | None:
-    """The step has no further instance to take for now."""
+    """Decide what follows in the starting phase when the step has no instance left to take."""
     terms, trials = rollout.terms, [it for group in groups for it in group.present]
     services = grouped(groups, lambda each: each.service).values()
     is_restarting = any(_is_restarting(each, terms, watch) for each in services)
@@ -260,7 +273,10 @@ def _confirm(
 
 
 def _is_confirmed(rollout: Rollout, group: Group) -> bool:
-    """Instances that came after the bake are not waited for, unless the group has no other."""
+    """Whether enough instances of a group have passed a check after their bake.
+
+    Instances that came after the bake are not waited for, unless the group has no others.
+    """
 
     def is_proven(trial: Trial) -> bool:
         return trial.is_ready and trial.baked_index == rollout.phase_index
@@ -285,7 +301,7 @@ def _await_judges(rollout: Rollout, judgement: Judgement, watch: Stopwatch) -> A
 
 
 def _hold(rollout: Rollout, reason: str) -> Advance | None:
-    """Confirmations get old while it is held, so the step then bakes again."""
+    """Hold the rollout. The step bakes again afterwards, since its confirmations get outdated."""
     if reason == rollout.held:
         return None
     phase = BAKING if reason and rollout.phase == CONFIRMING else rollout.phase
@@ -302,7 +318,7 @@ def _watch_untried(
     groups: Sequence[Group],
     watch: Stopwatch,
 ) -> Advance | None:
-    """Watch for one bake, and then only until it is clear whether those that are down recover."""
+    """Watch an untried release for one bake, and longer while failed instances may recover."""
     if not watch.has_passed(rollout.terms.bake_ms, rollout.phase_index):
         new = _unwatched(rollout, trials, fleet)
         return Advance(rollout.step, BAKING, new[:TAKEN_MAX]) if new else None
@@ -316,7 +332,10 @@ def _watch_untried(
 def _return_more(
     rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate], watch: Stopwatch
 ) -> Advance | None:
-    """An instance that is down returns at once. The others wait until it is back, up to `grace`."""
+    """Choose the next instances that return to the current release.
+
+    An instance that is down returns at once. The others wait until it is back, up to `grace`.
+    """
     terms, target = rollout.terms, rollout.returns_to
     known = {each.instance.place: each.instance for each in fleet}
     sizes = Counter(each.instance.group for each in fleet if each.is_serving)
@@ -342,7 +361,7 @@ def _return_more(
     return None if restarting else Advance(rollout.step, "")
 
 
-# Words
+# The texts of reasons
 
 
 def _unconfirmed(rollout: Rollout, reason: str) -> Verdict:
@@ -350,7 +369,7 @@ def _unconfirmed(rollout: Rollout, reason: str) -> Verdict:
 
 
 def _in_step(rollout: Rollout) -> str:
-    """Only planned steps count, as in the command line and the console."""
+    """Return "in step N", numbering the steps as the command line and the console do."""
     reached = sum(each.position <= rollout.step for each in rollout.planned_steps)
     return f"in step {max(1, reached)}"
 

@@ -1,4 +1,4 @@
-"""Rollouts in the API: their read, and the requests that steer them."""
+"""The endpoints that read, promote, pause and resume a rollout."""
 
 from __future__ import annotations
 

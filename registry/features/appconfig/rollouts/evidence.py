@@ -52,7 +52,7 @@ def _effect(check: Check) -> tuple[str, str]:
 
 
 def new_trial(tx: Transaction, instance: Instance, number: int, step: int = 0) -> Trial:
-    """The trial of an instance that is served a release from now on. It may have it already."""
+    """Begin the trial of an instance, which may be running the release already."""
     checks = _checks_of(tx, instance)
     health = GONE if checks is None else own_health(checks)
     trial = Trial(
@@ -82,10 +82,10 @@ def note_report(tx: Transaction, app: str, report: Report, *, is_repeated: bool)
 
 
 def _with_report(trial: Trial, report: Report, *, is_new_error: bool) -> Trial:
-    """In doubt, a new error without a number is about the release of the trial."""
+    """Update a trial from a report. A new error that names no release is blamed on the trial's."""
     is_meant = report.rejected == trial.number if report.rejected else is_new_error
     has_release = report.release == trial.number
-    # An instance that has started with the release may report only after it was taken.
+    # An instance that started with the release may send its first report after its trial began.
     follows = trial.instance.follows or (report.follows and has_release)
     return replace(
         trial,
@@ -99,7 +99,7 @@ def _with_report(trial: Trial, report: Report, *, is_new_error: bool) -> Trial:
 def _with_health(tx: Transaction, old: Trial) -> Trial:
     checks = _checks_of(tx, old.instance)
     new = replace(old, health=GONE if checks is None else own_health(checks))
-    if checks is None:  # its report has ended, and whatever takes its place is a new process
+    if checks is None:  # deregistered: its report is gone, and a successor is a new process
         instance = replace(old.instance, is_new=True)
         new = replace(new, instance=instance, has_release=False, has_applied=False, asked_index=0)
     if (new.is_serving, new.has_left) == (old.is_serving, old.has_left):
@@ -122,7 +122,7 @@ def _record(tx: Transaction, old: Trial, new: Trial) -> None:
     put_trial(tx, old, new)
     is_bad_news = old.runs_release and not new.runs_release
     if is_bad_news and (rollout := unfinished_rollout(tx, new.instance.app)) is not None:
-        put_rollout(tx, rollout)  # a decision that is on its way has not seen this
+        put_rollout(tx, rollout)  # raises `modify_index`, which voids decisions in flight
 
 
 def _checks_of(reader: Reader, instance: Instance) -> list[Check] | None:

@@ -33,7 +33,7 @@ class Candidate(NamedTuple):
     instance: Instance
     health: str = PASSING  # see `own_health`
     labels: frozenset[str] = frozenset()  # the steps that name it, such as "zone:a"
-    create_index: int = 0  # of its registration
+    create_index: int = 0  # the index at which the instance registered
 
     @property
     def is_serving(self) -> bool:
@@ -70,7 +70,7 @@ def _place(found: InstanceHealth) -> Place:
 
 
 def attesting_nodes(members: Iterable[Member]) -> set[str]:
-    """The nodes whose agents confirm that checks have run. Those of Consul do not."""
+    """Return the nodes whose agents can confirm that checks have run. Consul's agents cannot."""
     return {fold(each.name) for each in members if not is_consul(each.tags)}
 
 

@@ -18,15 +18,15 @@ from registry.server.long_reads import read_on_snapshot
 from registry.state.catalog.records import get_node, get_service
 from registry.storage.store import Reader
 
-#: After this time, a reload may have brought a missing judge.
+#: How long to wait before looking again for a missing judge, which a reload may have added.
 MISSING_S: Final = 5.0
-#: The judges that the reason of a promotion names.
+#: The most judges that are named in the reason for a promotion.
 _NAMED_MAX: Final = 8
 _WORST_FIRST: Final = ("fail", "error", "wait", "pass")
 
 
 class Question(NamedTuple):
-    """Answers count only for the question that was open when the judge was called."""
+    """What the judges are asked about. An answer counts only for the question it was given to."""
 
     judges: tuple[str, ...] = ()
     phase_index: int = 0
@@ -84,12 +84,12 @@ class Judges:
         self._answers, self._changed = Answers(), asyncio.Event()
 
     def answers(self, changed: asyncio.Event) -> Answers:
-        """The answers so far. The next different one sets the event."""
+        """Return the answers so far. `changed` is set when they next change."""
         self._changed = changed
         return self._answers
 
     def ask(self, question: Question) -> None:
-        """Keep asking this question instead of the last one. A fail is never forgotten."""
+        """Ask the judges this question from now on. An earlier "fail" still counts."""
         if question == self._answers.question:
             return
         for task in self._tasks:
@@ -123,7 +123,7 @@ async def _judgement(judge: RolloutJudge, step: RolloutStep) -> Judgement | None
     who = f"the judge {judge.name}"
     try:
         found = await judge.judge(step)
-    except RegistryError:  # its text is not for all readers of the release
+    except RegistryError:  # hide the error's text: all readers of the release see the reason
         return Judgement("error", f"{who} cannot answer: see `registry plugins info` on the leader")
     if found is None or found.result == "pass":
         return None if found is None else Judgement()

@@ -1,4 +1,4 @@
-"""The leader's task that looks at each rollout that has a phase, and proposes what is due.
+"""The leader's task that drives rollouts: it examines each, and proposes the next action.
 
 It measures with its own monotonic clock, and a new leader begins each wait again. So the clocks of
 two servers are never compared, and time in which no failure could be recorded does not count.
@@ -54,9 +54,10 @@ from registry.values.members import Member
 
 logger = logging.getLogger("registry.appconfig")
 
-#: After a look at a rollout, the leader rests this many times as long, within these bounds.
+#: After examining a rollout, the leader pauses for `_REST_FACTOR` times as long as that took,
+#: within these bounds.
 _REST_FACTOR, _REST_MS_MIN, _REST_MS_MAX = 4, 20, 2000
-#: The rollouts that are decided together, so that a thousand of them delay no other write.
+#: The most rollouts that are examined at once, so that a thousand of them delay no other write.
 _LOOKS_MAX: Final = 4
 #: A leader that wakes this much too late was stalled, so the evidence may still be on its way.
 _LATE_MS_MAX: Final = 5000
@@ -97,7 +98,7 @@ async def _rest(worked_ms: int) -> None:
 
 class _Look(NamedTuple):
     command: LeaderCommand | None
-    topics: tuple[Topic, ...] = ()  # of its fleet
+    topics: tuple[Topic, ...] = ()  # touched when the application's instances change
     question: Question = Question()
     confirmations: Sequence[ConfirmChecks] = ()
 
@@ -152,7 +153,7 @@ class _Attendant:
     def _look(
         self, members: Sequence[Member], answers: Answers, at_ms: int, reader: Reader
     ) -> _Look:
-        """Runs in the background."""
+        """Examine the rollout, and find the next command. Runs in the background."""
         rollout = attended_rollout(reader, self._app)
         if rollout is None or rollout.number != self._number:
             return _Look(None)
@@ -173,7 +174,10 @@ def next_command(
     watch: Stopwatch,
     at_ms: int,
 ) -> LeaderCommand | None:
-    """The command for what `decide` finds. Only going back holds whatever has happened since."""
+    """Turn the result of `decide` into a command.
+
+    The command is refused if the rollout changes meanwhile, unless it takes the release back.
+    """
     app, number, index = rollout.app, rollout.number, rollout.modify_index
     if activity_of(reader, app).began_index < last_indexes(reader).restore_index:
         return AbandonRollout(app=app, number=number, reason=_RESTORED)

@@ -50,13 +50,15 @@ from registry.state.base import Transaction
 def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
     """Store a rollout in its first state, or in its first state after approval.
 
-    The application has a row, and the revision is retained. An earlier rollout is replaced.
+    An unfinished earlier rollout is replaced. The caller has stored the application's row, and has
+    retained the revision.
     """
     earlier = unfinished_rollout(tx, rollout.app)
     if earlier is not None and earlier.number != rollout.number:
         reason = f"release {rollout.number} has replaced it"
         if rollout.state is earlier.state is State.RUNNING:
-            # The instances of the earlier one have to be taken, also if their result is as before.
+            # Instances that got the earlier release must get this one, even if their configuration
+            # is then the same as before both.
             unchanged = tuple(each for each in rollout.unchanged if each in earlier.unchanged)
             rollout = replace(rollout, unchanged=unchanged)
             _put_verdict(tx, earlier, State.REPLACED, reason)
@@ -78,7 +80,7 @@ def end_rollout(
 ) -> None:
     """End a rollout that is unfinished, or untried and still watched.
 
-    If it `withdraws` the changes, they need `-retry` from now on.
+    With `withdraws`, releasing the same changes again will need `-retry`.
     """
     ended = _put_verdict(tx, replace(rollout, is_withdrawn=withdraws), state, reason)
     if state.is_published:
@@ -94,7 +96,7 @@ def end_rollout(
 
 
 def end_activity(tx: Transaction, app: str) -> None:
-    """Serve the current release to all instances now. A rollout that has waited for that begins."""
+    """Serve the current release to all instances now, and begin a rollout that was queued."""
     if not (activity := activity_of(tx, app)).number:
         return
     _hand_over(tx, app, 0, [], 0)
@@ -108,7 +110,7 @@ def end_activity(tx: Transaction, app: str) -> None:
 
 
 def take(tx: Transaction, rollout: Rollout, instances: list[Instance], trials: list[Trial]) -> None:
-    """Add the trials of some instances. Those of an earlier release keep their earlier health."""
+    """Begin trials for these instances. An earlier trial passes on its recorded health."""
     number = rollout.returns_to if rollout.phase == RETURNING else rollout.number
     taken = _taken_over(tx, trials, instances, number, rollout.step)
     served = current_of(tx, rollout.app).number
@@ -155,7 +157,7 @@ def _hand_over(
     served: int,
     fallback: Current | None = None,
 ) -> None:
-    """From now on, the leader attends to the rollout with this number and these trials."""
+    """Make this rollout, with these trials, the one that the leader drives for the application."""
     activity, earlier = activity_of(tx, app), attended_rollout(tx, app)
     if earlier is not None and earlier.number != number and earlier.phase:
         if earlier.phase != RETURNING:
@@ -169,7 +171,7 @@ def _hand_over(
 
 
 def _run(tx: Transaction, rollout: Rollout) -> Rollout:
-    """The leader then takes its first instances, unless those of an earlier one still return."""
+    """Start a rollout. It takes no instance until those of an earlier rollout have returned."""
     app, earlier = rollout.app, attended_rollout(tx, rollout.app)
     current = current_of(tx, app)
     if earlier is None or earlier.phase != RETURNING:
@@ -185,7 +187,7 @@ def _run(tx: Transaction, rollout: Rollout) -> Rollout:
 
 
 def _publish(tx: Transaction, rollout: Rollout) -> Rollout:
-    """Make it the current release of its application."""
+    """Make the rollout's release the current release of its application."""
     app = rollout.app
     if rollout.is_removal or rollout.is_immediate or rollout.state is State.PROMOTED:
         end_activity(tx, app)
@@ -215,7 +217,7 @@ def _without_rollout(current: Current) -> Current:
 
 
 def _withdraw_since(tx: Transaction, app: str, number: int) -> None:
-    """Going back withdraws the releases after its target, unless they have returned to it."""
+    """Mark the releases after a rollback's target as withdrawn, except rollbacks to the target."""
     for each in rollouts_of(tx, app):
         is_later = (each.rollback_of or each.number) > number
         if is_later and each.state.is_published and not each.is_withdrawn:
@@ -227,7 +229,10 @@ def _withdraw_since(tx: Transaction, app: str, number: int) -> None:
 
 
 def _begin_watch(tx: Transaction, rollout: Rollout) -> Rollout:
-    """If the release before is still watched, its instances and its way back are kept."""
+    """Begin to watch the instances of an untried release.
+
+    If the previous release is still being watched, its instances and its fallback are kept.
+    """
     app = rollout.app
     fallback = activity_of(tx, app).fallback
     earlier = trials_of(tx, app) if fallback else []
@@ -243,7 +248,7 @@ def _fall_back(tx: Transaction, rollout: Rollout) -> Rollout:
     app = rollout.app
     fallback = activity_of(tx, app).fallback
     assert fallback is not None, "a release that is watched has one"
-    retain(tx, fallback.revision, {})  # the activity is about to lose it
+    retain(tx, fallback.revision, {})  # the activity is about to discard this revision
     rollout = _begin_return(tx, rollout, trials_of(tx, app), fallback.number)
     _serve(tx, current_of(tx, app), fallback)
     discard(tx, fallback.revision)
@@ -255,7 +260,7 @@ def _fall_back(tx: Transaction, rollout: Rollout) -> Rollout:
 
 
 def _holders(tx: Transaction, rollout: Rollout) -> list[Trial]:
-    """The instances that a release without steps must not restart together."""
+    """Return the trials of the instances that must switch gradually to a release without steps."""
     trials = trials_of(tx, rollout.app)
     if not rollout.rollback_of:
         return trials
@@ -264,7 +269,7 @@ def _holders(tx: Transaction, rollout: Rollout) -> list[Trial]:
 
 
 def _begin_return(tx: Transaction, rollout: Rollout, trials: list[Trial], number: int) -> Rollout:
-    """Instances that serve with their release keep it for now. The others get `number` at once."""
+    """Begin to return instances to release `number`. Instances that are down get it at once."""
     following = [each for each in trials if each.instance.follows]
     if not following:
         end_activity(tx, rollout.app)

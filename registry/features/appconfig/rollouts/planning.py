@@ -25,11 +25,11 @@ UNTRIED_REASON: Final = f"no serving instance follows changes; {NEXT_START}"
 
 class Planned(NamedTuple):
     rollout: Rollout  # with its first state, the reason for that state, its steps and its gaps
-    instances: list[list[Instance]]  # that each of its planned steps takes
+    instances: list[list[Instance]]  # the instances that each planned step takes
 
 
 def plan_rollout(rollout: Rollout, attesting: Collection[str], reader: Reader) -> Planned:
-    """Plan a rollout that has its terms, if its instances stay as they are."""
+    """Plan the steps of a rollout from its terms, assuming that its instances do not change."""
     fleet, trials = read_fleet(reader, rollout, attesting), trials_of(reader, rollout.app)
     gaps = (*gaps_of(fleet), *_unmatched(reader, rollout, fleet))
     rollout = with_first_state(reader, replace(rollout, gaps=gaps))
@@ -38,7 +38,10 @@ def plan_rollout(rollout: Rollout, attesting: Collection[str], reader: Reader) -
 
 
 def with_first_state(reader: Reader, rollout: Rollout) -> Rollout:
-    """An instance that an earlier release has brought down can still try this one."""
+    """Decide whether the release is rolled out, or served at once because none can try it.
+
+    An instance that an earlier release has brought down can still try this release.
+    """
     fleet, trials = read_fleet(reader, rollout), trials_of(reader, rollout.app)
     followers = [each.instance for each in fleet if each.is_serving and each.instance.follows]
     followers += (each.instance for each in trials if each.instance.follows)
@@ -59,7 +62,10 @@ def with_first_state(reader: Reader, rollout: Rollout) -> Rollout:
 def forecast(
     rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
 ) -> dict[Step, list[Instance]]:
-    """The steps that take instances, and the last one, with those that they have or will take."""
+    """Return the instances that each step has taken or will take.
+
+    Steps without instances are left out, except for the last step.
+    """
     own = [each for each in trials if each.number == rollout.number and not each.has_left]
     earlier = [each for each in trials if each.number != rollout.number and not each.has_left]
     steps = {}
@@ -78,7 +84,7 @@ def forecast(
 
 
 def gaps_of(fleet: Collection[Candidate]) -> list[Gap]:
-    """What a rollout cannot show about these instances."""
+    """Return the reasons why some instances cannot try a release, or give weaker evidence."""
     counts = Counter(filter(None, map(_weakness, fleet)))
     return [Gap(count, reason) for reason, count in sorted(counts.items())]
 

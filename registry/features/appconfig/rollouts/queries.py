@@ -1,4 +1,4 @@
-"""The read of a rollout, as a token may see it."""
+"""The query that returns a rollout, limited to what a token may see."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ from registry.values.times import time_text
 
 
 def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> RolloutObject:
-    """The counts include instances that the token may not read."""
+    """Describe a rollout for the API. The counts include instances hidden from the token."""
     app, release = rollout.app, get_release(reader, rollout.number)
     assert release is not None, "a rollout is removed with its release"
     is_running, is_listed = rollout.state is State.RUNNING, may_list(permissions, app)
@@ -58,7 +58,8 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         trials_of(reader, app) if rollout.phase not in ("", RETURNING) else (), rollout.number
     )
     trials = (it for it in evidence.trials if may_read_instance(permissions, it.instance))
-    # The leader also waits for the last ones to restart, but those have returned.
+    # Show the return as finished once no instance is pinned, although the leader still waits for
+    # the last restarts.
     has_returned = rollout.phase == RETURNING and not activity_of(reader, app).pins
     phase = "" if has_returned else rollout.phase
     until_ms = rollout.phase_ms + rollout.terms.bake_ms
@@ -97,7 +98,7 @@ def is_approvable(
 
 
 def _requester(permissions: Permissions, app: str, release: Release) -> str:
-    """An approver has to know who asks, also without the right to read tokens."""
+    """Return the author for an approver, who must know it even without the right to read tokens."""
     author = release.author
     if not (author and (may_approve(permissions, app) or shown_author(permissions, author))):
         return ""
@@ -126,7 +127,7 @@ def may_read_instance(permissions: Permissions, instance: Instance) -> bool:
 
 
 def _shown(permissions: Permissions, trial: Trial) -> Trial:
-    """An error may quote a value of any layer."""
+    """Hide a trial's error unless the token may read all profiles, since it may quote any value."""
     hides_error = trial.error and permissions.hides_some("key", folder_of(trial.instance.app))
     return replace(trial, error=HIDDEN) if hides_error else trial
 
@@ -135,7 +136,7 @@ class GetRollout(Query, tag="config-rollout-get", frozen=True, kw_only=True):
     """A rollout of an application, also after its end."""
 
     app: str
-    number: int = 0  # of the release; 0 for the application's last one
+    number: int = 0  # the release; 0 for the application's last release
 
     uses_subject_index = True
     filtered_by = ("key", "node", "service")

@@ -3,9 +3,10 @@
 A rollout is what became of one release for one application, also if it was served at once.
 
 Each step has three phases. While it is *starting*, its instances get the release, a few at a time.
-Then it is *baking*. At last it is *confirming*: each instance that has served for a whole bake has
-to pass a check once more. Two phases outlast the verdict: an untried release is still *baking*, and
-the instances of a release that was taken back are *returning*.
+Then it is *baking*: the instances are watched for a set time. Finally it is *confirming*: each
+instance that has served for a whole bake has to pass a check once more. Two phases outlast the
+verdict: an untried release is still *baking*, and the instances of a release that was taken back
+are *returning*.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ from registry.values.catalog import PASSING, WARNING, fold
 
 #: The health of an instance that is no longer registered, or whose agent has failed.
 GONE: Final = "gone"
-#: The health of an instance that serves, and of one that has left. Any other is critical.
+#: The health values of an instance that serves, and of one that has left. All other values count as
+#: critical.
 SERVING, LEFT = (PASSING, WARNING), (GONE, MAINTENANCE)
 
 STARTING, BAKING, CONFIRMING, RETURNING = "starting", "baking", "confirming", "returning"
@@ -61,7 +63,7 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     service: str
     profiles: Profiles | None = None  # None if it reports nothing
     follows: bool = False  # whether it reports, and takes a new configuration while it runs
-    has_checks: bool = False  # of its own
+    has_checks: bool = False  # whether it has checks of its own
     is_attested: bool = False  # whether its agent or its lease can confirm that a check has run
     is_new: bool = False  # whether it has registered since the rollout began
 
@@ -71,7 +73,7 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
 
     @property
     def group(self) -> tuple[str, Profiles | None]:
-        """Instances of one group are alike, so one is evidence for the others."""
+        """Return the key of its group. Instances of a group are alike, so one can test for all."""
         return fold(self.service), self.profiles
 
 
@@ -80,17 +82,18 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
 
     instance: Instance
     number: int  # of the release
-    step: int = 0  # that has taken it
+    step: int = 0  # the step that has taken the instance
     taken_index: int = 0
-    has_release: bool = False  # by its last report
-    has_applied: bool = False  # whether that report says more than that it has fetched it
+    has_release: bool = False  # according to its last report
+    has_applied: bool = False  # whether it has reported "applied", and not only fetched the release
     error: str = ""  # why it has rejected the release
     health: str = PASSING
     is_starting: bool = False  # it has not served since it has registered, or left maintenance
-    has_served: bool = True  # in this step. Only then is its departure a loss of evidence
+    # During this step. Only then does the rollout lose evidence if the instance leaves.
+    has_served: bool = True
     failures: int = 0  # how often it has turned critical
     problem: str = ""  # its last failure
-    changed_index: int = 0  # at which it got the release, or began or stopped to serve
+    changed_index: int = 0  # the index at which it got the release, or began or ceased to serve
     #: While not 0, one of its checks has to begin a run after this index, and pass.
     asked_index: int = 0
     baked_index: int = 0  # the `phase_index` in which it has completed a bake
@@ -109,7 +112,10 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
 
     @property
     def runs_release(self) -> bool:
-        """Whether it serves with the release. One that does not follow counts as having it."""
+        """Whether it serves with the release.
+
+        An instance that does not reload counts as having it.
+        """
         has_release = self.has_release or not self.instance.follows
         return self.is_serving and has_release and not self.error
 
@@ -122,55 +128,56 @@ class Gap(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Instances on which a release cannot be tried, or only with weaker evidence."""
 
     count: int
-    reason: str  # it follows "2 instances" or, without any, the name of the application
+    reason: str  # completes "2 instances ...", or "APP ..." if the count is 0
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A step that takes instances, or the last one."""
+    """A planned step of a rollout. Steps without instances are left out, except for the last."""
 
     position: int  # in `Terms.steps`
     name: str  # such as "25%"
-    count: int  # of the instances that it adds
+    count: int  # how many instances the step adds
 
 
 class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     app: str
     number: int = 0  # of its release
     state: State = State.APPLIED
-    reason: str = ""  # for its state. It names no instance, because all readers see it
+    reason: str = ""  # why it has this state. Names no instance, because all readers see it
     state_ms: int = 0  # the time of day at which it got its state
     #: Rises with each decision and each new failure, which makes earlier decisions void.
     modify_index: int = 0
 
     # What the release does to the application
-    revision: str = ""  # its id; "" after a purge
+    revision: str = ""  # the revision's id; "" after a purge
     files_number: int = 0  # the release from which the files of the revision come
     former: int = 0  # the release that was current when this one was made
     is_removal: bool = False
-    rollback_of: int = 0  # the release to which it returns
-    #: A sample of the fingerprints of its changes. A rollback has those of the changes it undoes.
+    rollback_of: int = 0  # for a rollback: the release to which it returns
+    #: A sample of the fingerprints of the values that it changes. A rollback has the fingerprints
+    #: of the changes that it undoes.
     changes: tuple[int, ...] = ()
     is_withdrawn: bool = False  # whether it was taken back, in its rollout or later
     is_immediate: bool = False  # all instances get it together, as with `-now`
 
     # The plan
-    after_approval: State = State.APPLIED  # the state in which it would begin, if it has to wait
-    terms: Terms = Terms()  # without steps if it is served at once, whatever instances there are
-    #: The sets of profiles whose result stays. Any others count as changed.
+    after_approval: State = State.APPLIED  # the state in which it begins once approved
+    terms: Terms = Terms()  # has no steps if the release skips the rollout
+    #: The sets of profiles whose configuration does not change. All other sets count as changed.
     unchanged: tuple[Profiles, ...] = ()
-    salt: str = ""  # for the order of instances
+    salt: str = ""  # shuffles the order in which instances are taken
     planned_steps: tuple[Step, ...] = ()  # the leader keeps these and the gaps up to date
     gaps: tuple[Gap, ...] = ()
-    judges: tuple[str, ...] = ()  # those that the leader had when the release was made
+    judges: tuple[str, ...] = ()  # the judges that the leader had when the release was made
 
     # The progress
-    began_index: int = 0  # at which its first step began
+    began_index: int = 0  # the index at which the first step began
     began_ms: int = 0
     step: int = 0
     phase: str = ""  # "" while the leader has nothing to do for it
-    phase_index: int = 0  # at which the phase began
+    phase_index: int = 0  # the index at which the phase began
     phase_ms: int = 0  # the time of day at that index; it is only shown
-    open_index: int = 0  # since which each reader gets the release; 0 before
+    open_index: int = 0  # the index since which all readers get the release; 0 until then
     returns_to: int = 0  # the current release, while instances return to it
     is_paused: bool = False
     ready_ms: int = 0  # the time of day at which the step began to bake, for the judges

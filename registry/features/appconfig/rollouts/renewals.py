@@ -1,4 +1,7 @@
-"""A leased instance has no agent to confirm its check. The leader does that at its next renewal."""
+"""Confirms the checks of leased instances, which have no agent to do so.
+
+The leader takes the next renewal of the lease as the confirmation.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from registry.values.leases import lease_node
 
 
 def lease_confirmations(trials: Iterable[Trial]) -> list[ConfirmChecks]:
-    """One for each leased instance that is asked."""
+    """Return a confirmation for each leased instance that the rollout is waiting for."""
     return [
         ConfirmChecks(node=it.node, service=it.service, instances=((it.id, each.asked_index),))
         for each in trials
@@ -31,7 +34,7 @@ class Renewals:
     _tasks: dict[ConfirmChecks, asyncio.Task[None]] = field(default_factory=dict)
 
     def expect(self, confirmations: Iterable[ConfirmChecks]) -> None:
-        """Propose each one when its instance renews, and drop all others."""
+        """Propose each confirmation when its instance renews. Forget the earlier expectations."""
         before = self._tasks
         self._tasks = {
             each: before.pop(each)
@@ -44,7 +47,7 @@ class Renewals:
 
     async def _confirm(self, command: ConfirmChecks) -> None:
         topic = renewal_topic(command.service, command.instances[0][0])
-        while True:  # the proposal may fail
+        while True:  # repeat, because the proposal may fail
             with self.topics.waiting((topic,)) as renewed:
                 await renewed.event.wait()
             await self.propose(command)

@@ -16,7 +16,7 @@ _Name = Annotated[str, Meta(min_length=1, max_length=512)]
 
 
 class RolloutBody(ApiObject, frozen=True, forbid_unknown_fields=True):
-    """Each field that is set replaces that of the manifest's section `rollout`."""
+    """The terms of a rollout. Each field that is set overrides `rollout` in the manifest."""
 
     steps: list[_Name] = field(default_factory=list)
     bake: str = ""
@@ -24,14 +24,16 @@ class RolloutBody(ApiObject, frozen=True, forbid_unknown_fields=True):
     timeout: str = ""
 
     def terms(self) -> Terms:
-        """Raises `InvalidInput`."""
+        """Convert to `Terms`. Raises `InvalidInput`."""
         return Terms.parse(self.steps, self.bake, self.grace, self.timeout, ())
 
 
 class RolloutInstanceObject(ApiObject, frozen=True):
-    """`State` is what it reports about this release. `Ready`: a check has also passed since.
+    """An instance in a rollout. `State` is what it reports about this release.
 
-    One that never `Follows` is only watched. `Problem` is its last failure, `Error` its rejection.
+    `Ready` means that a check has also passed since. Without `Follows`, the instance does not
+    reload its configuration, and is only watched. `Problem` is its last failure, and `Error` is why
+    it has rejected the release.
     """
 
     node: str
@@ -49,7 +51,7 @@ class RolloutInstanceObject(ApiObject, frozen=True):
 
 
 class RolloutStepObject(ApiObject, frozen=True):
-    """The step adds `Count` instances. `Step` counts from 1, also the steps that take nobody."""
+    """A step that adds `Count` instances. `Step` counts from 1, and includes empty steps."""
 
     step: int
     name: str
@@ -58,7 +60,10 @@ class RolloutStepObject(ApiObject, frozen=True):
 
 
 class RolloutGapObject(ApiObject, frozen=True):
-    """Why `Count` instances cannot be tried, or give weaker evidence. With 0, there are none."""
+    """Why `Count` instances cannot try the release, or give weaker evidence.
+
+    A `Count` of 0 means that expected instances do not exist.
+    """
 
     count: int
     reason: str

@@ -36,7 +36,7 @@ from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import fold
 
-#: The trials that are shown, and kept after the end.
+#: The most trials that are shown, and that are kept after a rollout ends.
 SHOWN_MAX: Final = 200
 
 #: Touched when an activity begins or ends.
@@ -47,28 +47,30 @@ class Pin(msgspec.Struct, frozen=True):
     """The instances that are served another release than the current one."""
 
     number: int
-    revision: str  # its id, which is retained
-    #: Sorted. For each instance, its `place_hash` with its node and with "".
+    revision: str  # the revision's id; the pin counts as a use of it
+    #: Two sorted entries per instance: its `place_hash` with its node, and with the node "".
     hashes: tuple[int, ...]
 
 
 class Activity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What is going on among the instances of one application."""
+    """The trials and pins of one application, while the leader drives or watches its rollout."""
 
     app: str
-    number: int = 0  # of the rollout that the leader attends to. A later one waits for a return
+    # The rollout that the leader drives. A later rollout waits until the instances have returned.
+    number: int = 0
     began_index: int = 0
-    places: tuple[Place, ...] = ()  # of the trials
+    places: tuple[Place, ...] = ()  # the instances that have trials
     pins: tuple[Pin, ...] = ()
-    modify_index: int = 0  # of the pins
-    #: While an untried release is watched: what harm brings back. Its revision is retained.
+    modify_index: int = 0  # the index at which the pins last changed
+    #: While an untried release is watched: the row to restore if the release does harm. It counts
+    #: as a use of its revision.
     fallback: Current | None = None
 
 
 class Evidence(msgspec.Struct, frozen=True):
     taken: int = 0
     ready: int = 0
-    trials: tuple[Trial, ...] = ()  # some of them, those with problems first
+    trials: tuple[Trial, ...] = ()  # a sample, the trials with problems first
 
     @classmethod
     def of(cls, trials: Iterable[Trial], number: int) -> Evidence:
@@ -101,7 +103,7 @@ def asked_topic(node: str) -> Topic:
 
 
 def place_hash(node: str, instance: str) -> int:
-    """It does not show the ids to a token that may not read them."""
+    """Hash an instance's node and id, so that a token that may not read them learns nothing."""
     return int.from_bytes(hashlib.sha256(fold(f"{node}\0{instance}").encode()).digest()[:8]) >> 1
 
 
@@ -171,9 +173,9 @@ def put_trial(tx: Transaction, old: Trial | None, new: Trial) -> None:
 
 
 def put_trials(tx: Transaction, activity: Activity, trials: Sequence[Trial], served: int) -> None:
-    """Store an activity with exactly these trials. Of two for one instance, the later one counts.
+    """Store an activity with exactly these trials. If an instance has two, the later counts.
 
-    All other readers get the release `served`. Call this before `Current` loses a revision.
+    All other readers get the release `served`. Call this before `Current` discards a revision.
     """
     app, by_place = activity.app, {each.instance.place: each for each in trials}
     before = {each.instance.place: each for each in trials_of(tx, app)}

@@ -164,7 +164,7 @@ async def configuration(request: ApiRequest) -> ApiResponse:
 
 
 def _form(request: ApiRequest) -> Form:
-    if _FORM_NAMES.isdisjoint(request.query.names):  # most requests of a fleet
+    if _FORM_NAMES.isdisjoint(request.query.names):  # a shortcut for the most common request
         return _document_form(Style(), False)
     is_masked = _MASKED.of(request)
     if not _FILE.is_in(request):
@@ -202,7 +202,7 @@ def _file_response(reading: Reading) -> ApiResponse:
 def _headers(reading: Reading) -> list[tuple[str, str]]:
     served, rendering = reading.result.value, reading.rendering
     headers = index_headers(replace(reading.result, filtered=Filtered.NO))
-    if served.release and rendering.status != 403:  # a rejection names it too
+    if served.release and rendering.status != 403:  # also on errors, so a client can reject it
         headers.append((RELEASE_HEADER, str(served.release)))
     if rendering.status == 200:
         headers += ("ETag", rendering.etag), (DIGEST_HEADER, rendering.digest)
@@ -226,12 +226,12 @@ _REFUSALS: Final = {
 
 
 class RunningBody(ApiObject, frozen=True):
-    """`Release` and `Digest` are those that the instance runs, or null without any.
+    """An instance's report of the `Release` and `Digest` that it runs; null if it has none.
 
-    With an `Error`, the instance does not use the release `Rejected`. It is the type of the error:
-    invalid, missing, exited, check-failed, reload-failed, write-failed, or the name of a class such
-    as ValueError. Any other text is stored as "other". `Setting` is stored only as far as it is a
-    name in the configuration.
+    With an `Error`, the instance does not use the release `Rejected`. `Error` is the type of the
+    error: invalid, missing, exited, check-failed, reload-failed, write-failed, or the name of a
+    class such as ValueError. Any other text is stored as "other". `Setting` is stored only as far
+    as it is a name in the configuration.
 
     `Follows` is false for a program that reads only at its start. `Node` is needed if several nodes
     have the id, and the agent does not hold the instance.
@@ -293,7 +293,9 @@ async def running(request: ApiRequest) -> ApiResponse:
 
 
 class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
-    """`State` is fetched, applied or rejected. The instance has had its `Release` since `Time`.
+    """The report of one instance, which has had its `Release` since `Time`.
+
+    `State` is fetched, applied or rejected.
 
     `Canary`: the instance gets the release of the running rollout. `Follows`: it takes a new
     release while it runs, so a rollout can try it. `Rejected` is the release of its `Error`.
@@ -315,9 +317,9 @@ class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
 
 
 class ReleaseStatusObject(ApiObject, frozen=True, omit_defaults=True):
-    """`Release` is what instances get, except for those of an unfinished `Rollout`.
+    """The `Release` of an application. Instances in an unfinished `Rollout` may get another.
 
-    `Behind`: its `Repository` has newer files for it.
+    `Behind` means that the `Repository` has newer files for the application.
     """
 
     release: int

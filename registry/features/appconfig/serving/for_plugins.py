@@ -117,7 +117,7 @@ class AgentConfigurations(msgspec.Struct, frozen=True):
 
         reading = await actor.run(read, blocks=bool(index))
         made, result = reading.rendering, reading.result
-        self._require("key", app)  # a reload may have changed the declaration meanwhile
+        self._require("key", app)  # a reload may have changed the plugin's permissions meanwhile
         if made.status != 200:
             raise _ERRORS[made.status](made.body.decode())
         if made.has_secrets:

@@ -42,7 +42,7 @@ def after_command(tx: Transaction) -> None:
 
 
 class WatchInstances(Query, tag="config-watch-instances", frozen=True, kw_only=True):
-    """The `bucket_indexes`. They name no instance, so they need no permission."""
+    """Returns the `bucket_indexes`. They reveal no instance, so this needs no permission."""
 
     buckets: Annotated[tuple[int, ...], Bound(max_length=BUCKETS)]
 
@@ -58,14 +58,15 @@ class WatchInstances(Query, tag="config-watch-instances", frozen=True, kw_only=T
 
 
 def is_loopback(address: str) -> bool:
-    """A client on a unix socket has the address ""."""
+    """Whether a client is on this host. A client on a unix socket has the address ""."""
     return address in ("", "::1") or address.startswith(("127.", "::ffff:127."))
 
 
 def is_on_other_host(reader: Reader, service: Service, node: str) -> bool:
     """Whether an agent on another host than that of `node` holds the instance.
 
-    A client on the loopback of `node` is not that instance. It may soon register the same id.
+    If so, a client on the loopback of `node` is a different instance, which may be about to
+    register with the same id.
     """
     here, there = get_node(reader, node), get_node(reader, service.node)
     if not there or is_loopback(there.address) or (here and here.address == there.address):

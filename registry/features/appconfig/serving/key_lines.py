@@ -1,4 +1,4 @@
-"""A configuration as keys, in a form from which an agent cuts any key or prefix without parsing.
+"""Encodes a configuration as KV keys, so that an agent can extract keys without parsing.
 
 Each key is one line: a line break, its name as in a JSON string, a tab, and its value in base64.
 The sandbox writes the lines once for all readers.
@@ -21,18 +21,18 @@ if TYPE_CHECKING:
 
 
 def as_lines(sources: list[Source], is_for_spring: bool) -> Written:
-    """Runs in the sandbox. Spring's keys are in the order of the files, and others are sorted."""
+    """Write the lines, in the sandbox. Keys are sorted, or for Spring in the order of the files."""
     return written(sources, _spring_lines if is_for_spring else _sorted_lines)
 
 
 def _sorted_lines(configuration: Configuration) -> bytes:
-    from registry.features.appconfig.documents.writing import keys  # late: only in the sandbox
+    from registry.features.appconfig.documents.writing import keys  # only in the sandbox
 
     return encode(sorted(keys(configuration).items()))
 
 
 def _spring_lines(configuration: Configuration) -> bytes:
-    from registry.features.appconfig.documents.writing import properties  # late, as above
+    from registry.features.appconfig.documents.writing import properties  # only in the sandbox
 
     found = properties(configuration)
     for name in found:

@@ -50,7 +50,7 @@ from registry.state.base import ReadResult
 
 routes = Routes(is_namespaced=True, is_overlay=True)
 
-#: A response repeats the folder in each key.
+#: Limited because a response repeats the folder in each key.
 _FOLDER_CHARACTERS_MAX: Final = 512
 
 _SHAPE: Final = "APP/PROFILES/INSTANCE/ and then keys/, config.FORMAT, files/NAME or spring/"
@@ -73,14 +73,15 @@ _SORTED_KEYS: Final = Form(key_lines.as_lines, False)
 _SPRING_KEYS: Final = Form(key_lines.as_lines, True)
 _PROPERTIES: Final = Form(as_document, Style("properties"))
 _DOCUMENTS: Final = {f"config.{name}": Form(as_document, Style(name)) for name in MEDIA}
-#: For each value of `spring.cloud.consul.config.format`.
+#: The form of the answer for each value of `spring.cloud.consul.config.format`.
 _SPRING_FORMS: Final = {
     "spring": _SPRING_KEYS,
     "spring-yaml": Form(as_document, Style("yaml", is_flat=True)),
     "spring-properties": _PROPERTIES,
     "spring-files": _PROPERTIES,
 }
-#: Spring skips a refresh if another context has the new index already. No change has this one.
+#: The answer for an empty context. Spring skips a refresh if another context already has the new
+#: index, so this has index 1, which no change can have.
 _EMPTY: Final = ReadResult(index=1, value=None)
 _ENTRY: Final = (
     b'{"LockIndex":0,"Key":"%b%b","Flags":0,"Value":%b,"CreateIndex":%d,"ModifyIndex":%d}'
@@ -134,7 +135,10 @@ async def get(request: ApiRequest) -> ApiResponse:
 
 
 async def _stored(request: ApiRequest) -> ApiResponse:
-    """Without a stored key, the path is a mistake. After a 404, a program would start unset."""
+    """Answer from the stored keys, or raise an error that explains the valid paths.
+
+    A plain 404 would let a program with a mistyped path start without its configuration.
+    """
     plain = replace(request, argument=PREFIX + request.argument)
     if not await kv.exists(plain, plain.argument.encode("utf-8", "surrogateescape")):
         raise _NO_SUCH_PATH.error()
@@ -142,7 +146,10 @@ async def _stored(request: ApiRequest) -> ApiResponse:
 
 
 def _spring_keys(folder: str, kind: str, rest: str) -> tuple[str, _Keys]:
-    """Return the context too. It is "" for the further suffixes that Spring tries for files."""
+    """Return the keys and the context that Spring asks for.
+
+    The context is "" for the further file suffixes that Spring tries.
+    """
     form = _SPRING_FORMS[kind]
     if kind == "spring-files":
         context, _, suffix = rest.rpartition(".")
@@ -154,9 +161,9 @@ def _spring_keys(folder: str, kind: str, rest: str) -> tuple[str, _Keys]:
 async def _validate_same(
     request: ApiRequest, named: Selection, active: Selection, profile: str
 ) -> None:
-    """Raise `HttpError` if Spring has a further profile, whose values it would not get."""
+    """Raise `HttpError` if Spring has an active profile that the prefix lacks, and that matters."""
     if request.options.min_index:
-        return  # a watch; each start and refresh reads without an index
+        return  # skip watches: each start and refresh also reads without an index
     form = Form(as_document, Style("properties"), is_masked=True)
     one, other = [
         await read_configuration(request, each, form, reports=False) for each in (named, active)

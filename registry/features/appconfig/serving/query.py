@@ -44,9 +44,9 @@ from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.bounds import Bound
 
-#: Profiles in one request.
+#: The most profiles in one request.
 PROFILES_MAX: Final = 32
-#: All names of one request together. A report stores them.
+#: The size limit for all names of one request together, since a report stores them.
 NAMES_BYTES_MAX: Final = 1024
 
 
@@ -56,7 +56,7 @@ class Selection(NamedTuple):
     app: str
     profiles: tuple[str, ...] = ()
     instance: str = ""
-    node: str = ""  # of the instance, if the client names it
+    node: str = ""  # the instance's node, if the client names it
 
     @classmethod
     def parse(
@@ -82,25 +82,25 @@ class Selection(NamedTuple):
 
     @property
     def prefixes(self) -> list[bytes]:
-        """The names of its layers in permissions."""
+        """Return the key prefixes on which a reader of this selection needs permission."""
         return [prefix_of(self.app, profile) for profile in ("", *self.profiles)]
 
 
 class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The sources or the file, compressed. Or else a `problem`, with its HTTP status."""
+    """The answer of `ReadSources`: compressed sources, a file, or a `problem` and its status."""
 
     status: int = 200
     problem: str = ""
     sources: tuple[Source, ...] = ()
     file: bytes = b""
-    #: Of the sources or the file.
+    #: The digest of the sources or the file.
     digest: str = ""
     #: These instances may get another release: `Pin.hashes`, by the number of that release.
     pinned: dict[int, tuple[int, ...]] = {}
     release: int = 0
     repository: str = ""
     is_canary: bool = False
-    #: No later index has changed the number of the release.
+    #: The release number has not changed since this index.
     release_index: int = 0
 
 
@@ -108,14 +108,15 @@ class Choice(NamedTuple):
     """The release that one reader gets."""
 
     number: int
-    canary_revision: str | None  # its id; None for the current release
-    pins: tuple[Pin, ...]  # those that are in force, also for other readers
+    canary_revision: str | None  # the revision's id; None for the current release
+    pins: tuple[Pin, ...]  # all pins in force, including those of other instances
 
 
 def choose_release(current: Current, activity: Activity, restore_index: int, pin: int) -> Choice:
     """Return the release that an instance gets. `pin` is the release of its trial, or 0."""
     if activity.began_index < restore_index:
-        # A restored rollout may have been rolled back since. The leader is about to abort it.
+        # Ignore a rollout that a snapshot has restored: it may have been rolled back since, and the
+        # leader is about to abort it.
         return Choice(current.number, None, ())
     if current.is_open:
         return Choice(current.rollout, current.rollout_revision, ())
@@ -124,19 +125,20 @@ def choose_release(current: Current, activity: Activity, restore_index: int, pin
 
 
 class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
-    """What a selection is served.
+    """Returns the sources of a configuration, or one file.
 
-    Most instances get the same. They all share the query without `instance`, which tells the
-    pinned ones that they need another: one that they share, or their own if their node is unknown.
+    Most instances get the same answer, so they share one query without `instance`. Its answer lists
+    the instances that are pinned to another release. These send a second query: a shared query with
+    `pin`, or their own if their node is unknown.
     """
 
     app: str
     profiles: Annotated[tuple[str, ...], Bound(max_length=PROFILES_MAX)] = ()
     file: str = ""
-    pin: int = 0  # while instances are pinned to this release, answer as to them
+    pin: int = 0  # answer as for an instance that is pinned to this release, if any is
     instance: str = ""
-    node: str = ""  # of the instance; without it, there is no canary
-    is_node_guessed: bool = False  # then the instance may be on another node
+    node: str = ""  # the instance's node; without it, the reader is never a canary
+    is_node_guessed: bool = False  # if True, the instance may be on another node than `node`
     is_loopback: bool = False  # whether the client is on the host of that node
 
     kept = Kept(outlasts_servers=True, is_stored=True)
@@ -147,7 +149,8 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         return Selection(self.app, self.profiles).prefixes
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Served]:
-        named = (each for each in self.profiles if each != DEFAULT)  # some clients must name one
+        # "default" needs no permission of its own: some clients always have to name a profile.
+        named = (each for each in self.profiles if each != DEFAULT)
         if denial := _denial(permissions, (prefix_of(self.app, each) for each in ("", *named))):
             return 0, denial
         current, activity = current_of(reader, self.app), activity_of(reader, self.app)
@@ -163,7 +166,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
             release=number,
             repository=current.repository,
             is_canary=is_canary,
-            # The steps of a rollout are no news for the other instances.
+            # The steps of a rollout must not wake instances that are not canaries.
             release_index=index if is_canary or not current.rollout else 0,
         )
         return max([index, *bucket_indexes(reader, self._buckets)]), served
@@ -177,7 +180,10 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         return [bucket_of(self.instance)] if self.is_node_guessed else []
 
     def _pin_of(self, reader: Reader, activity: Activity) -> int:
-        """The release of its trial, or 0. With a guessed node, all with the id have to agree."""
+        """Return the release of the instance's trial, or 0.
+
+        If the node is only a guess, all instances with this id must have the same release.
+        """
         wanted = fold(self.instance)
         trials = (TRIALS.get(reader, *at, self.app) for at in activity.places if at[1] == wanted)
         same = [each for each in trials if each and each.instance.follows]
@@ -204,7 +210,8 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
             return self._file(permissions, reader, revision)
         if errors := revision.content.errors_for(self.profiles):
             return Served(status=422, problem=errors[0])
-        # At first each source has the id of its document, which is cheaper to hash.
+        # Hash the sources with the digests of their documents, which is cheaper than with the
+        # content.
         found = revision.sources(self.profiles, str.encode)
         sources = (
             replace(it, document=packed_object(reader, it.document.decode())) for it in found
@@ -217,7 +224,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
         file = content.find_file(self.file, self.profiles) or next(by_path, None)
         if file is None:
             return _missing(f"{self.app} has no file {self.file!r}: see `registry release plan`")
-        # A file with values may have those of any profile.
+        # A file of values may contain any profile, so it needs read on the whole application.
         denial = None if file.role == "whole" else _denial(permissions, [folder_of(self.app)])
         return denial or Served(file=packed_object(reader, file.digest), digest=file.digest)
 

@@ -35,29 +35,30 @@ from registry.runtime.background import in_background
 from registry.runtime.sandbox import in_sandbox
 from registry.state.base import ReadOptions, ReadResult
 
-#: The memory of the renderings that an agent keeps.
+#: The memory limit for the renderings that an agent caches.
 CACHE_BYTES_MAX: Final = 32 << 20
 _ENTRY_BYTES: Final = 1024
 
-#: How long a failed rendering is kept. Not for ever: the host may have killed the child.
+#: How long a failed rendering is cached. It is retried, since the failure may only mean that the
+#: host killed the sandbox.
 FAILURE_KEPT_S: Final = 60.0
 
-#: How long a read waits for one view to learn what another view has told.
+#: How long a read waits for a view to reach the index that another view has already shown.
 _CATCH_UP_MS: Final = 1000
 
-#: How often the sources are read again because a secret has been removed since.
+#: How many times the sources are read, if secrets keep being removed before they can be read.
 _READINGS_MAX: Final = 3
 
 
 class Rendering(msgspec.Struct, frozen=True):
-    """The body of a response. Unless the status is 200, it is the reason."""
+    """The body of a response: the configuration with status 200, otherwise the error's text."""
 
     status: int
     body: bytes
-    etag: str = ""  # weak: the API may indent or compress the same configuration
+    etag: str = ""  # a weak ETag, since the API may indent or compress the body
     digest: str = ""
     masked: Sequence[str] = ()  # the ids of the secrets that it hides
-    has_secrets: bool = False  # whether it reveals any
+    has_secrets: bool = False  # whether the body reveals a secret
 
 
 class Reading(msgspec.Struct, frozen=True):
@@ -82,7 +83,7 @@ class Form(NamedTuple):
     argument: Hashable = Style()
     is_masked: bool = False
     file: str = ""
-    #: Makes the one response of all waiting requests with an equal form.
+    #: Builds one response that all waiting requests with an equal form share.
     respond: Callable[[Reading], ApiResponse] | None = None
 
 
@@ -124,7 +125,8 @@ async def read_configuration(
     wait = GroupWait(request, options, form)
     query, reading = await renderer.current(request, selection, form, options.min_index)
     while not (wait.is_over or is_news(reading)):
-        if reports and reading.index == options.min_index:  # this agent may be new to the client
+        # Report before waiting, since the client may have fetched through another agent.
+        if reports and reading.index == options.min_index:
             _report(request, selection, form, reading)
         render = partial(renderer.for_group, request, query, form)
         news = await wait.for_news(query, reading.index, render, ends_wait, fits)
@@ -148,7 +150,7 @@ def _report(request: ApiRequest, selection: Selection, form: Form, reading: Read
 def _narrower(
     request: ApiRequest, selection: Selection, query: ReadSources, served: Served
 ) -> ReadSources | None:
-    """The query that the instance needs in place of this one, if any."""
+    """If the instance is pinned, return the query that it needs instead of this shared query."""
     if not (selection.instance and served.pinned and request.agent.is_home):
         return None
     node = known_node(request.agent, selection)
@@ -165,7 +167,7 @@ def _has(hashes: tuple[int, ...], wanted: int) -> bool:
 
 
 def _own_query(request: ApiRequest, selection: Selection, shared: ReadSources) -> ReadSources:
-    """For an instance whose node is not known. The servers find out whether it is a canary."""
+    """Return a query for an instance with an unknown node. The servers look up its trial."""
     return replace(
         shared,
         pin=0,
@@ -177,7 +179,7 @@ def _own_query(request: ApiRequest, selection: Selection, shared: ReadSources) -
 
 
 class _Until(NamedTuple):
-    """The source of a rendering that expires."""
+    """Makes a cached rendering expire at a given time."""
 
     end_s: float
 
@@ -190,10 +192,11 @@ _Made = tuple[Rendering | None, int | None]
 
 
 class Renderer:
-    """The renderings of one agent, by their content."""
+    """Renders configurations for one agent, and caches the results by their content."""
 
     def __init__(self) -> None:
-        # The largest ones cost the most, and each blocking request needs the present rendering.
+        # One rendering may fill the whole cache. The largest are the most costly to make, and each
+        # blocking request needs the present rendering.
         self._kept = Renderings[Hashable, Rendering | None](CACHE_BYTES_MAX, share_max=1)
 
     async def current(
@@ -209,7 +212,7 @@ class Renderer:
         while narrower := _narrower(request, selection, query, result.value):
             told_index = result.index
             query, result = narrower, await ask(request, narrower, options)
-            if result.index < told_index:  # this view is behind, and would send the instance back
+            if result.index < told_index:  # this view lags, and would serve an older release
                 catching_up = replace(options, min_index=told_index - 1, wait_ms=_CATCH_UP_MS)
                 result = await ask(request, query, catching_up)
             if result.index < told_index:

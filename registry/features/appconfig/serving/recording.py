@@ -38,13 +38,13 @@ from registry.storage.store import Reader
 from registry.values.bounds import Bound, TimeMs, Unsigned
 from registry.values.catalog import Service
 
-#: The applications about which one instance may report.
+#: The most applications about which one instance may report.
 APPLICATIONS_MAX: Final = 16
 ERROR_CHARACTERS_MAX: Final = 512
 DIGEST_CHARACTERS_MAX: Final = 128
-#: The notices in one command. Applying it takes about 3 ms.
+#: The most notices in one command. Applying that many takes about 3 ms.
 STORED_AT_ONCE: Final = 32
-#: The notices in one query.
+#: The most notices in one query.
 CHECKED_AT_ONCE: Final = 256
 
 _Name = Annotated[str, Bound(max_length=NAMES_BYTES_MAX)]
@@ -54,22 +54,23 @@ class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """A report on its way to the servers."""
 
     instance: _Name
-    profiles: _Name = ""  # with commas
+    profiles: _Name = ""  # separated by commas
     release: Unsigned = 0
     digest: Annotated[str, Bound(max_length=DIGEST_CHARACTERS_MAX)] = ""
     is_fetch: bool = False
     error: Annotated[str, Bound(max_length=ERROR_CHARACTERS_MAX)] = ""
     node: str = ""
     is_loopback: bool = False  # whether the client is on the host of its agent
-    #: If an agent sends it again: its age. It does not replace a younger report.
+    #: The age of a notice that an agent sends again. It does not replace a newer report.
     age_ms: TimeMs = 0
-    #: A fetch without it is a plain read, which never replaces the report of a follower.
+    #: Whether the instance reloads its configuration. A fetch without this flag is a one-time read,
+    #: which never replaces the report of an instance that reloads.
     follows: bool = True
-    follows_meta: _Name = ""  # it also follows if its service has this key in its metadata
+    follows_meta: _Name = ""  # a key in the service's metadata that also implies `follows`
     rejected: Unsigned = 0
 
     def after(self, old: Report | None, service: Service) -> Report | None:
-        """The report that follows `old`, still with its time; None if nothing changes."""
+        """Return `old` updated by this notice, with its time unchanged; None if nothing changes."""
         old = old or Report(service.node, service.id, service.name)
         follows = self.follows or self.follows_meta in (service.meta or ())
         if self.is_fetch and (old.state == REJECTED or (old.follows and not follows)):
@@ -105,7 +106,7 @@ class StoreReports(Command, tag="config-report", frozen=True, kw_only=True):
 
     app: _Name
     notices: Annotated[tuple[Notice, ...], Bound(max_length=STORED_AT_ONCE)]
-    #: Further instances whose notices equal the first. After a release, most do.
+    #: Further instances whose notices equal the first notice, as most do after a release.
     others: Annotated[tuple[str, ...], Bound(max_length=STORED_AT_ONCE)] = ()
 
     repeatable = True
@@ -168,17 +169,18 @@ def _applications(reader: Reader, key: tuple[str, str]) -> tuple[str, ...]:
 class Outcome(enum.Enum):
     NEW = "new"  # it has to be written
     STORED = "stored"
-    WAITING = "waiting"  # until the application has such an instance
+    WAITING = "waiting"  # the application has no such instance yet
     DENIED = "denied"
     AMBIGUOUS = "ambiguous"
     FULL = "too many applications"
 
 
 class CheckReports(Query, tag="config-check-reports", frozen=True, kw_only=True):
-    """The outcome of each notice, and the node of its instance. The index is that of their buckets.
+    """Returns for each notice whether it has to be written, and the node of its instance.
 
-    Only the instances of the application count. A notice without a node means the one on the
-    agent's `node`, else the only one with that id that the token may write.
+    Only instances of the application count. A notice without a node means the instance on the
+    agent's `node`, or else the only instance with that id that the token may write. The index of
+    the result is the last change in the instances' buckets.
     """
 
     app: _Name
@@ -241,7 +243,7 @@ def _owns(permissions: Permissions, service: Service | None) -> bool:
 
 
 def _writes_any_service(permissions: Permissions) -> bool:
-    """Without that, a token must not learn which instances exist."""
+    """Whether the token may write any service. If not, it must not learn which instances exist."""
     return permissions.would_allow("service", "\0", "write") or any(
         each.resource == "service" and each.access == "write" for each in permissions.rules
     )

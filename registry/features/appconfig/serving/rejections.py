@@ -1,7 +1,7 @@
 """Reduces a rejection to what may enter the replicated log: a type of error, and a setting's name.
 
 The text of an error may quote a secret, and a client may send it in either field by accident. So
-each field keeps only what cannot be a value. The rejection counts whatever is dropped.
+each field keeps only what cannot be a value. The rejection still counts if its text is dropped.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ async def describe_rejection(
     """Return a text such as "invalid: db.url"."""
     kind = error if _TYPE.fullmatch(error) else "other"
     bodies = []
-    # A missing setting is only in the current release, which a read without the instance gets.
+    # Also search the current release, which a read without the instance gets. A setting that the
+    # new release lacks can only be found there.
     for each in (selection, selection._replace(instance="", node="")) if setting else ():
         with suppress(RegistryError):
             reading = await read_configuration(request, each, _FLAT, reports=False)

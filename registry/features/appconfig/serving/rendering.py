@@ -21,15 +21,15 @@ if TYPE_CHECKING:
 VARIABLES: Final = "variables"
 #: The format of a JSON object with Spring's properties.
 SPRING: Final = "spring"
-#: The same, as a list with the values that come from each file.
+#: Like `SPRING`, but as a list with one entry for each file.
 SPRING_SOURCES: Final = "spring-sources"
 
 
 class Written(msgspec.Struct, frozen=True):
     body: bytes
     digest: str  # of the configuration
-    tag: str  # of both
-    secrets: list[str]  # the ids of those that it uses
+    tag: str  # a hash of the body and the digest
+    secrets: list[str]  # the ids of the secrets that the configuration uses
 
 
 def written(sources: list[Source], write: Callable[[Configuration], bytes]) -> Written:

@@ -2,7 +2,8 @@
 
 All instances report right after a release, so the reports of one token and application share their
 calls. A report is checked again when an instance with its id registers or leaves, and after a
-restore. So it waits for an instance that registers late, and returns if the servers have lost it.
+restore. So a report is stored even if its instance registers late, and is sent again if the servers
+have lost it.
 """
 
 from __future__ import annotations
@@ -41,11 +42,11 @@ from registry.state.base import ReadOptions
 
 logger = logging.getLogger("registry.appconfig")
 
-#: How long a report waits for others.
+#: How long a report is delayed, so that several can be sent together.
 LINGER_S: Final = 0.05
 #: How long a report is kept after it was last made. A blocking read repeats it sooner.
 KEPT_S: Final = 900.0
-#: The reports that an agent keeps. Each takes about 1 kB, and at most 8 kB.
+#: The most reports that an agent keeps. Each takes about 1 kB, and at most 8 kB.
 KEPT_MAX: Final = 32_768
 
 #: After this many refused writes in a row, a request stops waiting for its report.
@@ -65,7 +66,7 @@ def known_node(agent: AgentFacade, selection: Selection) -> str:
 
 
 def _place(request: ApiRequest, selection: Selection) -> tuple[str, bool]:
-    """`Notice.node` and `Notice.is_loopback`."""
+    """Return the values for `Notice.node` and `Notice.is_loopback`."""
     node = known_node(request.agent, selection)
     return node, not node and is_loopback(request.client[0])
 
@@ -88,7 +89,7 @@ class _Entry(msgspec.Struct, eq=False):
 
     @property
     def is_news(self) -> bool:
-        """Whether it needs no check: a known instance has applied another release."""
+        """Whether it can be written without a check: a known instance has applied a new release."""
         is_known = self.outcome is Outcome.STORED
         return is_known and not self.notice.is_fetch and self.notice.release != self.sent_release
 
@@ -136,7 +137,8 @@ class Outbox:
     ) -> None:
         """Note that an instance has read a configuration, or without a digest one of its files.
 
-        It follows if it asks for a change, or if its service has the metadata `follows_meta`.
+        The instance counts as reloading if it asks for a change, or if its service has the metadata
+        key `follows_meta`.
         """
         app, profiles, instance, node = selection
         key = (request.token, app), instance, node, True
@@ -160,7 +162,8 @@ class Outbox:
             follows_meta=follows_meta,
         )
         if entry := self._keep(request, key, notice):
-            # Any other read may follow one through another agent, which has changed the report.
+            # Skip only the repetition of a blocking read. Before any other read, the client may
+            # have used another agent, which has changed the report.
             is_repeated = entry.fetched_index == index == request.options.min_index
             entry.fetched_index = index
             if not is_repeated:
@@ -181,7 +184,7 @@ class Outbox:
         app, profiles, instance, node = selection
         key = (sender := (request.token, app)), instance, node, False
         if key not in self._entries:
-            await request.agent.permissions()  # an unknown token gets no share
+            await request.agent.permissions()  # rejects an unknown token before it takes up space
         listed = ",".join(profiles)
         if fetch := self._entries.get((sender, instance, node, True)):
             self._drop(fetch.key)
@@ -211,10 +214,10 @@ class Outbox:
         return result
 
     def _keep(self, request: ApiRequest, key: _Key, notice: Notice) -> _Entry | None:
-        """Return the entry with this notice, or None if the caller's share is used up."""
+        """Store the notice and return its entry, or None if the caller's quota is used up."""
         if entry := self._entries.get(key):
             self._entries.move_to_end(key)
-            # Another release may list the instance's service in its manifest.
+            # The instance may now belong to the application: the new manifest may list its service.
             may_belong = entry.outcome is Outcome.WAITING and notice.release != entry.notice.release
             if may_belong or notice.node != entry.notice.node:
                 entry.outcome, entry.found_node = None, ""
@@ -240,7 +243,7 @@ class Outbox:
             entry.answer(_too_many())
 
     def _renew(self, entry: _Entry) -> None:
-        """Send a report that was just made. A fetch without an instance only keeps waiting."""
+        """Queue a new report, unless it is a fetch whose instance is still missing."""
         if entry.answers or entry.outcome not in (Outcome.WAITING, Outcome.AMBIGUOUS):
             entry.is_fresh = True
             self._schedule(entry)
@@ -279,7 +282,7 @@ class Outbox:
                 is_done = await self._send(agent.acting_as(token), app, entries)
                 if not is_done and failures >= _REFUSALS_MAX:
                     self._fail(entries, Unavailable("the servers refuse the report: try again"))
-            except Exception as error:  # the report of a client must not end the agent
+            except Exception as error:  # a client's bad report must not stop the agent
                 if not isinstance(error, RegistryError):
                     logger.exception("cannot send reports: application=%s", app)
                 self._fail(entries, error)
@@ -309,14 +312,16 @@ class Outbox:
         return all(each.result() for each in writes)
 
     async def _check(self, agent: AgentFacade, app: str, batch: _Batch) -> _Batch:
-        """Return those that have to be written, with their nodes."""
+        """Ask the servers which notices have to be written, and return these with their nodes."""
         query = CheckReports(app=app, node=agent.node_name, notices=tuple(it for _, it in batch))
         result, news = await read(agent, query, ReadOptions()), []
         for (entry, notice), (outcome, node) in zip(batch, result.value, strict=True):
-            if notice.node == entry.notice.node:  # else the query has not searched
+            if notice.node == entry.notice.node:  # otherwise the query was given a node to look at
                 entry.checked_index = result.index
             entry.outcome, entry.found_node = outcome, node
-            if node == agent.node_name:  # when it leaves, no other node inherits its report
+            # Tie the report to this node, so that an instance elsewhere with the same id does not
+            # inherit it.
+            if node == agent.node_name:
                 entry.notice = replace(entry.notice, node=node, is_loopback=False)
             if entry.bucket not in self._indexes:
                 self._has_new_buckets.set()
@@ -333,7 +338,7 @@ class Outbox:
         command = StoreReports.of(app, *[notice for _, notice in batch])
         try:
             is_stored = await agent.write(command) is None
-        except PermissionDenied:  # the next check tells for which of them
+        except PermissionDenied:  # the next check finds out which notices are denied
             is_stored = False
         for entry, notice in batch:
             if not is_stored:

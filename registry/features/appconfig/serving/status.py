@@ -38,17 +38,17 @@ from registry.values.acl import HIDDEN
 
 
 class Status(msgspec.Struct, frozen=True):
-    release: int  # that the application is served; 0 before the first
+    release: int  # the release that the application is served; 0 before the first
     reports: list[Report]
-    health: list[str]  # of the instance of each report
-    rollout: RolloutObject | None  # the unfinished one
+    health: list[str]  # the health of each report's instance
+    rollout: RolloutObject | None  # the unfinished rollout, if any
     served: list[int]  # the release that the instance of each report gets
     repository: str
     is_behind: bool
 
 
 class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
-    """The report of each instance of an application. It is empty if the instance has made none."""
+    """Returns a report for each instance of an application, empty if the instance has sent none."""
 
     app: str
 
@@ -74,7 +74,8 @@ class ReleaseStatus(Query, tag="config-status", frozen=True, kw_only=True):
             for place, each in sorted(found.items())
         ]
         if permissions.hides_some("key", folder_of(self.app)):
-            # An error may name a setting of any profile, and a digest confirms a guess of a value.
+            # Hide errors and digests: an error may name a setting of any profile, and a digest
+            # could confirm a guessed value.
             reports = [replace(each, error=each.error and HIDDEN, digest="") for each in reports]
         known = {at: it for name in services for at, it in health_by_place(reader, name).items()}
         health = [known.get(place, GONE) for place in sorted(found)]

@@ -32,21 +32,22 @@ from registry.storage.store import Reader
 
 
 class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The last release that has changed an application. It outlasts the stored release."""
+    """The release that an application is served. The row stays when old releases are removed."""
 
     app: str
     repository: str = ""  # "" if it has only secrets so far
     number: int = 0
-    revision: str = ""  # its id
+    revision: str = ""  # the revision's id
     files_number: int = 0  # the release from which the files of the revision come
     last_head: int = 0  # the last head that it read before it had a row
-    #: It is not known. The row only keeps it on good files, while the head has a broken one.
+    #: True if the application is not known, and the row only keeps it on its last good files while
+    #: the head has a broken file.
     is_held: bool = False
     rollout: int = 0  # the release that waits for approval, or is being rolled out
     rollout_revision: str = ""  # set while that release is being rolled out
     is_open: bool = False  # whether all readers get that revision
     modify_index: int = 0  # 0 without a row. It also rises when a rollout begins or ends
-    time_ms: int = 0  # of `modify_index`
+    time_ms: int = 0  # the time of `modify_index`
 
     @property
     def has_row(self) -> bool:
@@ -78,13 +79,14 @@ def revision_of(reader: Reader, current: Current) -> Revision:
     if current.has_row:
         return get_revision(reader, current.revision)
     content = head_of(reader, current.repository).content_of(current.app)
-    return EMPTY if content.approval else Revision(content)  # nobody has approved a head
+    return EMPTY if content.approval else Revision(content)  # a head is never approved
 
 
 def member_services(reader: Reader, current: Current) -> set[str]:
     """The services whose instances belong to an application, in lower case.
 
-    They are the one with its name, and those that its manifest lists, now or in the rollout.
+    These are the service with the application's name, and the services that the manifest lists, in
+    the current release or in the rollout.
     """
     revisions = revision_of(reader, current), get_revision(reader, current.rollout_revision)
     listed = (name for each in revisions for name in each.content.terms.services)
@@ -96,7 +98,7 @@ def known_applications(reader: Reader) -> Iterator[Current]:
 
 
 def is_behind(reader: Reader, current: Current, revision: Revision) -> bool:
-    """Whether its files are older than those of its repository's head, and differ from them."""
+    """Whether the application's files are older than its repository's head, and differ from it."""
     if current.files_number >= get_repository(reader, current.repository).head:
         return False
     content = head_of(reader, current.repository).content_of(current.app)
@@ -110,17 +112,17 @@ def served_topics(current: Current) -> tuple[Topic, ...]:
 
 
 def served_index(reader: Reader, current: Current) -> int:
-    """No later index has changed the answer of `current_of`."""
+    """Return an index since which the answer of `current_of` has not changed."""
     return current.modify_index or max(topic_index(reader, it) for it in served_topics(current))
 
 
 def put_current(tx: Transaction, new: Current) -> None:
-    """Store a row. If it has another revision, the caller has retained that revision."""
+    """Store a row. If its revision changes, the caller must have retained the new revision."""
     old = CURRENT.get(tx, new.app)
     if old and old.revision != new.revision:
         discard(tx, old.revision)
     if not old and (repository := REPOSITORIES.get(tx, new.repository)):
-        # A release of the repository that is on its way has not judged this application.
+        # Void any release of the repository that is in flight: it has not judged this application.
         REPOSITORIES.put(tx, replace(repository, modify_index=tx.index), repository.name)
     CURRENT.put(tx, replace(new, modify_index=tx.index, time_ms=tx.now_ms), new.app)
     tx.touch(_topic(new.app))

@@ -28,13 +28,13 @@ from registry.storage.store import Reader
 #: The prefixes of ids.
 REVISION, TREE, SECRET = "revision-", "tree-", "secret-"
 
-#: The decoded trees that a server keeps. Each read of a name that is not known needs one.
+#: How many decoded trees a server caches. Each read that is served from a head needs its tree.
 _TREES_KEPT: Final = 16
 
 
 class Stored(msgspec.Struct, frozen=True, array_like=True, gc=False):
     packed: bytes
-    key: bytes = b""  # of a secret: the name for permissions, to which its ciphertext is bound
+    key: bytes = b""  # for a secret: the key name for permissions, also bound into the ciphertext
 
 
 class Uses(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -86,7 +86,7 @@ def _decode_tree(packed: bytes) -> Tree:
 
 
 def encode_object(value: Revision | Tree) -> tuple[str, bytes]:
-    """Its id, and its bytes before compression. `EMPTY` has the id "", and is never stored."""
+    """Return an object's id and uncompressed bytes. `EMPTY` has the id "" and is never stored."""
     raw, prefix = msgspec.msgpack.encode(value), TREE if isinstance(value, Tree) else REVISION
     return ("", b"") if value == EMPTY else (prefix + digest_of(raw), raw)
 
@@ -106,7 +106,7 @@ def retain(tx: Transaction, object_id: str, new: Mapping[str, Stored]) -> bool:
 
 
 def discard(tx: Transaction, object_id: str) -> None:
-    """Count one use less, and delete the object after its last."""
+    """Drop one use of an object, and delete the object when no use is left."""
     if (uses := USES.get(tx, object_id)) is None:
         return
     if uses.count > 1:

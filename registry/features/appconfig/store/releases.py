@@ -30,14 +30,14 @@ class Release(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     create_index: int
     time_ms: int
     author: Author | None = None
-    person: str = ""  # who may not approve it (`rights.person_of`)
+    person: str = ""  # the author, who may not approve it (`rights.person_of`)
     message: str = ""
-    commit: str = ""  # of git
+    commit: str = ""  # the git commit
     commit_author: str = ""  # as the client states it. No approval depends on it
     repository: str = ""
     tree: str = ""  # the id of its files, if it became the head of the repository
-    claims: tuple[str, ...] = ()  # those that the repository held with that head
-    applications: tuple[str, ...] = ()  # those that it concerns. Each has a rollout
+    claims: tuple[str, ...] = ()  # the claims that the repository held with this head
+    applications: tuple[str, ...] = ()  # the applications concerned; each has a rollout
     size_bytes: int = 0
     is_purged: bool = False  # whether its files were erased
 
@@ -50,7 +50,7 @@ def part_of(number: int) -> str:
 
 
 def release_topic(number: int) -> Topic:
-    """Touched by each new state of one of its applications."""
+    """Return the topic that is touched when an application of this release changes its state."""
     return ("config-release", str(number))
 
 

@@ -20,15 +20,15 @@ from registry.storage.keys import SEPARATOR
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Service
 
-#: The states of a report. A read gives the first; only the client knows the others.
+#: The states of a report. A read implies "fetched"; the client has to report the other two.
 FETCHED, APPLIED, REJECTED = "fetched", "applied", "rejected"
 
-#: A part of `apply`.
+#: The number of hash buckets for instance ids. `apply` depends on it.
 BUCKETS: Final = 1024
 
 
 def bucket_of(instance: str) -> int:
-    """Stands for an id where a token may not read that."""
+    """Hash an instance's id to a bucket, which can be shown to tokens that may not read the id."""
     return zlib.crc32(fold(instance).encode()) % BUCKETS
 
 
@@ -41,12 +41,13 @@ class Report(msgspec.Struct, frozen=True, gc=False, array_like=True):
     digest: str = ""  # "" if unknown
     state: str = ""  # "" if it has not reported
     error: str = ""  # why it has rejected a newer configuration
-    #: Whether it says "applied" or "rejected" to each release. Then a fetch is no evidence.
+    #: Whether the instance reports "applied" or "rejected" for each release. If so, a mere fetch
+    #: does not show that it runs the release.
     confirms: bool = False
-    time_ms: int = 0  # since when it reports this
+    time_ms: int = 0  # when this report last changed
     follows: bool = False  # whether it takes a new configuration while it runs
     rejected: int = 0  # the release that `error` is about; 0 if unknown
-    since_ms: int = 0  # since when it has `release`
+    since_ms: int = 0  # when the instance got `release`
 
 
 class Reporter(msgspec.Struct, frozen=True):

@@ -99,7 +99,7 @@ def put_repository(tx: Transaction, new: Repository) -> None:
 
 
 def put_claim(tx: Transaction, claim: str, repository: str) -> None:
-    """Give a claim to a repository; with "", to none."""
+    """Give a claim to a repository, or delete the claim if `repository` is ""."""
     if repository:
         CLAIMS.put(tx, Holder(claim, repository), claim)
     else:

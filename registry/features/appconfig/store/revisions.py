@@ -23,16 +23,16 @@ class Override(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A value that is not in the files: it was set by hand, or is a secret."""
 
     name: str
-    profile: str = ""  # "" for all
+    profile: str = ""  # "" for all profiles
     value: str = ""  # JSON
-    secret: str = ""  # in place of a value: the id of the object with its ciphertext
+    secret: str = ""  # for a secret, instead of `value`: the id of the encrypted object
     time_ms: int = 0
     author: tuple[str, ...] = ()  # the fields of `registry.state.authors.Author`
     message: str = ""
 
     @property
     def target(self) -> tuple[str, str]:
-        """A revision has at most one override for each target."""
+        """Return what the override sets. A revision has at most one override for each target."""
         return self.profile, self.name
 
 
@@ -52,7 +52,7 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
         return sorted({each.digest for each in files} | {each.digest for each in layers} | secrets)
 
     def select(self, profiles: Sequence[str]) -> list[Layer | Override]:
-        """What applies to these profiles, the lowest first."""
+        """Return the layers and overrides that apply to these profiles, the lowest first."""
         positions = self.content.positions(profiles)
         overrides = [each for each in self.overrides if each.profile in positions]
         overrides.sort(key=lambda each: positions[each.profile])

@@ -103,13 +103,13 @@ def validate_approver(permissions: Permissions, app: str) -> None:
 
 
 def person_of(reader: Reader, accessor: str) -> str:
-    """Who holds a token: the subject of its login. Any other token counts as a person itself."""
+    """Return who holds a token: the subject of its login. Other tokens each count as a person."""
     token = find_token(reader, accessor) if accessor else None
     return token.subject if token and token.subject else accessor
 
 
 def shown_revision(permissions: Permissions, revision: Revision) -> Revision:
-    """The revision with those authors of its overrides that the token may see."""
+    """Return the revision without the authors of overrides that the token may not see."""
 
     def shown(override: Override) -> Override:
         author = shown_author(permissions, Author(*override.author))

@@ -9,22 +9,22 @@ from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.secret_rows import SecretsQuery, SecretValue
 from registry.storage.store import Reader
 
-#: The secrets of one revision.
+#: The most secrets in one revision.
 SECRETS_MAX: Final = 256
 
 _Secrets = dict[str, tuple[bytes, SecretValue]]
 
 
 class ReadSecrets(SecretsQuery, tag="config-secrets", frozen=True, kw_only=True):
-    """Each of these secrets that is still stored, by id, with its key.
+    """Returns the key and the value of each of these secrets that is still stored, by id.
 
-    Its `plain` value is JSON. It is empty unless the token has `read-secret` on that key.
+    The `plain` value is JSON. It is empty unless the token has `read-secret` on the key.
     """
 
     ids: tuple[str, ...]
 
     authorize = any_token
-    visible = unfiltered  # an id is random, and comes with the name of its secret
+    visible = unfiltered  # ids are random, so a caller with an id already knows the name
 
     def run(self, reader: Reader) -> tuple[int, _Secrets]:
         wanted = (each for each in self.ids[:SECRETS_MAX] if each.startswith(SECRET))
