@@ -27,7 +27,7 @@ _VARIABLE: Final = re.compile(r"\$\{([^${}]*)\}")
 
 _TEMPLATED: Final = "templated-policy"
 
-#: BindType -> the test for its names.
+#: For each `BindType`, the function that says whether a bound name is valid.
 _NAME_TESTS: Final[Mapping[str, Callable[[str], bool]]] = {
     "service": is_identity_name,
     "node": is_identity_name,
@@ -47,7 +47,10 @@ class _Selectable(TypedDict):
 
 
 class Scope(NamedTuple):
-    """How rules name the claims: the first word of the variables, and what selectors see."""
+    """How binding rules refer to the claims of one login type.
+
+    `word` begins each variable, as in `${value.team}`. `selectable` has the fields for selectors.
+    """
 
     word: str = "value"
     selectable: type = _Selectable
@@ -77,13 +80,13 @@ def _unknown_variable_error(field: str, text: str, known: _Variables) -> str | N
 def name_format_error(
     method: AclAuthMethod, scope: Scope, value_names: Sequence[str]
 ) -> str | None:
-    """The error in the `TokenNameFormat` of a method whose logins have these values, or None."""
+    """Return why `TokenNameFormat` is invalid, or None. `value_names` are the usable claims."""
     known = _name_variables(method, scope.variables(dict.fromkeys(value_names, "")))
     return _unknown_variable_error("TokenNameFormat", method.token_name_format, known)
 
 
 def rule_error(rule: BindingRule, scope: Scope, value_names: Sequence[str]) -> str | None:
-    """The error in a rule for a method whose logins have these values, or None."""
+    """Return why a binding rule is invalid, or None. `value_names` are the usable claims."""
     try:
         compile_expression(rule.selector, scope.selectable)
     except InvalidFilter as invalid:
@@ -171,11 +174,11 @@ def _bound(
 ) -> str:
     def value_of(variable: re.Match[str]) -> str:
         value = variables.get(variable[1].strip(), "")
-        # The lower case of the Kelvin sign is "k": it must not give the name of another client.
+        # Lower only ASCII. The Kelvin sign would become "k", and could give another client's name.
         return value.lower() if value.isascii() else value
 
     name = _VARIABLE.sub(value_of, pattern)
-    # Without its claim, `admin${value.team}` must not become `admin`.
+    # Refuse a missing claim: `admin${value.team}` must not become `admin`.
     is_complete = all(map(value_of, _VARIABLE.finditer(pattern)))
     if not (is_complete and is_valid(name)):
         raise Rejected(

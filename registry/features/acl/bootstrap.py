@@ -32,20 +32,20 @@ class AclBootstrap:
         self._reset_file = settings.data_dir / RESET_FILE if settings.data_dir else None
 
     async def bootstrap(self, call: AclBootstrapCall) -> Token:
-        """Create the first management token, or another one if the reset file has the index."""
+        """Create the first management token. The reset file can allow a further token."""
         await self._state.admit(ReadOptions())
         reader = self._state.machine.reader
         if self._setup.is_needed(reader):
-            await self._state.propose(self._setup)  # a configured master token comes first
+            await self._state.propose(self._setup)  # stores a configured master token first
         reset_index = await asyncio.to_thread(self._reset_index)
         command = BootstrapAcl(reset_index=reset_index, secret=call.bootstrap_secret)
-        # Any client can ask, so a refusal must not cost an entry of the log.
+        # Any client can ask, so check before proposing: a refusal must not grow the log.
         result: Token | Refused = command.refusal(reader) or await self._state.propose(command)
         if isinstance(result, Refused):
             raise (PermissionDenied if result.kind == "forbidden" else Rejected)(result.reason)
         logger.info("ACL bootstrap completed: accessor=%s", result.accessor_id)
         if self._reset_file is not None:
-            with suppress(OSError):  # its index is no longer valid anyway
+            with suppress(OSError):  # a leftover file is harmless: its index is outdated
                 await asyncio.to_thread(self._reset_file.unlink)
         return result
 

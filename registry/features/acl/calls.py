@@ -18,7 +18,7 @@ class AclBootstrapCall(LeaderCall[Token], frozen=True, array_like=True):
     authorize = any_token
     ignores_token = True
 
-    bootstrap_secret: str = ""  # "" = a random one
+    bootstrap_secret: str = ""  # "" for a random secret
 
 
 class AclReplicationCall(LeaderCall[AclReplicationStatus], frozen=True, array_like=True):
@@ -35,7 +35,7 @@ class LoginCall(LeaderCall[Token], frozen=True, array_like=True):
     rpc_name, is_write = "ACL.Login", True
     method = "login"
     repeatable = False
-    takes_s = 10.0  # the time limit of a login type
+    takes_s = 10.0  # the time that a login type has to verify the token
     authorize = any_token
     ignores_token = True
 
@@ -52,7 +52,7 @@ class OidcAuthUrlCall(LeaderCall[str], frozen=True, array_like=True):
 
     rpc_name = "ACL.OIDCAuthURL"
     method = "oidc-auth-url"
-    takes_s = 20.0  # for the discovery document and the keys
+    takes_s = 20.0  # time to fetch the provider's discovery document and keys
     authorize = any_token
     ignores_token = True
 
@@ -71,7 +71,7 @@ class OidcCallbackCall(LeaderCall[Token], frozen=True, array_like=True):
     rpc_name, is_write = "ACL.OIDCCallback", True
     method = "oidc-callback"
     repeatable = False
-    takes_s = 30.0  # also for the code and UserInfo
+    takes_s = 30.0  # includes redeeming the code and fetching UserInfo
     authorize = any_token
     ignores_token = True
 

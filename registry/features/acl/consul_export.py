@@ -1,7 +1,8 @@
 """Writes the tokens, policies, roles, auth methods and binding rules for Consul.
 
-No token may gain a right. To omit a source of rules is not safe, because it may deny something.
-So an identity, a template or a legacy text that the version lacks becomes an ordinary policy.
+No token may gain a right by the export. An older Consul may lack some kinds of identities,
+templates or legacy rules. Omitting them is not safe, because they may deny something, so they are
+written as ordinary policies.
 """
 
 from __future__ import annotations
@@ -32,7 +33,8 @@ _Holder = TypeVar("_Holder", Token, AclRole)
 
 _TOKEN, _POLICY, _ROLE, _RULE, _METHOD = 17, 19, 23, 25, 27
 
-#: The first version that has each. 1.17.0 lacks two templates, and `oidc` is in the paid edition.
+#: The first version of Consul that supports each name in the tables below. 1.17.0 lacks two
+#: templates, and `oidc` is in the paid edition.
 _BIND_TYPES: Final = {"node": (1, 8, 1), "templated-policy": (1, 17, 1), "policy": (1, 18)}
 _METHOD_TYPES: Final = {"kubernetes": (1, 5), "jwt": (1, 8), "aws-iam": (1, 12)}
 _MESH_RULES = _NO_LEGACY_TOKENS = (1, 11)
@@ -59,7 +61,7 @@ def write_records(exporter: Exporter) -> None:
 
 
 def _is_from_consul(record: Policy | Token) -> bool:
-    """Whether the text is still that of Consul's snapshot, and ranks its levels as we do."""
+    """Whether the rules are unchanged since their import, and Consul reads them as we do."""
     return bool(record.consul_hash) and not has_capital_level(record.rules)
 
 
@@ -72,12 +74,13 @@ def _readable(exporter: Exporter, policy: Policy) -> Policy:
 
 def _fields(exporter: Exporter, record: Policy | AclRole | Token, *without: str) -> dict[str, Any]:
     fields = exporter.fields(record, "consul_hash", *without)
-    fields = {name: value for name, value in fields.items() if value}  # empty lists are nil
+    # Consul stores an empty list as nil.
+    fields = {name: value for name, value in fields.items() if value}
     return fields | {"Hash": record.consul_hash or _shown_hash(exporter.reader, record)}
 
 
 def _shown_hash(reader: Reader, record: Policy | AclRole | Token) -> bytes:
-    """Consul only compares hashes, so a record keeps that of our API, which covers no secret."""
+    """Return the hash that our API shows. Consul only compares hashes, so it accepts ours."""
     if isinstance(record, Token):
         record = replace(with_current_links(reader, record), secret_id="")
     elif isinstance(record, AclRole):
@@ -111,7 +114,7 @@ def _token_fields(exporter: Exporter, token: Token) -> dict[str, Any]:
 
 
 class _Holders:
-    """Changes tokens and roles for the version, and writes the policies that they then need."""
+    """Adapts tokens and roles to the version of Consul, and writes the policies they then need."""
 
     def __init__(self, exporter: Exporter) -> None:
         self._exporter = exporter
@@ -119,7 +122,7 @@ class _Holders:
         self._gains_mesh = lru_cache(1024)(self._would_gain_mesh)
 
     def gains_mesh(self, stored: Token) -> bool:
-        sources = Token(  # many tokens have the same
+        sources = Token(  # the cache key, which many tokens share
             policies=stored.policies,
             roles=stored.roles,
             templated_policies=stored.templated_policies,
@@ -142,7 +145,7 @@ class _Holders:
         return replace(token, legacy_type="", rules="")
 
     def _stays_legacy(self, token: Token) -> bool:
-        """In Consul, type and rules count exactly if the token has no links and identities."""
+        """Whether to export a legacy token as such. Consul requires no links and no identities."""
         if not self._exporter.is_before(*_NO_LEGACY_TOKENS):
             return False
         if token.legacy_type == "management":
@@ -175,9 +178,14 @@ class _Holders:
         return replace(holder, policies=holder.policies + links, consul_hash=b"")
 
     def _policy(self, text: RenderedPolicy) -> AclLink:
-        """Each datacenter gets the same id: replication deletes what the primary lacks."""
+        """Write the policy once, and return a link to it.
+
+        The id is derived from the text, so that each datacenter exports the same id. Replication
+        would delete a policy that the primary datacenter lacks.
+        """
         reader, index = self._exporter.reader, self._exporter.index
-        for attempt in itertools.count():  # one from an earlier snapshot may have been edited
+        # Find a free id. A policy from an earlier export may have been edited, so do not reuse it.
+        for attempt in itertools.count():
             policy_id = str(uuid.uuid5(uuid.NAMESPACE_OID, repr((attempt, *text))))
             name = f"{re.sub('[^A-Za-z0-9_]', '-', text.title)[:100]}-{policy_id[-12:]}"
             if not (POLICIES.get(reader, policy_id) or POLICIES.named(reader, name)):
@@ -198,7 +206,7 @@ class _Holders:
 
 
 def _method(exporter: Exporter, method: AclAuthMethod) -> None:
-    """Consul stores a type or a setting that it does not know, and then refuses the logins."""
+    """Export an auth method. Report a loss if Consul would store it but refuse its logins."""
     if method.max_token_ttl_ns and exporter.is_before(1, 8):
         reason = "their tokens would never expire; their binding rules are omitted too"
         exporter.skip("auth methods", method.name, reason)

@@ -95,7 +95,7 @@ def _token(importer: Importer, record: Any) -> None:
 
 
 def _hash(fields: Fields) -> bytes:
-    """Consul's hash of a record. Empty if it has none: then ours is shown."""
+    """Return Consul's hash of a record. If it is empty, the API shows our own hash."""
     found: bytes = fields.take("Hash", bytes)
     return found if len(found) <= _HASH_BYTES_MAX else b""
 
@@ -112,7 +112,7 @@ def _old_token(importer: Importer, record: Any) -> None:
 
 def _save_token(importer: Importer, token: Token) -> None:
     tx = importer.tx
-    if not token.accessor_id:  # Consul gives it to legacy tokens in the background
+    if not token.accessor_id:  # Consul may not have given a legacy token an accessor yet
         is_anonymous = token.secret_id == ANONYMOUS_SECRET
         token = replace(
             token, accessor_id=ANONYMOUS_ACCESSOR if is_anonymous else str(uuid.uuid4())
@@ -156,7 +156,7 @@ def _links_error(holder: Token | AclRole) -> str | None:
 def _templated_policies(holder: Fields) -> tuple[TemplatedPolicy, ...]:
     found = [Fields(each, holder) for each in holder.objects("TemplatedPolicies")]
     for each in found:
-        each.ignore("TemplateID")  # it follows from the name
+        each.ignore("TemplateID")  # the template's name determines its id
     return tuple(each.build(TemplatedPolicy) for each in found)
 
 
@@ -167,7 +167,7 @@ def _policy(importer: Importer, record: Any) -> None:
         is_legacy = fields.take("Syntax", int)
         policy = fields.build(Policy, name=name, consul_hash=_hash(fields))
         try:
-            # Each version has its own rules for the built-in policies, in Consul too.
+            # Built-in policies get our own rules, just as each version of Consul sets its own.
             rules = BUILTIN_RULES.get(policy.id) or (
                 translate_rules(policy.rules) if is_legacy else policy.rules
             )
@@ -202,7 +202,8 @@ def _save_named(importer: Importer, table: NamedTable[_Named], record: _Named) -
 
 
 def _auth_method(importer: Importer, record: Any) -> None:
-    from registry.features.acl.bindings import Scope, name_format_error  # loads the filter's parser
+    # A late import, because it loads the parser of filters.
+    from registry.features.acl.bindings import Scope, name_format_error
 
     fields = Fields(record)
     name = fields.take("Name", str)
@@ -245,14 +246,17 @@ def _after_records(importer: Importer, throttle: Throttle) -> None:
 
 
 def _add_read_only_policy(tx: ImportTransaction) -> None:
-    """Older versions of Consul lack it. `SetUpAcl` would also rewrite the management policy."""
+    """Add the built-in read-only policy, which older versions of Consul lack.
+
+    `SetUpAcl` could add it, but would also rewrite the management policy.
+    """
     if POLICIES.get(tx, MANAGEMENT_POLICY_ID) and not POLICIES.get(tx, READ_ONLY_POLICY.id):
         tx.record_indexes = tx.index, tx.index
         POLICIES.save(tx, READ_ONLY_POLICY)
 
 
 def _validate_binding_rules(importer: Importer, throttle: Throttle) -> None:
-    """In the snapshot, they come before their auth methods."""
+    """Validate the rules last, because a snapshot lists them before their auth methods."""
     from registry.features.acl.bindings import Scope, rule_error
 
     @lru_cache(1)  # the rules are ordered by method
@@ -273,7 +277,7 @@ def _validate_binding_rules(importer: Importer, throttle: Throttle) -> None:
 
 
 def _table_index(importer: Importer, record: Any) -> None:
-    """Only the index of the bootstrap counts: without it, a reset file would need another one."""
+    """Import the index of the ACL bootstrap, so that a reset file needs the same number."""
     fields = Fields(record)
     if fields.take("Key", str) == "acl-token-bootstrap":
         _close_bootstrap(importer, fields.unsigned("Value"))
@@ -289,7 +293,10 @@ def _close_bootstrap(importer: Importer, index: int) -> None:
 
 
 def _namespace(importer: Importer, record: Any) -> None:
-    """Its format is not public. The only ids in it link policies and roles for all its tokens."""
+    """Skip a namespace, but refuse it if it gives default policies or roles to its tokens.
+
+    The format of the record is not public, so any UUID in it is taken for such a link.
+    """
     with importer.record("namespaces", "", Fields(None)):
         refuse_on(
             _UUID.search(repr(plain(record))) and "default policies or roles are not supported"

@@ -1,7 +1,8 @@
-"""Rule texts that mean the same to Consul as to us.
+"""Rewrites ACL rules so that Consul reads them as we do.
 
 The two parsers agree on the usual form. Beyond it they differ: for example, Consul lets "write"
-beat "DENY", and fails each token of a policy that it cannot read. So other texts are written anew.
+beat "DENY", and fails each token of a policy that it cannot read. So rules in an unusual form are
+rewritten.
 """
 
 from __future__ import annotations

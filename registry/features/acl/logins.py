@@ -53,16 +53,16 @@ from registry.values.quote import quote
 BEARER_LENGTH_MAX: Final = 64 << 10
 DESCRIPTION_LENGTH_MAX: Final = 8 << 10
 VERIFYING_MAX: Final = 256
-#: The redirect URI and the description of a login with a browser, which become a part of a URL,
-#: and its client nonce.
+#: The length limit for the redirect URI, the description and the client nonce of a browser login.
+#: The first two become a part of a URL.
 START_LENGTH_MAX: Final = 1 << 10
 
-#: The `MaxTokenTTL` of a method for browsers that is written without one: a working day.
+#: The default `MaxTokenTTL` of an auth method for browsers: a working day.
 BROWSER_TOKEN_TTL_NS: Final = 8 * 3600 * SECOND
 
 
 class Logins:
-    """Exists on servers with access control."""
+    """Verifies logins and creates their tokens. Only servers with access control have it."""
 
     def __init__(
         self,
@@ -147,7 +147,7 @@ class Logins:
             self._verifying -= Counter([method.name])  # also removes a count of zero
 
     def preparations(self) -> list[WriteStep]:
-        """These raise `Rejected` for an invalid command."""
+        """Return the leader's checks of commands. Each raises `Rejected` for an invalid command."""
         return [
             preparation(PREPARATION.name, SetAuthMethod, self._prepare_method),
             preparation(PREPARATION.name, SetBindingRule, self._prepare_rule),

@@ -19,7 +19,7 @@ from registry.values.bounded_dict import BoundedDict
 #: Each probe may ask another system, so only the first methods by name are checked.
 METHODS_MAX = 32
 
-#: The time limit of a probe, which is within that of the check, and how long a success counts.
+#: The time limit of a probe (shorter than the self-check's), and how long a success is cached.
 PROBE_S, PASSED_S = 1.5, 60.0
 
 

@@ -1,4 +1,4 @@
-"""What administration adds to a server."""
+"""Connects the administration of access control to a server."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ NOT_RECORDING: Final = 'it records nothing; set acl.mode = "observe" or acl.reco
 
 
 class ServerUsage(msgspec.Struct, frozen=True):
-    """The record of one server, or the reason why it is missing."""
+    """The permissions that one server has seen a token use, or why that server cannot say."""
 
     node: str
     usage: TokenUsage | None = None
@@ -67,7 +67,10 @@ class ReportUsageCall(Call[None], frozen=True, array_like=True):
     used: tuple[Permission, ...]
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        """The check is the whole effect: a token can only report what it could do itself."""
+        """Check each reported permission, which also records it as used.
+
+        So a token can report only what it is allowed to do.
+        """
         if len(self.used) > REPORTED_MAX:
             raise Rejected(f"a report may have {REPORTED_MAX} entries at most")
         permissions.record(self.used)

@@ -23,18 +23,19 @@ from registry.values.limits import QUOTED, escaped_json
 
 T = TypeVar("T")
 
-#: The size of one text, and of the parameters or the subjects. They count as they are written: an
-#: escaped character takes six bytes.
+#: The size limits for one text, and for the list of parameters or subjects. They apply to the
+#: written form, in which an escaped character takes six bytes.
 _TEXT_BYTES_MAX: Final = 256
 _LIST_BYTES_MAX: Final = 2048
 
-#: A shorter token may be an ordinary word. Hiding that word in a key would reveal the token.
+#: Shorter tokens are not redacted. Such a token may be an ordinary word, and hiding that word in a
+#: key would reveal the token.
 _SEARCHED_TOKEN_LENGTH_MIN: Final = 16
 
 _UUID: Final = re.compile(r"([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 #: The legacy API names a token by its secret.
 _SECRET_ARGUMENTS: Final = ("/v1/acl/destroy/", "/v1/acl/info/", "/v1/acl/clone/")
-#: These take an accessor, which is easily confused with the secret.
+#: These paths take an accessor, but users often pass the secret by mistake.
 _ACCESSOR_ARGUMENTS: Final = ("/v1/acl/token/", "/v1/acl/rules/translate/", "/v1/acl/suggest/")
 #: Parameters that may contain a credential, or a stored value to search for.
 _SECRET_PARAMETER: Final = re.compile(
@@ -99,8 +100,8 @@ def cleaned(fields: Mapping[str, Any], token: str) -> dict[str, Any]:
 def _cleaned_text(text: str, token: str) -> str:
     if len(token) >= _SEARCHED_TOKEN_LENGTH_MIN:
         text = text.replace(token, HIDDEN)
-    # A client that joins or escapes a URL wrongly moves its token into the path or a value.
-    # Redact more than is shown, because only the `@` after a password identifies it.
+    # A client that joins or escapes a URL wrongly moves its token into the path or a value. Redact
+    # before truncating, because a password is only recognized by the `@` that follows it.
     redacted = redact_urls(text[: QUOTED.maximum], HIDDEN)
     shown = valid_text(redacted[:_TEXT_BYTES_MAX])
     is_cut = len(text) > QUOTED.maximum or len(redacted) > _TEXT_BYTES_MAX

@@ -40,7 +40,7 @@ NOT_LOGGED: Final = "The audit log cannot be written, so the request was not exe
 #: `/v1/status/leader` must still get a response.
 ACCESSOR_TIMEOUT_S: Final = 0.5
 
-#: The refusals of requests without a valid token that are logged in one period.
+#: The most refused requests without a valid token that are logged per period.
 REFUSALS_MAX, PERIOD_S = 60, 60.0
 
 _UNKNOWN: Final = {"accessor_id": "", "error": "unknown token"}
@@ -50,9 +50,10 @@ _UNRESOLVED: Final = {"accessor_id": "", "error": "the token could not be resolv
 class AuditLog:
     """An `Interceptor` that logs every request that no filter excludes, also rejected ones.
 
-    Refusals without a valid token are limited. Only the response shows a refusal, so while the
-    limit is reached, the first line of such a request waits for it. An enforced sink cannot wait:
-    it gets all lines.
+    Refused requests without a valid token are rate-limited, so that they cannot flood the log. Only
+    the response shows whether a request is refused. So at the limit, the first line of a request
+    without a valid token is held back until then. An enforced sink must have the first line before
+    the request runs, so it gets all lines.
     """
 
     def __init__(self, agent: AgentFacade) -> None:
@@ -81,14 +82,14 @@ class AuditLog:
     ) -> ApiResponse:
         path = decode_path(incoming.raw_path)
         if (match := incoming.match) is None:
-            path = clean_path(path)  # of the redirect
+            path = clean_path(path)  # the target of the redirect
             match = router.find(path)
         if not (stages := self._stages(incoming.method, path)):
             return await call_next(incoming)
         try:
             query = parse_query(incoming.query)
         except (ValueError, TooLarge):
-            query = NO_PARAMETERS  # the request fails, too
+            query = NO_PARAMETERS  # the handler will reject the query too
         token = sent_token(query, incoming)
         # Resolved first, because the request may delete its own token.
         auth = await self._auth(token or incoming.default_token(self._agent))
@@ -96,7 +97,8 @@ class AuditLog:
         event = {"id": str(uuid.uuid4()), "auth": auth, "request": request}
 
         def line(stage: str, **more: Any) -> bytes:
-            # If any text counted as a token, a client could hide the key that it writes.
+            # Redact only a real token. Otherwise a client could hide the key that it writes by
+            # sending that key as its token.
             hidden = token if auth["accessor_id"] else ""
             return event_line("HTTPEvent", cleaned(event | more | {"stage": stage}, hidden))
 
@@ -127,7 +129,10 @@ class AuditLog:
                     sink.add(last)
 
     def _omits_refusal(self, is_limited: bool) -> bool:
-        """Count a refusal. A request that began below the limit has its first line, and stays."""
+        """Count a refusal, and return whether to omit it.
+
+        Never omit one with a logged first line.
+        """
         if self._refusals.is_full and not is_limited:
             return False
         return not self._refusals.admits()
@@ -182,7 +187,7 @@ def _matches(text: str, patterns: Sequence[str]) -> bool:
 
 
 def _is_refusal(outcome: dict[str, Any]) -> bool:
-    """A 404 is the ordinary answer for a missing key."""
+    """Whether the request was refused. 404 does not count: it is usual for a missing key."""
     status: str = outcome["status"]
     return status.startswith("4") and status != "404"
 

@@ -73,7 +73,7 @@ class AuditWriter:
         self.is_enforced = sink.delivery_guarantee == "enforced"
         self._batch_bytes_max = min(BATCH_BYTES_MAX, sink.rotate_bytes or BATCH_BYTES_MAX)
         self._loop = asyncio.get_running_loop()
-        self._batches: deque[_Batch] = deque()  # the thread has the first one
+        self._batches: deque[_Batch] = deque()  # the thread is writing the first batch
         self._queued_bytes = 0
         self._lost = 0  # lost lines that the file does not mention yet
         self._to_thread: SimpleQueue[tuple[bytes, int] | None] = SimpleQueue()
@@ -151,7 +151,8 @@ class AuditWriter:
             self._refusals.clear(self)
         elif self.is_enforced:
             self._refuse(error)
-            self._retry = self._loop.call_later(RETRY_S, self.add, b"")  # only the line of the gap
+            # The empty line makes the retry write only the line that reports the gap.
+            self._retry = self._loop.call_later(RETRY_S, self.add, b"")
 
     def _lose(self, count: int, error: str) -> None:
         if not self._lost:

@@ -78,7 +78,7 @@ def route_of(pipeline: RequestPipeline) -> ApiRoute:
     async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
         # HEAD needs the body too, for the length after compression.
         response = await call.response(mount.handle, request, method="GET")
-        await call.wait_for_end()  # it closes the file after its last message
+        await call.wait_for_end()  # the handler closes the file after its last message
         response.is_file = True
         return response
 
@@ -118,7 +118,7 @@ class UiFiles(StaticFiles):
     ) -> Response:
         media_type = _media_type(self.get_path(scope))
         response = FileResponse(full_path, media_type=media_type, stat_result=stat_result)
-        # Not the time of modification: in some container images, all files have the same one.
+        # Use ctime, not mtime: in some container images, all files have the same mtime.
         tag = f"{stat_result.st_ctime_ns:x}-{stat_result.st_size:x}"
         return self._tagged(response, tag, scope)
 
@@ -135,8 +135,8 @@ class UiFiles(StaticFiles):
     def _insert_path(self, page: bytes, scope: Scope) -> bytes:
         """Insert the path of the UI, as the browser knows it, into the page.
 
-        Our UI takes what precedes `data-path` in its base for the prefix of the API. Other UIs may
-        not expect a relative base.
+        Our UI derives the prefix of the API from the part of its base before `data-path`. Other UIs
+        may not expect a relative base.
         """
         prefix = named_prefix(Headers(scope=scope), self._path)
         base = path = prefix + self._path

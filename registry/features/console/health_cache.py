@@ -1,8 +1,8 @@
 """The health of all services and nodes, cached between requests.
 
-A row is judged again when its service or node changes. Time also changes it: flapping ends, and
-availability moves. So each minute starts a new list. All readers share it, so it goes by the clock
-of the server, and not by the time that a reader sends.
+A row is computed again when its service or node changes. Rows also change with time alone, as when
+flapping ends, so the cache is cleared each minute. All readers share the cache, so it uses the
+server's clock and not the time that a reader sends.
 """
 
 from __future__ import annotations
@@ -40,7 +40,10 @@ class _HealthCache(PagedCache):
         return not query.name and reads_whole_catalog(permissions)
 
     async def find(self, query: _Query, permissions: Permissions) -> tuple[int, Any]:
-        """A reader waits for the work of an earlier one."""
+        """Answer from the cache.
+
+        Readers take turns, so that they do not repeat each other's work.
+        """
         async with self._reading:
             query = msgspec.structs.replace(query, now_ms=self._now_ms())
             if abs(query.now_ms - self._began_ms) >= AGE_MAX_MS:  # a clock may be set back
@@ -53,7 +56,7 @@ class _HealthCache(PagedCache):
         rows = reader.through(msgspec.structs.replace(query, name=name or "").rows(reader))
         for row in rows:
             found = fold(row.name if isinstance(row, ServiceState) else row.node)
-            if name in (None, found):  # the query takes the name "" for all
+            if name in (None, found):  # a query for the name "" would return all rows
                 yield found, msgspec.msgpack.encode(row)
 
     def answer(

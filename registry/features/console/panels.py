@@ -71,7 +71,8 @@ async def _page(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     found = list(_panels(agent))
     if not request.argument:
-        await request.authorize(Requires("agent", OWN_NODE, "read"))  # it reports on the plugins
+        # The list shows the state of the agent's plugins.
+        await request.authorize(Requires("agent", OWN_NODE, "read"))
         # Relative links stay under the prefix of a proxy.
         base = _base(agent.config)
         shown = [replace(each, path=each.path.removeprefix(base)) for each, _ in found]
@@ -92,9 +93,8 @@ async def _render(request: ApiRequest, shown: PanelObject, panel: IsolatedPanel)
         raise HttpError(400, f"this panel needs the name of a {panel.page} in ?subject=")
     query.pop("token", None)
     requires = Requires(*panel.needs)
-    shown_objects = subjects.of_permission(
-        requires, subject
-    )  # a panel cannot declare single objects
+    # A panel cannot declare the single objects that it shows, so declare its permission.
+    shown_objects = subjects.of_permission(requires, subject)
     request.declare(each._replace(is_prefix=requires.name == EACH) for each in shown_objects)
     permissions = await replace(request, argument=subject).authorize(requires)
     try:

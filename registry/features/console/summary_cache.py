@@ -44,7 +44,7 @@ class SummaryCache(PagedCache):
     async def find(
         self, query: SumUpServices, permissions: Permissions = ALL_PERMISSIONS
     ) -> tuple[int, Any]:
-        """Return the index and the summaries. A reader waits for the work of an earlier one."""
+        """Return the index and the summaries. Readers take turns, so that none repeats the work."""
         async with self._reading:
             return await super().find(query, permissions)
 
@@ -52,7 +52,7 @@ class SummaryCache(PagedCache):
         self, query: SumUpServices, reader: LongReader, name: str | None
     ) -> Iterable[NamedRow]:
         for row in reader.through(SumUpServices(name=name or "").rows(reader)):
-            if name in (None, fold(row.name)):  # the query takes the name "" for all services
+            if name in (None, fold(row.name)):  # a query for the name "" would return all services
                 yield fold(row.name), msgspec.msgpack.encode(row)
 
     def answer(

@@ -71,7 +71,7 @@ LIMIT_S = 5.0
 #: Answers of this age are counted in the metric `dns.stale_queries`.
 STALE_MS = 5000
 
-#: Memory of the replies that are kept.
+#: The memory limit for cached replies.
 REPLY_BYTES_MAX = 16 << 20
 
 #: The memory that the objects of a kept reply and of a record need, besides their bytes.
@@ -90,7 +90,10 @@ class _FromViews(list[FromView]):
 
 
 class _LimitedUses:
-    """The `Source` of a sample. With one use for each record, no instance gets a burst."""
+    """Limits how often a cached sample of instances is used.
+
+    The limit is one use per record, so that the sampled instances get no burst of traffic.
+    """
 
     def __init__(self, source: Source, uses: int) -> None:
         self._source, self._uses_left = source, uses
@@ -122,8 +125,8 @@ class Answerer:
         if rules.recursors:
             from registry.features.dns import recursors  # loads most of dnspython
 
-            recursors.load_transports()  # else the first question would wait for that
-        #: By name in lower case, type and token.
+            recursors.load_transports()  # now, so that the first question need not wait
+        #: The cached replies, by name in lower case, type and token.
         self._replies = Renderings[tuple[bytes, int, str], tuple[Reply, FromView]](REPLY_BYTES_MAX)
         extensions = agent.plugins.from_features(agent_hook, agent.config) if agent.plugins else []
         self._lookups: dict[str, InstanceLookup] = {
@@ -248,7 +251,7 @@ class Answerer:
         if is_denied and (found := await self._resolve_unknown(request, rules)):
             return found
         if is_denied and any(domain.is_subdomain(request.domain_name) for domain in rules.domains):
-            forwarded.set_rcode(Rcode.NOERROR)  # our domain is below this name
+            forwarded.set_rcode(Rcode.NOERROR)  # NXDOMAIN would deny our domain, which is below it
         forwarded.flags |= dns.flags.RA
         return forwarded.to_wire(want_shuffle=False)
 
@@ -276,7 +279,7 @@ class Answerer:
                     step = steps.throw(error)
                 else:
                     if (kept := self._find_kept(request)) and kept[0].draws_max:
-                        # Another question has encoded the pool, and kept it, while this one waited.
+                        # While this question waited, another has encoded and cached the same pool.
                         return replace(kept[0], is_reusable=False)
                     step = steps.send(result)
         except StopIteration as end:
@@ -319,7 +322,8 @@ class Answerer:
         self._count_stale(found.result)
         is_missing = found.result.value is None and agent.datacenter == self.agent.datacenter
         if is_missing and self._is_own_node(step.query):
-            # An agent serves before its first sync, and resolvers would cache NXDOMAIN.
+            # Sync first. An agent serves before its first sync, and resolvers would cache an
+            # NXDOMAIN for its own services.
             await self.agent.sync_local()
             return Found(await read(agent, step.query, ReadOptions()))
         return found

@@ -156,7 +156,7 @@ async def _judge(
     request: ApiRequest, lookup: Lookup, rules: Rules, found: ReadResult
 ) -> tuple[list[str], list[DnsInstanceObject]]:
     """Return the problems of the name, and the verdict on each instance."""
-    if not found.value:  # the caller learns nothing about the DNS token
+    if not found.value:  # a caller that sees no instance learns nothing about the DNS token
         return [], []
     name_error = explanation.name_error(lookup, rules) or await _ambiguity_error(
         request, lookup, rules
@@ -207,7 +207,7 @@ async def _denials(
         return _no_denials
     visible = {(each.node.node, each.service.id) for each in read.value}
     reads_service = (await agent.permissions()).enforced.would_allow("service", service, "read")
-    is_local = agent.is_home  # elsewhere, other policies may apply
+    is_local = agent.is_home  # another datacenter may have other policies
 
     def denials(each: InstanceHealth) -> list[str]:
         if (each.node.node, each.service.id) in visible:

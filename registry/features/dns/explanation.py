@@ -29,7 +29,7 @@ def lookup_of(text: str, rules: Rules) -> Lookup | None:
     except ValueError:
         return Lookup(LookupKind.SERVICE, text)
     zone = zone_of(name, rules.domains)
-    if zone is None or name == zone:  # the servers' service has the name of the default domain
+    if zone is None or name == zone:  # "consul" is both the default domain and a service
         return Lookup(LookupKind.SERVICE, text)
     return parse(name, zone, RdataType.SRV)
 
@@ -60,7 +60,7 @@ def name_warning(lookup: Lookup) -> str | None:
 
 @dataclass(frozen=True)
 class Judge:
-    """Judges the instances for one name. Reasons are clauses about the instance."""
+    """Explains for one DNS name why each instance is in the answers or not."""
 
     lookup: Lookup
     rules: Rules
@@ -68,7 +68,7 @@ class Judge:
 
     @cached_property
     def _weights(self) -> dict[tuple[str, str], int]:
-        """Of the instances in answers, by node and id."""
+        """Return the weights of the instances that answers may have, by node and id."""
         asked, rules = selected(self.lookup, self.instances), self.rules
         found = traffic.preferred(asked, rules.locality, only_passing=rules.only_passing)
         return {(each.node.node, each.service.id): traffic.weight_of(each) for each in found}
@@ -94,7 +94,7 @@ class Judge:
         return found
 
     def limits(self, instance: InstanceHealth) -> list[str]:
-        """Return what a client may not expect of the answers that have the instance."""
+        """Return the caveats for an instance that answers may have."""
         found, ip = [], records.ip_of(self._address(instance))
         if instance.fails_open:
             found.append("it does not pass, but too few do, so the service fails open")

@@ -72,7 +72,7 @@ _FAILING_OPEN = b"\0\0failing open"
 #: The EDNS options for the client's subnet (RFC 7871) and for an extended error (RFC 8914).
 ECS, EDE = 8, 15
 
-# Plain integers: each operator of `dns.flags.Flag` is a call in Python.
+# Plain integers are faster: each operator of `dns.flags.Flag` is a Python call.
 _QR, _AA, _TC, _RD, _RA, _CD = (
     int(dns.flags.Flag[name]) for name in ("QR", "AA", "TC", "RD", "RA", "CD")
 )
@@ -255,11 +255,12 @@ class _Response:
         self.answers: list[bytes] = []
         self._authority: list[bytes] = []
         self._additional: list[bytes] = []
-        self._seen: set[Record] = set()  # in the additional section
+        self._seen: set[Record] = set()  # the records already in the additional section
         self._opt = _opt_record(request.edns, reply) if request.edns else b""
         self._answers_end = HEADER_BYTES + len(request.name) + _PAIR.size
         self._room = request.bytes_max - self._answers_end - len(self._opt)
-        self._is_small = request.bytes_max == UDP_BYTES  # these count without compression
+        # The size of a plain UDP response is counted without compression.
+        self._is_small = request.bytes_max == UDP_BYTES
         #: The short forms of the names that the packet already has.
         self._names = {ASKED: _QUESTION_POINTER if rules.compress else request.name}
 

@@ -53,7 +53,8 @@ class Lookup:
     datacenter: str = ""
     port: str = ""  # name of a port; "" for the default port
     is_srv_only: bool = False  # `_SERVICE._TAG` without `service` has no other records
-    #: Those before `service`, unless the name has the form of RFC 2782, which has only one reading.
+    #: The labels before `service`, for `other_readings`. Empty for the form of RFC 2782, which is
+    #: not ambiguous.
     labels: tuple[str, ...] = field(default=(), compare=False)
 
 
@@ -98,7 +99,7 @@ def parse(name: Name, zone: Name, rdtype: int) -> Lookup | None:
 
 def _lookup(kind: LookupKind, before: list[str], after: list[str], rdtype: int) -> Lookup | None:
     """`before` and `after` are the labels on both sides of the keyword."""
-    if kind is LookupKind.ADDRESS and before:  # it is the same everywhere
+    if kind is LookupKind.ADDRESS and before:  # an address does not depend on the datacenter
         return Lookup(kind, before[0]) if len(before) == 1 else None
     if (given := _qualifiers(after)) is None:
         return None

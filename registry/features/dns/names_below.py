@@ -80,7 +80,7 @@ class DottedServices(Query, tag="dotted-services", frozen=True, kw_only=True):
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[str]]:
         dotted = (each for each in _first_instances(reader) if "." in each.name)
         names = (_reversed(each.name) for each in dotted if may_read_service(permissions, each))
-        # Without an index, a further instance of a service sends nothing to the agents.
+        # Return no index, so that agents get an update only when the list of names changes.
         return 0, sorted(names)
 
 

@@ -43,7 +43,8 @@ _VALUE_ONLY_PREFIX = "rfc1035-"
 #: Name of the tagged address for clients in other datacenters.
 _WAN = "wan"
 
-#: By the type of a question and the bytes of an address.
+#: The family to look for when an address does not fit the question, by the question's type and the
+#: address's length in bytes.
 _OTHER_FAMILY: dict[tuple[int, int], str] = {(A, 16): "ipv4", (AAAA, 4): "ipv6"}
 
 _OUTER_BLANKS = re.compile(r"\A[ \t]+|(?<![ \t])[ \t]+\Z")

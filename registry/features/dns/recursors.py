@@ -42,7 +42,7 @@ _backend = partial(dns.asyncbackend.get_backend, "asyncio")
 
 
 def load_transports() -> ModuleType:
-    """Import them only for an agent with recursors: they load libraries for HTTP and QUIC."""
+    """Import dnspython's transports. They load HTTP and QUIC, so call this only with recursors."""
     _backend()
     return import_module("dns.asyncquery")
 

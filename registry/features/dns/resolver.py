@@ -109,7 +109,7 @@ class Read(msgspec.Struct, frozen=True):
 
     query: Query
     datacenter: str = ""
-    #: It only refines an earlier read. In an outage, its result may be None.
+    #: Whether the read only refines an earlier read. If so, its result may be None in an outage.
     is_optional: bool = False
 
 
@@ -177,7 +177,7 @@ def resolve(
 
 
 def draw(reply: Reply, records_max: int, rng: random.Random) -> Reply:
-    """Return the reply for one response: of a pool, up to `records_max` + 1 random answers."""
+    """Return the reply for one response. From a pool, draw up to `records_max` + 1 answers."""
     if not reply.draws_max:
         return reply
     pool, count = reply.answers, min(reply.draws_max, records_max + 1)
@@ -188,11 +188,11 @@ def draw(reply: Reply, records_max: int, rng: random.Random) -> Reply:
 
 
 def _cuts(weights: Iterable[int]) -> list[int]:
-    """For descending weights, the cumulative odds that a response draws from the first 1, 2, ….
+    """For descending weights, return the cumulative odds of answering with the k heaviest.
 
-    An order by weight would not reach clients that use all addresses, nor pass a resolver that
-    rotates them. So a response has the k heaviest, shuffled, with the odds k * (w[k] - w[k+1]).
-    Each of them gets 1/k of its traffic. Summed over all k, that is the weight of each address.
+    Ordering addresses by weight would not work: some clients use all addresses, and some resolvers
+    rotate them. So a response has only the k heaviest, shuffled, with the odds k * (w[k] - w[k+1]).
+    Each address in it gets 1/k of its traffic. Summed over all k, each address gets its weight.
     """
     steps = enumerate(pairwise([*weights, 0]), start=1)
     return list(accumulate(count * (weight - lower) for count, (weight, lower) in steps))
@@ -247,9 +247,10 @@ class _Search:
         self.origin, self.rdtype = _wire(self.zone), self.question.rdtype
         #: The datacenter and the TTL of the records. A lookup may change both.
         self.datacenter, self.ttl = self.rules.datacenter, self.rules.node_ttl
-        #: The reply about the target of the alias that this name is, if it is one.
+        #: If the name is an alias: the reply about its target.
         self.target: Reply | None = None
-        #: Whether the reply may answer later questions. Chance, plugins and aliases rule that out.
+        #: Whether the reply may answer later questions. Randomness, plugins and aliases rule that
+        #: out.
         self.is_reusable = self.rules.age_max_s is not None and not self.depth
 
     @property
@@ -262,7 +263,7 @@ class _Search:
         return self.rules.translate_wan and self.datacenter != self.rules.datacenter
 
     def reply(self) -> Steps[Reply]:
-        """The end of a chain of aliases decides the code and the SOA record (RFC 6604, 2308)."""
+        """Find the reply. After aliases, the last name decides code and SOA (RFC 6604, 2308)."""
         reply = yield from self._own_reply()
         if self.target is not None and self.rdtype in (RdataType.A, RdataType.AAAA):
             return structs.replace(reply, rcode=self.target.rcode, authority=self.target.authority)
@@ -281,7 +282,8 @@ class _Search:
                 case LookupKind.ADDRESS:
                     return self._address(lookup.name)
                 case LookupKind.BRANCH:
-                    if self.datacenter != self.rules.datacenter:  # raises if it does not exist
+                    # The read raises for an unknown datacenter.
+                    if self.datacenter != self.rules.datacenter:
                         yield Read(NodeServices(node=""), self.datacenter)
                     return self._no_data()
                 case LookupKind.ZONE:
@@ -304,7 +306,7 @@ class _Search:
         return Reply(authority=[self.soa])
 
     def _no_such_name(self, *, has_names_below: bool = False) -> Reply:
-        """NXDOMAIN also denies all names below this one (RFC 8020), so those make it NODATA."""
+        """Answer NXDOMAIN, or NODATA if names exist below, which NXDOMAIN would deny (RFC 8020)."""
         name = self.question.name
         if has_names_below or any(domain.is_subdomain(name) for domain in self.rules.domains):
             return self._no_data()
@@ -388,7 +390,7 @@ class _Search:
         return (yield from self._instances(wanted, lookup.port))
 
     def _has_family(self, instance: InstanceHealth) -> bool:
-        """False if its address is of the other family. Then a farther zone may have to answer."""
+        """Whether the instance has a host name, or an address of the requested IP family."""
         host = self._host_of(instance)
         return records.ip_of(host) is None or self._address_record(host) is not None
 
@@ -438,9 +440,9 @@ class _Search:
     def _instances(
         self, found: list[InstanceHealth], port: str = "", *, is_sorted: bool = False
     ) -> Steps[Reply]:
-        """Answer with healthy instances: a pool if the reply is reusable, else the first.
+        """Answer with healthy instances: a pool if the reply is reusable, else the first few.
 
-        `port` is the name of a port. With `is_sorted`, their order goes before their weights.
+        `port` is the name of a port. With `is_sorted`, the given order wins over the weights.
         """
         limit = len(found) if self.is_reusable else self.question.records_max + 1
         answers, most = [], limit
@@ -465,12 +467,12 @@ class _Search:
         )
 
     def _by_weight(self, found: list[InstanceHealth]) -> Steps[Reply]:
-        """Answer with addresses. One that instances share has the highest of their weights."""
+        """Answer with weighted addresses. A shared address gets its instances' highest weight."""
         weights: dict[Record, int] = {}
         for each in sorted(found, key=traffic.weight_of, reverse=True):
             if record := self._address_record(self._host_of(each)):
                 weights.setdefault(record, traffic.weight_of(each))
-        if not weights:  # the first host name becomes the alias
+        if not weights:  # no IP address at all: answer with the first host name as an alias
             found = traffic.in_weighted_order(found, self.rng.random)
             return (yield from self._instances(found, is_sorted=True))
         pool = Reply(
@@ -486,7 +488,7 @@ class _Search:
         return records.host_of(self._without_loop(instance), self.rdtype, wan=self.is_wan)
 
     def _address_record(self, host: str) -> Record | None:
-        """None for a host name, or an address of the other family."""
+        """Return the record for an address; None for a host name or the wrong IP family."""
         record = records.address_record(self.owner, self.ttl, host)
         return record if record and records.matches_type(record, self.rdtype) else None
 
@@ -526,7 +528,7 @@ class _Search:
         return list(answers.values())
 
     def _without_loop(self, instance: InstanceHealth) -> InstanceHealth:
-        """An instance whose address is the name in the question has the address of its node."""
+        """Use the node's address if the instance's address is the very name that was asked for."""
         address = instance.service.address
         if address.lower().removesuffix(".") != self._asked:
             return instance
@@ -580,10 +582,11 @@ class _Search:
 
 
 def choose_reading(lookup: Lookup, rules: Rules) -> Steps[tuple[Lookup, list[InstanceHealth]]]:
-    """Return the first reading of a name that has an instance, and all instances of its service.
+    """Decide where a dotted name splits into tag and service. Also return the instances.
 
-    Health does not count, so that a failure never sends clients to another service. Nor does the
-    gap in which no instance of `db` has the tag `primary`, if `primary.db` may have another owner.
+    The first reading that has an instance wins. Health does not count, so that a failure never
+    sends clients to another service. With access control, `primary.db` keeps meaning the service
+    `db` while no instance has that tag, since a service `primary.db` may have another owner.
     """
     found = yield Read(health_query(lookup), lookup.datacenter)
     is_owned = rules.has_acls and found and len(lookup.labels) == 2
@@ -617,7 +620,7 @@ def selected(lookup: Lookup, found: list[InstanceHealth]) -> list[InstanceHealth
 def _has_names_below(lookup: Lookup, healthy: list[InstanceHealth]) -> bool:
     """Whether the name is the end of a tag with dots, of `PORT.port`, or of `_SERVICE._TAG`."""
     if lookup.name.startswith("_"):
-        return True  # any tag: finding it would need the whole catalog
+        return True  # assume so: to find a service with this tag would need the whole catalog
     ending = f"{lookup.port}.port" if lookup.port else lookup.tag
     names = [tag for each in healthy for tag in each.service.tags or ()]
     names += [f"{port.name}.port" for each in healthy for port in each.service.ports or ()]

@@ -16,10 +16,10 @@ UDP_RECORDS_MAX = 8
 
 
 class Rules(msgspec.Struct, frozen=True):
-    """TTLs are in seconds.
+    """The DNS settings of an agent. TTLs are in seconds.
 
-    `age_max_s` is the age up to which a view or a follower may answer. If it is None, only the
-    leader may.
+    A view or a follower may answer if its data is at most `age_max_s` old. If that is None, only
+    the leader may answer.
     """
 
     datacenter: str

@@ -1,4 +1,4 @@
-"""Asks a server's DNS for the service of the servers."""
+"""A self-check that asks a server's DNS for the servers' own service."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from registry.values.findings import Finding
 
 
 async def dns_answers(agent: AgentFacade) -> list[Finding]:
-    """An empty answer is no problem by itself: the token may be limited to other services."""
+    """Report if DNS fails. An empty answer passes, since the token may not see this service."""
     if not agent.config.listen_addresses("dns"):
         return []
     answerer, tokens = Answerer(agent), agent.tokens
@@ -22,7 +22,7 @@ async def dns_answers(agent: AgentFacade) -> list[Finding]:
     request = answerer.answer(packet, ("127.0.0.1", 0), over_tcp=False)
     assert isinstance(request, DnsRequest)  # a new answerer has kept no reply
     try:
-        if not agent.config.acl.is_recording:  # else it would count as a need of the token
+        if not agent.config.acl.is_recording:  # or the probe would be recorded as the token's usage
             await answerer.probe(request)
         await agent.acting_as(tokens.dns).permissions()
     except RegistryError as error:

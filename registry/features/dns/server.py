@@ -181,7 +181,7 @@ class DnsServer:
         try:
             while await self._answer_one(reader, writer, client):
                 accepted.establish()
-                await asyncio.sleep(0)  # many questions may be in the buffer already
+                await asyncio.sleep(0)  # let other tasks run: the buffer may hold many questions
         except (asyncio.IncompleteReadError, OSError, TimeoutError):
             return
         except Exception:

@@ -1,4 +1,4 @@
-"""The heartbeat of a prober, and the question who runs a check."""
+"""The calls to the leader: a prober's heartbeat, and the list of who runs which check."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from registry.state.acl.declarations import any_token
 from registry.storage.store import Reader
 from registry.values.catalog import CheckSpec
 
-#: The name in the rule that makes a token a prober's. No service identity can have it.
+#: A prober's token needs write on this service name. No service identity can have the name.
 PROBER_SERVICE = "_external-checks"
 PROBER_RULE = f'service "{PROBER_SERVICE}" {{ policy = "write" }}'
 
 HEARTBEAT_S = 1.0
-#: The results in one heartbeat, and the jobs in its answer. The rest follows at once.
+#: The most results in one heartbeat, and jobs in its answer. The rest follows at once.
 BATCH_MAX = 64
-#: The characters of an output.
+#: The most characters in the output of a check.
 OUTPUT_MAX = 4608
-#: The checks in one list.
+#: The most checks in one list.
 LISTED_MAX = 2000
 
 #: "refused": this prober may not or cannot run the check, which says nothing about the target.
@@ -32,7 +32,7 @@ Outcome = Literal["passing", "warning", "critical", "refused"]
 
 
 class Job(msgspec.Struct, frozen=True):
-    """One check for one prober. The jobs of one `owner`, a service or a node, share their turns."""
+    """One check for one prober. Jobs with the same `owner`, a service or node, share a quota."""
 
     check_id: str
     owner: str
@@ -60,10 +60,13 @@ class HeartbeatCall(LeaderCall[Work], frozen=True, array_like=True):
     node: str = ""
     cidrs: tuple[str, ...] = ()
     cursor: str = ""
-    results: tuple[tuple[int, Result], ...] = ()  # the keys of a map in a call must be texts
+    results: tuple[tuple[int, Result], ...] = ()  # pairs, since a call's maps need text keys
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        """Jobs have credentials. So a prefix, the default policy and observe mode do not count."""
+        """Require the exact rule for probers, or acl write, because jobs contain credentials.
+
+        A prefix rule is not enough, and observe mode does not waive the check.
+        """
         decision = permissions.explain(Permission("service", PROBER_SERVICE, "write"))
         if decision.rule != PROBER_RULE and not permissions.would_allow("acl", "", "write"):
             raise PermissionDenied(f"Permission denied: a prober needs the rule {PROBER_RULE}")
@@ -99,7 +102,7 @@ class ExternalChecksCall(LeaderCall[list[ExternalCheck]], frozen=True, array_lik
 
         def is_shown(check: ExternalCheck) -> bool:
             if self.checks and check.service and may("service", check.service, "write"):
-                return True  # its registration needs no right on the node
+                return True  # registering this check has needed no right on the node either
             return may("node", check.node, "read") and (
                 not check.service or may("service", check.service, "read")
             )

@@ -12,9 +12,9 @@ from registry.values.catalog import NO_DEFINITION, Check, CheckSpec
 from registry.values.durations import SECOND
 
 INTERVAL_NS_DEFAULT = 10 * SECOND
-#: A probe holds a file of an agent that others use too.
+#: Limited because a running probe holds a file descriptor of an agent that others use too.
 TIMEOUT_NS_MAX = 30 * SECOND
-#: Of the definition and the notes, which are in the log entry of each new status.
+#: The size limit for a definition with its notes, since each new status writes both to the log.
 SIZE_BYTES_MAX = 16 << 10
 
 _KINDS = ("http", "tcp", "grpc")

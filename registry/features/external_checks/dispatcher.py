@@ -1,8 +1,9 @@
-"""Decides which probers run each check, and what their results mean. It is a core.
+"""Decides which probers run each check, and what their results mean. It does no I/O.
 
 Rendezvous hashing gives each check its own order of the probers, so few checks move when a prober
 comes or goes. The first one runs the check. While it finds a failure, the next one runs it too, and
-the better result counts: a prober that has lost its network denies no healthy service.
+the better result counts: so a prober that has lost its network cannot mark a healthy service as
+failed.
 
 Time is counted in ticks of one second. A leader that stalls has no ticks, and drops no prober.
 """
@@ -28,14 +29,15 @@ from registry.values import limits
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, ip_of
 from registry.values.durations import SECOND
 
-#: The probers that must find a failure, if so many can run the check.
+#: How many probers must agree on a failure, if that many can run the check.
 WITNESSES = 2
 #: A prober loses its jobs after this time without a heartbeat.
 SILENT_TICKS = 10
-#: A failure that no other prober can confirm counts when its prober is this old. After an election
-#: or an outage, the others may only be late.
+#: A failure that no other prober can confirm counts only once its prober has been known this long.
+#: After an election or an outage, the other probers may just be late.
 SETTLE_TICKS = 10
-#: A prober that another has contradicted waits this long for it: the grace of a restart.
+#: If one prober finds a failure and the prober that contradicted it disappears, the failure counts
+#: only after this time. The missing prober may just be restarting.
 RETURN_TICKS = 30
 #: A check goes to one more prober after this time without a first result.
 OVERDUE_TICKS = 60
@@ -69,7 +71,7 @@ class _Run:
 @dataclass(slots=True)
 class _Entry:
     check: Check
-    #: Why it goes to no prober, or "".
+    #: Why no prober may run the check, or "".
     obstacle: str
     runs: dict[_Prober, _Run] = field(default_factory=dict)
 
@@ -183,7 +185,7 @@ class Dispatcher:
         return None if may_get_witness else last
 
     def _assign(self, key: Key, entry: _Entry) -> None:
-        """Go through the probers until one passes, enough have failed, or one is awaited."""
+        """Assign probers in order, until one passes, enough have failed, or a result is pending."""
         runs: dict[_Prober, _Run] = {}
         left = {CRITICAL: WITNESSES, "pending": 2 if self._is_overdue(key) else 1}
         for prober in sorted(self._candidates(entry), key=lambda each: _rank(each.name, key)):
@@ -195,7 +197,7 @@ class Dispatcher:
         _keep_runs(entry, runs)
 
     def _candidates(self, entry: _Entry) -> list[_Prober]:
-        """Only a prober can resolve a name, so all are candidates for one."""
+        """Return the probers that may reach the target. For a host name, all are candidates."""
         if entry.obstacle:
             return []
         host = host_of(entry.check.definition)
@@ -232,7 +234,7 @@ class Dispatcher:
 
 
 def _keep_runs(entry: _Entry, runs: dict[_Prober, _Run]) -> None:
-    """Replace the runs of a check, and stop those that it loses."""
+    """Replace the runs of a check, and stop the runs that are no longer needed."""
     for prober, run in entry.runs.items():
         if prober not in runs:
             del prober.runs[run.number]

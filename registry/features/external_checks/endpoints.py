@@ -32,7 +32,7 @@ async def external_checks(request: ApiRequest) -> list[ExternalCheck]:
 
 
 async def check_warnings(agent: AgentFacade, checks: Sequence[Check]) -> list[str]:
-    """Name those of the checks, which were just written, that are not run."""
+    """Return a warning for each of the newly written checks that no prober runs."""
     keys = tuple((each.node, each.check_id) for each in checks if has_kind(each.definition))
     try:
         found = await agent.backend.ask(ExternalChecksCall(checks=keys)) if keys else []

@@ -1,4 +1,4 @@
-"""Which checks consul-esm runs, and what its writes leave out."""
+"""Works alongside consul-esm: finds the checks that it runs, and completes its writes."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ from registry.state.topics import ALL, kv_topic, kv_tree_topic
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING, Check, CheckSpec, Service, fold
 
-#: Its leader writes the nodes of each instance here, under the id of the instance.
+#: The leader of consul-esm lists the nodes of each of its instances here, by instance id.
 _PREFIX = b"consul-esm/agents/"
-#: Each version of Consul's Go client sends these back. It drops the fields that it does not know.
+#: The fields of a definition that every version of Consul's Go client writes back. The client drops
+#: fields that it does not know.
 _COMMON_FIELDS = (
     *("http", "header", "method", "tls_skip_verify", "tcp"),
     *("interval_ns", "timeout_ns", "deregister_critical_service_after_ns"),
@@ -35,7 +36,7 @@ class _NodeList(msgspec.Struct, rename="pascal"):
 
 
 class Assignments:
-    """The nodes of the passing instances of consul-esm, until one of `topics` is touched."""
+    """The nodes that healthy instances of consul-esm check. Valid until a topic is touched."""
 
     def __init__(self, reader: Reader) -> None:
         self.nodes: set[str] = set()
@@ -74,5 +75,6 @@ def completed(given: Check, stored: Check) -> Check:
         if new != old and (new or (old and name in _COMMON_FIELDS)):
             return given
     if _has_expectation(stored.definition) and not _has_expectation(given.definition):
-        given = replace(given, status=stored.status, output=stored.output)  # it ran another test
+        # The client has ignored the expected response, so its result does not count.
+        given = replace(given, status=stored.status, output=stored.output)
     return replace(given, definition=stored.definition, output=redact_urls(given.output))

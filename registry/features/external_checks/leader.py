@@ -48,9 +48,9 @@ logger = logging.getLogger("registry.server.leader")
 T = TypeVar("T")
 Row = TypeVar("Row", Check, Node)
 
-#: The checks in one step of the event loop, and the writes in flight.
+#: The most checks that are handled in one step of the event loop, and the most writes in flight.
 STEP = 64
-#: The rows in one step of the search for definitions.
+#: The most rows that one step of the search for definitions reads.
 SCAN_STEP = 512
 #: A new leader gives the probers this time to call, before it lists a check as not run.
 ARRIVAL_S = 3.0
@@ -86,7 +86,7 @@ class ExternalChecks:
         return self._leadership
 
     def keep_statuses(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
-        """A step of writes: keeps what the probers found, and what a write-back drops."""
+        """Keep a client's write from erasing the probers' status, or fields the client dropped."""
         return proceed(replace(write, command=self._with_checks(write.command)))
 
     def _with_checks(self, command: Command) -> Command:
@@ -259,7 +259,7 @@ class _Leadership:
         try:
             if must_reap or _is_news(result, check):
                 await self._server.state.propose(_write_of(check, result, must_reap=must_reap))
-        except Rejected as error:  # a restored row may be out of today's bounds
+        except Rejected as error:  # a restored row may exceed the present limits
             self._dispatcher.put(key, check, f"its status cannot be written: {error}")
         except Unavailable as error:
             logger.debug("the status of an external check was not written: error=%s", error)
@@ -272,10 +272,10 @@ class _Leadership:
         if call.checks:
             keys = [(fold(node), fold(check_id)) for node, check_id in call.checks]
             async for key in _in_steps(keys):
-                self._read(key)  # the caller has just written it
+                self._read(key)  # read it again, since the caller has just written it
             self._wake()
         elif not self._is_ready:
-            raise NotLeader(self._server.consensus.leader_id)  # the call is held, and repeated
+            raise NotLeader(self._server.consensus.leader_id)  # makes the caller wait and retry
         else:
             keys = await self._keys_of(call.service) if call.service else list(dispatcher.entries)
         found = [
@@ -305,14 +305,15 @@ def _target(check: Check) -> tuple[str, str, str]:
 
 
 def _is_news(result: Result, check: Check) -> bool:
-    """A new check is critical without a reason, so its first failure is news too."""
+    """Whether a result must be written. A new check's first failure must: it adds the output."""
     lacks_reason = check.status != PASSING and not check.output and bool(result.output)
     return result.outcome != check.status or lacks_reason
 
 
 def _write_of(check: Check, result: Result, *, must_reap: bool) -> Txn:
-    """If the check has changed meanwhile, the write fails, and the check is read again anyway."""
-    tags = None if check.service_id else check.service_tags  # the catalog copies them again
+    """Return the compare-and-set for a result. If it fails, the changed check is read again."""
+    # The catalog copies the tags from the service again.
+    tags = None if check.service_id else check.service_tags
     check = replace(check, status=result.outcome, output=result.output, service_tags=tags)
     write = CheckOperation(verb="cas", check=check)
     reap = ServiceOperation(

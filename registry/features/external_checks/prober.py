@@ -38,13 +38,13 @@ from registry.runtime.tasks import task_group
 
 logger = logging.getLogger("registry.agent")
 
-#: The checks of one service may have one in this many of the agent's probes in flight.
+#: The checks of one service may use at most 1/`OWNER_PARTS` of the agent's concurrent probes.
 OWNER_PARTS = 4
 
 
 async def run_prober(agent: AgentFacade) -> None:
     """Run external checks until cancelled."""
-    # The checks of others must not present this agent's certificate.
+    # Others have defined these checks, so they must not present this agent's certificate.
     tls = client_tls(agent.config) or ClientTls()
     networks = AllowedNetworks(agent.config.external_check_cidrs)
     with closing(Dialer(ClientTls(tls.ca_file, tls.ca_path), networks)) as dialer:
@@ -71,7 +71,7 @@ class _Prober:
                 pause_s = 0.0 if await self._beat() else HEARTBEAT_S
                 failures, logged = 0, ""
             except RegistryError as error:
-                self._reset()  # what an agent finds while it is cut off must not count later
+                self._reset()  # results from a time without network must not count later
                 is_outage = isinstance(error, Unavailable)
                 if not is_outage and logged != str(error):
                     logger.warning("this agent cannot run external checks: error=%s", error)

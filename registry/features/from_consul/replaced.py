@@ -1,4 +1,4 @@
-"""Sets outdated files aside, in both directions. Only the user deletes them."""
+"""Sets outdated files aside in a move from or to Consul. Only the user deletes them."""
 
 from __future__ import annotations
 

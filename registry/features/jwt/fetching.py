@@ -31,7 +31,7 @@ def trust(ca_cert: str, field: str = "JWKSCACert") -> ssl.SSLContext:
 
 @lru_cache(64)
 def _cached_trust(ca_cert: str, period: float) -> ssl.SSLContext:
-    """Anonymous clients cause requests, and must not cause this work for each of them."""
+    """Cache the loaded authorities, so that anonymous requests do not each cause that work."""
     return trust(ca_cert)
 
 

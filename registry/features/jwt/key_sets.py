@@ -42,7 +42,7 @@ class RemoteKeySet:
         self._fetching: asyncio.Future[None] | None = None
 
     def known(self) -> list[IssuerKey]:
-        """The keys of the last fetch; none if that is too long ago."""
+        """Return the keys of the last fetch, or no keys if they have expired."""
         return self._keys if self._clock() - self._fetched_s < TTL_S else []
 
     async def refreshed(self) -> list[IssuerKey]:
@@ -57,7 +57,10 @@ class RemoteKeySet:
         raise LoginRefused(f"the {self._field} gave no usable keys; see the log of the leader")
 
     def _renew(self) -> None:
-        """Runs in a thread, with an event loop that limits the time of the whole request."""
+        """Fetch the keys.
+
+        Runs in a thread, whose event loop limits the time of the whole request.
+        """
         try:
             self._keys = keys_of_jwks(asyncio.run(self._fetch_keys()))
             self._fetched_s = self._clock()

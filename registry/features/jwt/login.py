@@ -15,7 +15,7 @@ from registry.features.jwt.keys import IssuerKey, keys_of_pems, signed_payload
 from registry.features.jwt.settings import ALGORITHMS, JwtSettings, read_settings
 from registry.hooks import LoginClaims, LoginRefused
 
-#: The keys of so many URLs are kept. The least recently used ones are fetched again.
+#: The most URLs whose keys are cached. The least recently used are dropped.
 KEY_SETS_MAX: Final = 256
 
 

@@ -80,14 +80,14 @@ class OidcLogin:
             lambda: unseal(callback.state, settings, client, self._clock()),
         )
         self._used.validate_unused(login)
-        _validate_redirect(settings, login.redirect_uri)  # it may have been removed meanwhile
+        _validate_redirect(settings, login.redirect_uri)  # the URI may no longer be allowed
         # The code of another provider must not be sent to this one, which could use it (RFC 9207).
         if callback.issuer not in ("", settings.discovery_url):
             raise LoginRefused("the Issuer of the code is not the OIDCDiscoveryURL")
         if not callback.code:
             raise LoginRefused("no Code is set")
         claims = await self._claims(settings, login, callback.code)
-        # Only now, or anonymous clients could fill the memory.
+        # Remember only successful logins, or anonymous clients could fill the memory.
         self._used.add(login, self._clock())
         if settings.logs_claims:
             logger.info("OIDC login auth_method=%s claims=%r", callback.auth_method, claims)
@@ -96,7 +96,7 @@ class OidcLogin:
     async def _claims(
         self, settings: OidcSettings, login: PendingLogin, code: str
     ) -> dict[str, Any]:
-        """The claims of the ID token, and if mapped ones are missing also those of UserInfo."""
+        """Return the ID token's claims. Add those of UserInfo if a mapped claim is missing."""
         provider = await self._jwt.issuer(settings).provider()
         tokens = await _step(
             "redeeming the code",
@@ -137,7 +137,7 @@ def _id_token_error(claims: Mapping[str, Any], client_id: str, nonce: str) -> st
 
 
 async def _step(title: str, settings: OidcSettings, work: Callable[[], T]) -> T:
-    """Run `work` in a thread. The reason of a failure is for the log: the client is anonymous."""
+    """Run `work` in a thread. Only log why it fails, because the client is anonymous."""
     try:
         async with asyncio.timeout(STEP_LIMIT_S):
             return await asyncio.wrap_future(_workers.submit(work))

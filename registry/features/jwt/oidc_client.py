@@ -70,7 +70,8 @@ async def redeem_code(
 
 
 async def user_info(provider: Provider, settings: OidcSettings, tokens: Tokens) -> dict[str, Any]:
-    if not re.fullmatch(r"[!-~]+", tokens.access_token):  # httpx's error would quote it
+    # Httpx would quote an invalid token in its error.
+    if not re.fullmatch(r"[!-~]+", tokens.access_token):
         raise ValueError("the access token is not valid in a header")
     url = _endpoint(provider, "userinfo_endpoint")
     headers = {"Authorization": f"Bearer {tokens.access_token}"}

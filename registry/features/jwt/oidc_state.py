@@ -23,9 +23,10 @@ if TYPE_CHECKING:
 
 #: The time that a person has to sign in at the provider.
 STATE_TTL_S: Final = 600
-#: Fernet accepts a state from a server whose clock is so much ahead.
+#: Fernet accepts a state from a server whose clock is up to this far ahead.
 _CLOCK_SKEW_S: Final = 60
-#: The finished logins that a leader remembers. More within `STATE_TTL_S` are refused.
+#: The most finished logins that a leader remembers. Beyond that, logins are refused until older
+#: states expire.
 USED_STATES_MAX: Final = 100_000
 
 _INVALID: Final = "the OIDC state is unknown, expired or already used; start the login again"
@@ -45,13 +46,13 @@ def client_digest(auth_method: str, client_nonce: str) -> bytes:
 
 
 def seal(login: PendingLogin, settings: OidcSettings, now_s: float) -> str:
-    """The state for a login. Call it in a thread."""
+    """Encrypt a pending login into a `state` parameter. Call it in a thread."""
     state = _cipher(settings).encrypt_at_time(msgspec.msgpack.encode(login), int(now_s))
     return state.decode().rstrip("=")
 
 
 def unseal(state: str, settings: OidcSettings, client: bytes, now_s: float) -> PendingLogin:
-    """The login in a state of this client. Raises `LoginRefused`. Call it in a thread."""
+    """Decrypt this client's `state`, or raise `LoginRefused`. Call it in a thread."""
     from cryptography.fernet import InvalidToken
 
     padded = state.encode("ascii", "replace") + b"=" * (-len(state) % 4)
@@ -80,7 +81,7 @@ def _derived_cipher(secret: str, salt: str) -> Fernet:
 
 
 class UsedStates:
-    """The logins that this server has finished, until their states expire."""
+    """Remembers finished logins until their states expire, so that no state is used twice."""
 
     def __init__(self) -> None:
         self._forget_s = OrderedDict[str, float]()  # by nonce, oldest first
@@ -90,7 +91,7 @@ class UsedStates:
             raise LoginRefused(_INVALID)
 
     def add(self, login: PendingLogin, now_s: float) -> None:
-        """Raises `LoginRefused` for a used state, and if there is no room."""
+        """Mark a state as used. Raises `LoginRefused` if it already is, or if there is no room."""
         self.validate_unused(login)
         while self._forget_s and next(iter(self._forget_s.values())) < now_s:
             self._forget_s.popitem(last=False)

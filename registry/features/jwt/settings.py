@@ -25,7 +25,7 @@ KEYS_MAX: Final = 64
 
 
 class JwtSettings(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_fields=True):
-    """The keys, the required claims and the mapped claims. `leeway_s` reads the leeways."""
+    """The settings of a `jwt` auth method: its keys, the required claims and the mapped claims."""
 
     public_keys: tuple[str, ...] = field(default=(), name="JWTValidationPubKeys")
     jwks_url: str = field(default="", name="JWKSURL")

@@ -24,7 +24,7 @@ from registry.values.acl import HIDDEN
 
 logger = logging.getLogger("registry.server")
 
-#: For each of the two requests of a login.
+#: The time limit for each of the two requests of a login.
 TIMEOUT_S: Final = 4.0
 
 #: The files that Kubernetes gives to a pod.
@@ -51,7 +51,7 @@ class _Settings(NamedTuple):
     host: str
     trust: ssl.SSLContext
     token: str
-    audiences: list[str]  # empty: that of the API server
+    audiences: list[str]  # if empty, the API server's own audience applies
 
 
 class _User(msgspec.Struct):
@@ -85,7 +85,7 @@ async def verify(config: Mapping[str, Any], bearer_token: str) -> LoginClaims:
     if not bearer_token:
         raise LoginRefused("missing jwt")
     settings, status = await _review(config, bearer_token)
-    # An authenticator that knows no audiences ignores them, and returns none of ours.
+    # Check the audiences here too. An authenticator without support for them ignores ours.
     is_for_us = not settings.audiences or not set(settings.audiences).isdisjoint(status.audiences)
     match status.user.username.split(":"):
         case ["system", "serviceaccount", namespace, name] if status.authenticated and is_for_us:
@@ -100,7 +100,7 @@ async def verify(config: Mapping[str, Any], bearer_token: str) -> LoginClaims:
 
 
 async def probe(config: Mapping[str, Any]) -> None:
-    """Any verdict shows that the API answers, and accepts the reviewer."""
+    """Test the connection. Any verdict shows that the API answers and accepts our token."""
     await _review(config)
 
 
@@ -124,7 +124,8 @@ def _settings(config: Mapping[str, Any]) -> _Settings:
         isinstance(each, str) and each for each in audiences
     ):
         raise ValueError("Config.Audiences must be a list of names")
-    # All three or none: with a `Host` of their choice, operators could obtain the pod's token.
+    # Use the pod's own settings only if none is given. With a `Host` of their choice, operators
+    # could otherwise obtain the pod's token.
     given = given or _own_cluster()
     for key in _KEYS:
         if not isinstance(given.get(key.lower()), str):
@@ -138,14 +139,15 @@ def _settings(config: Mapping[str, Any]) -> _Settings:
     if token == HIDDEN or not (token.isascii() and token.isprintable()):
         raise ValueError("Config.ServiceAccountJWT is not a JWT")
     try:
-        trust = ssl.create_default_context(cadata=ca_cert or "none")  # "" would trust the system's
+        # An empty `cadata` would trust the system's authorities.
+        trust = ssl.create_default_context(cadata=ca_cert or "none")
     except (ssl.SSLError, TypeError, ValueError):
         raise ValueError("Config.CACert is not a certificate in PEM format") from None
     return _Settings(host.rstrip("/"), trust, token, audiences)
 
 
 def _own_cluster() -> dict[str, str]:
-    """Return the keys for the cluster of this pod, or {} outside a pod. Its token rotates."""
+    """Return the settings for this pod's cluster, or {}. Do not cache them: the token rotates."""
     host, port = (os.environ.get(f"KUBERNETES_SERVICE_{name}") for name in ("HOST", "PORT"))
     if not (host and port):
         return {}

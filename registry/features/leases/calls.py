@@ -1,4 +1,4 @@
-"""What only the leader's memory knows about leases."""
+"""The calls for facts about leases that only the leader has, in its memory."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from registry.state.acl.declarations import any_token
 
 
 class History(msgspec.Struct, frozen=True):
-    """Lets an agent tell a lease that was lost from one that was deregistered elsewhere."""
+    """Lets an agent tell whether a missing lease was lost, or deregistered via another agent."""
 
-    #: Differs after a restore, and on servers that have started blank.
+    #: Identifies the servers' data. It changes with a restore, and when servers start without data.
     data_id: str
     #: How long this server has led, and the last change of a lease before that.
     led_s: float

@@ -56,7 +56,7 @@ async def register_lease(request: ApiRequest) -> bool:
 
 
 def _ms(nanoseconds: int) -> int:
-    """The command refuses what is out of range, but must be able to hold it."""
+    """Convert to milliseconds, clamped so that the command can be encoded and then refused."""
     return min(max(0, nanoseconds // MILLISECOND), 1 << 62)
 
 

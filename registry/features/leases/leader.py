@@ -1,7 +1,7 @@
-"""The leader's work on leases.
+"""The leader's part of leases: it answers renewals, and expires leases that get none.
 
-As for sessions (`registry.server.expiry`), a renewal only moves a timer, unless an expiry is in the
-log. A leader that may have missed renewals starts all timers again.
+As for sessions (`registry.server.expiry`), a renewal only moves a timer, unless an expiry has
+already been proposed. A leader that may have missed renewals starts all timers again.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ _START_S: Final = 3.0
 
 
 class LeaseKeeper:
-    """`run` is a leader task."""
+    """Keeps the timers of all leases on the leader. `run` is its leader task."""
 
     def __init__(self, state: ReplicatedState, consensus: ClusterConsensus, clock: Clock) -> None:
         self._state, self._machine, self._consensus = state, state.machine, consensus
@@ -69,7 +69,7 @@ class LeaseKeeper:
     # Requests
 
     async def renew(self, write: Write, proceed: Proceed) -> Any:
-        """The step that answers from memory if the command would change nothing."""
+        """Intercept a write of a lease, and answer it without the log if it changes nothing."""
         command = write.command
         assert isinstance(command, RegisterLease | RenewLease)
         await self._state.admit(ReadOptions())
@@ -79,7 +79,8 @@ class LeaseKeeper:
             if isinstance(command, RenewLease):
                 return self._receipt(None)
             held = find_lease(reader, command.lease.service.name, command.lease.service.id)
-        if held and self._is_running.is_set():  # now, so that no expiry follows it into the log
+        # Restart the timer before the write, so that no expiry is proposed right after it.
+        if held and self._is_running.is_set():
             self._timers.start(command.key, replace(held, has_lapsed=False))
         if lease and self._machine.topics.count(topic := renewal_topic(*command.key)):
             self._machine.topics.publish(frozenset({topic}))

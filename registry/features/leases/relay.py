@@ -1,7 +1,7 @@
 """An agent sends the writes of leases, and remembers each lease for its TTL.
 
-Servers that return blank or with an old state lack leases, and their holders only learn that at the
-next renewal. So the agent registers them again in its full sync, for which discovery waits
+Servers that return without data or with an old state lack leases, and their holders only learn that
+at the next renewal. So the agent registers them again in its full sync, for which discovery waits
 (`registry.state.data_loss`). It uses the holder's token, and keeps nothing on disk.
 """
 
@@ -35,7 +35,8 @@ from registry.values.leases import Lease
 
 logger = logging.getLogger("registry.agent")
 
-#: Beyond this size, the token and the address with the most lose their oldest entry.
+#: The memory limit for remembered leases. Beyond it, the token and address that use the most lose
+#: their oldest entry.
 MEMORY_BYTES_MAX: Final = 32 << 20
 _ENTRY_BYTES: Final = 600
 
@@ -61,7 +62,10 @@ class _Entry(msgspec.Struct, kw_only=True):
 
 
 class LeaseRelay:
-    """One for each agent (`AgentFacade.part`). `agent` has the caller's token and datacenter."""
+    """Sends and remembers the leases of one agent.
+
+    The `agent` argument of its methods carries the caller's token and datacenter.
+    """
 
     def __init__(self) -> None:
         self._entries: dict[Key, _Entry] = {}
@@ -70,7 +74,7 @@ class LeaseRelay:
     async def hold(self, agent: AgentFacade, command: RegisterLease | RenewLease) -> Lease | None:
         """Return the lease, or None if its holder must register. Raises `CommandRefused`."""
         if entry := self._own_entry(agent, command.key):
-            entry.heard_s = time.monotonic()  # also if no server answers
+            entry.heard_s = time.monotonic()  # before the call, which may fail
         receipt: Receipt | Refused = await agent.write(command)
         if isinstance(receipt, Refused):
             raise CommandRefused(receipt.reason, receipt.kind)
@@ -84,7 +88,7 @@ class LeaseRelay:
     async def deregister(self, agent: AgentFacade, command: DeregisterLease) -> bool:
         key = key_of(command.service, command.id)
         if self._own_entry(agent, key):
-            self._forget(key)  # also if no server answers
+            self._forget(key)  # before the call, which may fail
         was_there: bool | Refused = await agent.write(command)
         if isinstance(was_there, Refused):
             raise CommandRefused(was_there.reason, was_there.kind)
@@ -124,7 +128,7 @@ class LeaseRelay:
         return entry if entry and entry.token == agent.token and agent.is_home else None
 
     def _knows_more(self, command: RegisterLease | RenewLease, receipt: Receipt) -> bool:
-        """Whether a renewal has reached servers with an old state before `restore` has."""
+        """Whether a renewal's answer shows that the servers have lost a registration we know."""
         if isinstance(command, RegisterLease) or not (entry := self._entries.get(command.key)):
             return False
         if receipt.lease is None:
@@ -155,19 +159,22 @@ class LeaseRelay:
 
 
 def _in_turns(entries: Iterable[tuple[Key, _Entry]]) -> Iterator[tuple[Key, _Entry]]:
-    """Discovery does not wait for long. So tokens take turns, and so do the services of each."""
+    """Interleave the leases by token, and by service within a token.
+
+    Discovery waits only briefly for the sync, so no token or service may use up that time.
+    """
     of_token, of_service = (defaultdict[str, Iterator[int]](count) for _ in range(2))
     by_service = sorted(entries, key=lambda each: next(of_service[each[0][0]]))
     return iter(sorted(by_service, key=lambda each: next(of_token[each[1].token])))
 
 
 class RestoreLeases(msgspec.Struct, frozen=True):
-    """A `SyncStep`."""
+    """The step of an agent's sync that registers lost leases again."""
 
     agent: Callable[[], AgentFacade]
 
     async def before_sync(self) -> None:
-        """The agent's own records come first."""
+        """Do nothing: leases are restored after the agent's own records."""
 
     async def after_sync(self) -> None:
         agent = self.agent()

@@ -1,7 +1,8 @@
 """The table of leases and its commands.
 
-Each service has a node of its own for them. So ids belong to the service, and write on the service
-is enough. The node comes with the first instance, and goes with the last.
+The leased instances of a service are put on a node that exists only for that service. So ids cannot
+collide between services, and write on the service is enough. The node is created with the first
+instance, and removed with the last.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ LEASES_INDEX: Final = "leases"
 LEASES_TOPIC: Final = table_topic("leases")
 LEASE_TOPIC: Final = "lease"
 
-#: Bounds the answer to a renewal, and the work of a command that ends many leases.
+#: The size limit of a lease. It bounds the answer to a renewal, and the work of expiring many.
 LEASE_BYTES_MAX: Final = 64 << 10
 
 _DURATIONS_MS: Final = range(1000, 24 * 3_600_000 + 1)
@@ -68,7 +69,7 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
 
 
 class LastChange(msgspec.Struct, frozen=True, gc=False):
-    """A state with this row has all changes that were made under `data_id` up to `index`."""
+    """Records that the state has all changes of leases up to `index` under this `data_id`."""
 
     data_id: str
     index: Unsigned
@@ -83,7 +84,10 @@ def data_id_of(reader: Reader) -> str:
 
 
 def is_confirmed(reader: Reader, lease: Lease) -> bool:
-    """False if it is from a snapshot or from an agent's memory: its holder may have moved since."""
+    """Whether the holder has written the lease since the last restore.
+
+    A lease from a snapshot or from an agent's memory may be outdated: its holder may have moved.
+    """
     return lease.holder_index >= last_indexes(reader).restore_index
 
 
@@ -92,13 +96,13 @@ def key_of(name: str, service_id: str) -> Key:
 
 
 def is_in_catalog(reader: Reader, key: Key) -> bool:
-    """False after a deregistration through the catalog's API. The leader then removes the lease."""
+    """Whether the lease's instance is still in the catalog. If not, the leader ends the lease."""
     service = get_service(reader, lease_node(key[0]), key[1])
     return service is not None and fold(service.name) == key[0]
 
 
 def find_lease(reader: Reader, name: str, service_id: str) -> Lease | None:
-    """`name` must have the registered spelling, because rules of policies do not ignore case."""
+    """Return a lease, or None. `name` must match in case too, as the rules of policies do."""
     lease = LEASES.get(reader, *(key := key_of(name, service_id)))
     return lease if lease and lease.service.name == name and is_in_catalog(reader, key) else None
 
@@ -132,7 +136,8 @@ def lease_error(lease: Lease) -> str | None:
 class RegisterLease(Command, tag="lease-register", frozen=True, kw_only=True):
     """Add or replace a leased instance.
 
-    With `lease.registered_ms`, an agent repeats a registration. That replaces no later one.
+    `lease.registered_ms` is set if an agent repeats a lost registration. A repetition never
+    replaces a newer registration.
     """
 
     lease: Lease
@@ -143,7 +148,7 @@ class RegisterLease(Command, tag="lease-register", frozen=True, kw_only=True):
         return key_of(self.lease.service.name, self.lease.service.id)
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        # Without the node: another service that was put there must not block an id.
+        # Pass no node, so that another service registered on the lease's node cannot block an id.
         validate_service_write(permissions, reader, "", self.lease.service)
 
     def renews(self, reader: Reader) -> Lease | None:
@@ -228,7 +233,7 @@ class DeregisterLease(Command, tag="lease-deregister", frozen=True, kw_only=True
 
 
 class ExpireLeases(Command, tag="lease-expire", frozen=True, kw_only=True):
-    """Let some leases lapse, and remove others unless they are in force again."""
+    """Mark some leases as lapsed, and remove others unless they have been renewed meanwhile."""
 
     lapsed: tuple[Key, ...] = ()
     removed: tuple[Key, ...] = ()

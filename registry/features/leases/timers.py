@@ -12,7 +12,7 @@ from registry.agent.clock import Clock, ScheduledCall
 from registry.features.leases.state import Key
 from registry.values.leases import Lease
 
-#: If a timer runs this much later than it was due, this process has stood still.
+#: A timer that fires this late shows that the process was paused.
 STALL_S: Final = 4.0
 
 
@@ -23,14 +23,14 @@ class _Timer:
 
 
 class LeaseTimers:
-    """A timer that runs out only queues its key. The owner calls `take_due`."""
+    """The timers of all leases. An expired timer queues its key for `take_due`."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._timers: dict[Key, _Timer] = {}
         self._due = OrderedDict[str, OrderedDict[Key, None]]()
         self.wake = asyncio.Event()
-        #: Whether this process has stood still, so that it could not hear renewals.
+        #: Whether this process was paused, and so may have missed renewals.
         self.has_stalled = False
 
     def clear(self) -> None:
@@ -57,7 +57,7 @@ class LeaseTimers:
             self._wait(key, seconds)
 
     def take_due(self, count_max: int) -> list[Key]:
-        """Services take turns, so that thousands of leases of one do not delay another."""
+        """Take the keys of expired timers. Services take turns, so that none delays the others."""
         keys: list[Key] = []
         while self._due and len(keys) < count_max:
             name, queue = self._due.popitem(last=False)

@@ -204,7 +204,7 @@ def _integers(least: int, most: int) -> Leaf:
 
 _DURATION: Final = {"oneOf": [DURATION, {"type": "integer"}]}
 
-#: Its kinds are those of `SETTINGS`, which include the kinds of entries. It raises `ValueError`.
+#: Reads the kinds of entries and objects in `SETTINGS`. It raises `ValueError` for a bad body.
 LENIENT_BODY: Final[Dialect] = Dialect(
     kinds={
         "text": Leaf(text, {"type": "string"}),
@@ -214,7 +214,7 @@ LENIENT_BODY: Final[Dialect] = Dialect(
         "bool": Leaf(flag, {"type": "boolean"}),
         "int": _integers(-_I64_MAX, _I64_MAX),
         "uint": _integers(0, _U32_MAX),
-        "limit": "uint",  # but 0 differs from "not set"
+        "limit": "uint",  # like "uint", but 0 differs from "not set"
         "share": Leaf(share, {"type": "number"}),
         "nanoseconds": Leaf(nanoseconds, _DURATION),
         "duration": Leaf(duration, _DURATION),

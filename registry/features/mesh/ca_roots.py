@@ -55,7 +55,7 @@ async def roots(request: ApiRequest) -> ApiResponse:
             raise _NOT_IN_USE.error()
         created = await request.agent.backend.ask(AuthorityCall())
     meta = await ask(request, query)
-    certificate: str = meta.value or created  # a stale read may not have it yet
+    certificate: str = meta.value or created  # a stale read may lack the new authority
     if _PEM.of(request):
         return ApiResponse(200, certificate.encode(), _PEM_MEDIA, index_headers(meta))
     return read_response(query, meta, _roots_object(certificate))
@@ -68,7 +68,7 @@ async def agent_roots(request: ApiRequest) -> ApiResponse:
 
 
 def _roots_object(text: str) -> CaRootsObject:
-    from cryptography import x509  # late: it loads slowly
+    from cryptography import x509  # imported here, because it loads slowly
     from cryptography.hazmat.primitives.hashes import SHA1
 
     certificate = x509.load_pem_x509_certificate(text.encode())

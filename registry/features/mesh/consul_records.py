@@ -18,7 +18,7 @@ _ENTRY: Final = 22
 
 
 def _entry(importer: Importer, record: Any) -> None:
-    """The record is bytes with two values: the kind, and the request that writes the entry."""
+    """Import an entry. Its record holds two encoded values: the kind, and the write request."""
     if not isinstance(record, bytes):
         raise BadRecord("a configuration entry is not bytes")
     stream = RecordStream(io.BytesIO(record))

@@ -32,7 +32,7 @@ NAME_MISSING: Final = "serviceName is required"
 
 
 class ConfigEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """`settings` is the entry in the API's spelling, without its kind, name and indexes."""
+    """A stored entry. `settings` is spelled as in the API, without kind, name and indexes."""
 
     kind: str
     name: str
@@ -204,7 +204,7 @@ class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
     uses_subject_index = True
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        """Lookups ignore case and rules do not, so any empty answer may stand for a hidden name."""
+        """Count an empty answer as filtered too: lookups ignore case, while ACL rules do not."""
         return is_empty and permissions.hides_some("service")
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:

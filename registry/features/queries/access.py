@@ -30,7 +30,7 @@ def validate_query_write(
 
 
 def one_query(self: Any, permissions: Permissions, value: PreparedQuery) -> PreparedQuery:
-    """A declaration of `visible`. Raises `PermissionDenied` if the query may not be read."""
+    """Filter the read of one query. Raises `PermissionDenied` if the token may not read it."""
     if has_name(value):
         validate_stored(permissions, "query", value.name, "read")
     return value if permissions.would_allow("acl", "", "write") else without_token(value)
@@ -39,7 +39,7 @@ def one_query(self: Any, permissions: Permissions, value: PreparedQuery) -> Prep
 def listed_queries(
     self: Any, permissions: Permissions, value: list[PreparedQuery]
 ) -> list[PreparedQuery]:
-    """A declaration of `visible`. Only acl write shows tokens, and queries without a name."""
+    """Filter a list of queries. Only acl write shows their tokens, and queries without a name."""
     if permissions.would_allow("acl", "", "write"):
         return value
     named = filter(has_name, value)

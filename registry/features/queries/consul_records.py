@@ -1,7 +1,7 @@
 """Converts the prepared queries of a Consul snapshot.
 
-A query may have a token, and finds other instances without one of its conditions. So it is taken
-exactly, or refused.
+A query is imported exactly, or refused. Dropping a condition would make it return other instances,
+possibly with the rights of its stored token.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _QUERY: Final = 7
 
 
 def _label(query_id: str, name: str) -> str:
-    """The whole id allows the use of the query's token."""
+    """Name a query for the report without its full id, which grants the use of its token."""
     return name or f"{query_id[:8]}…"
 
 
@@ -43,7 +43,8 @@ def _query(importer: Importer, record: Any) -> None:
 def _write(exporter: Exporter) -> None:
     for query in exporter.scan(QUERIES):
         label, pattern, service = _label(query.id, query.name), query.template.regexp, query.service
-        # A restore compiles the pattern. Go lacks the first form, and got the second late.
+        # Skip patterns that Consul's restore cannot compile. Go lacks `\C`, and older versions lack
+        # `(?<name>`.
         if "\\C" in pattern or ("(?<" in pattern and exporter.is_before(1, 19)):
             exporter.skip("prepared queries", label, "this Consul cannot compile their Regexp")
             continue

@@ -47,7 +47,7 @@ class ServiceQuery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 class PreparedQuery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     id: str = ""
     name: str = ""
-    session: str = ""  # the query is deleted when it ends
+    session: str = ""  # the query is deleted when this session ends
     token: str = ""
     template: Template = Template()
     service: ServiceQuery = ServiceQuery()

@@ -101,7 +101,7 @@ from registry.values.decoding import ObjectKind
 from registry.values.durations import MILLISECOND
 from registry.values.traffic import in_weighted_order
 
-# The id of a query allows its use, with the token that the query has captured.
+# Query ids are secret: an id lets anybody run the query, with the token that the query stores.
 routes = Routes(is_namespaced=True, has_secret_ids=True)
 
 _EXECUTE, _EXPLAIN = "/execute", "/explain"
@@ -261,7 +261,8 @@ async def create(request: ApiRequest) -> CreatedObject:
     if query.id:
         raise _HAS_ID.error()
     if error := query_error(query):
-        validate_query_write(await request.agent.permissions(), query)  # a denial comes first
+        # Report a denial before other errors.
+        validate_query_write(await request.agent.permissions(), query)
         raise HttpError(500, error)
     query_id = await write(request, CreateQuery(query=query))
     warn_unless_in_dns("" if query.template.type else query.name)
@@ -332,7 +333,7 @@ async def delete(request: ApiRequest) -> None:
 
 
 def _methods(request: ApiRequest) -> str:
-    runs = request.path.endswith((_EXECUTE, _EXPLAIN))  # true also for a query with this name
+    runs = request.path.endswith((_EXECUTE, _EXPLAIN))  # also matches a query named like that
     return "GET" if runs else "GET,PUT,DELETE"
 
 

@@ -45,7 +45,7 @@ class QueryResult(msgspec.Struct, frozen=True):
     datacenter: str
     failovers: int = 0
     has_failed: bool = False  # one of the other datacenters did not answer
-    is_denied: bool = False  # one of those has refused the token
+    is_denied: bool = False  # one of the other datacenters has refused the token
 
 
 async def execute(
@@ -80,13 +80,13 @@ async def execute(
             query = replace(query, agent_node=nodes[0])
     if near in ("_agent", "_ip") and query != first:
         nearest = await reading.unless_away(meta, read(query))
-        if nearest and nearest.result.value:  # its view may lag behind the first
+        if nearest and nearest.result.value:  # the second query's view may still be empty
             return QueryResult(nearest.result, agent.datacenter)
     return ran
 
 
 def shared_form(query: ExecuteQuery) -> ExecuteQuery:
-    """The query without the agent's name, so that a server runs it once for all their views."""
+    """Remove the agent's name from the query, so that a server runs it once for all agents."""
     return replace(query, agent_node="")
 
 
@@ -101,7 +101,10 @@ class _NoAnswer(Unavailable):
 async def _kept_failover(
     agent: AgentFacade, query: ExecuteQuery, options: ReadOptions, here: QueryResult
 ) -> QueryResult:
-    """The failover is kept as a whole: a datacenter that answers goes before a kept one."""
+    """Fail over, and fall back on the cached result if datacenters do not answer.
+
+    The whole failover is cached as one, so any live answer wins over a cached answer.
+    """
 
     async def fetch() -> QueryResult:
         ran = await _failover(agent, query, options, here)
@@ -190,7 +193,7 @@ class FailoverCall(LeaderCall[Execution], frozen=True, array_like=True):
 
     query: ExecuteQuery = ExecuteQuery(name="")
     datacenter: str = ""
-    mode: str = "default"  # of consistency
+    mode: str = "default"  # the consistency mode
 
 
 async def fail_over(state: ReplicatedState, call: FailoverCall) -> Execution:

@@ -280,7 +280,10 @@ class Execution(InstanceSelection, frozen=True):
     unusable: tuple[Locality, ...] = ()
 
     def __bool__(self) -> bool:
-        """A template has endless names without instances. Their views must not displace others."""
+        """Count as empty without instances, so that such a view displaces no useful view.
+
+        A template matches endless names that have no instances.
+        """
         return bool(self.instances)
 
     def selected(self) -> list[InstanceHealth]:
@@ -303,11 +306,11 @@ def _execution(query: PreparedQuery, found: list[InstanceHealth]) -> Execution:
 
 
 def _without_secrets(query: PreparedQuery) -> PreparedQuery:
-    """The id allows the use of the query's token."""
+    """Hide the query's secrets. The id is secret too, since it grants the use of the token."""
     return msgspec.structs.replace(without_token(query), id="", session="")
 
 
-#: A name may be the id of a query.
+#: The requested name may be a query's id, which is secret.
 _KEPT_BY_NAME = Kept(is_stored=True, names_secret=lambda query: _UUID.fullmatch(query.name))
 
 
@@ -352,7 +355,8 @@ class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=Tru
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         query = resolve(reader, self.name, self.segment)
         if not isinstance(query, PreparedQuery):
-            return table_topic("queries"), WARM_TOPIC  # a server that catches up must not deny it
+            # Also wake when the server has caught up, since the query may exist after all.
+            return table_topic("queries"), WARM_TOPIC
         connect = self.connect or query.service.connect
         found = instance_topics(reader, query.service.service, connect=connect)
         if query.token:
@@ -454,7 +458,8 @@ def _fits(wanted: ServiceQuery, service: Service) -> bool:
 
 
 def _is_usable(each: InstanceHealth, wanted: ServiceQuery) -> bool:
-    # A query with a failover has asked for healthy instances elsewhere.
+    # Fail open only without a failover. A query with a failover prefers healthy instances
+    # elsewhere.
     if each.fails_open and not (wanted.failover.nearest_n or wanted.failover.named_datacenters()):
         return True
     ignored = wanted.ignore_check_ids or ()

@@ -1,6 +1,7 @@
 """Validates the definition of a query.
 
-It happens before the proposal, because the rules for patterns can differ between versions.
+Validation runs before the proposal and not in `apply`, because servers of different versions may
+accept different patterns.
 """
 
 from __future__ import annotations

@@ -54,8 +54,10 @@ class _TargetObject(ApiObject, frozen=True):
 
 
 class DrainObject(_TargetObject, frozen=True):
-    """The first four fields are its target. `ExpiresAt` is "" for never. A drain with a `Label` was
-    set by a program, which may end it."""
+    """A drain. The first four fields are its target, and `ExpiresAt` is "" for never.
+
+    A drain with a `Label` was set by a program, which may end it.
+    """
 
     label: str
     reason: str
@@ -65,7 +67,7 @@ class DrainObject(_TargetObject, frozen=True):
 
 
 class DrainOutcomeObject(ApiObject, frozen=True):
-    """The target has so many `Instances` now."""
+    """The result of a drain. `Instances` is the number of instances that its target has now."""
 
     instances: int
 
@@ -78,8 +80,10 @@ class ObstacleObject(_TargetObject, frozen=True):
 
 
 class UndrainOutcomeObject(ApiObject, frozen=True):
-    """`StillOut` of the target's `Instances` stay out of service. `Obstacles` has up to 20 of the
-    reasons, if the token may read them."""
+    """The result of ending a drain. `StillOut` of the target's `Instances` stay out of service.
+
+    `Obstacles` has up to 20 of the reasons, if the token may read them.
+    """
 
     was_drained: bool
     instances: int
@@ -88,7 +92,7 @@ class UndrainOutcomeObject(ApiObject, frozen=True):
 
 
 class TargetWeightObject(_TargetObject, frozen=True):
-    """The first four fields are its target."""
+    """A weight that an operator has set. The first four fields are its target."""
 
     weight: int
     reason: str
@@ -97,7 +101,7 @@ class TargetWeightObject(_TargetObject, frozen=True):
 
 
 class WeightOutcomeObject(ApiObject, frozen=True):
-    """`Shadowed` of the target's `Instances` get another weight, from another target."""
+    """The result of setting a weight. Another target decides for `Shadowed` of the `Instances`."""
 
     had_weight: bool
     instances: int
@@ -177,7 +181,7 @@ def _expiry_ms(expires_at: str) -> int:
     if not expires_at:
         return 0
     with suppress(ValueError, OverflowError):
-        if ":" in expires_at:  # else it would be read as a duration before now
+        if ":" in expires_at:  # `parse_time` would also accept a duration, as a past time
             return max(1, parse_time(expires_at))
     raise _INVALID_DRAIN.error("ExpiresAt must be a time such as 2030-01-31T12:00:00Z")
 
@@ -233,7 +237,10 @@ def _target_in_body(given: Mapping[str, Any]) -> Target:
 
 
 def _target_in_query(request: ApiRequest, invalid: ErrorResponse, *others: Parameter) -> Target:
-    """Refuses a name that is misspelled, empty or in a body. To ignore it would widen a target."""
+    """Read the target from the query string.
+
+    A name that is misspelled, empty or in the body is refused: ignoring it would widen the target.
+    """
     parameters = *_TARGET, *others
     known = _COMMON_NAMES | {each.name for each in parameters}
     if any(name not in known for name, _ in request.query.pairs()):

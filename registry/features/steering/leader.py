@@ -15,12 +15,12 @@ logger = logging.getLogger("registry.steering")
 
 _ACTION: Final = "end an expired drain"
 _RETRY_S: Final = 5.0
-#: The wall clock may be corrected during a wait.
+#: The longest sleep. It is short because the wall clock may be corrected meanwhile.
 _WAIT_S_MAX: Final = 5.0
 
 
 async def expire(state: ReplicatedState) -> None:
-    """Run until cancelled."""
+    """End each drain when it expires, until cancelled."""
     while True:
         with state.machine.topics.waiting((TOPIC,)) as changed:
             if (due := next_expiry(state.machine.reader)) is None:

@@ -14,7 +14,7 @@ from registry.values.traffic import locality_of
 
 
 class Matcher:
-    """It reads each node, drain and weight once, so they must not change while it is used."""
+    """Matches instances with drains and weights. Do not change these meanwhile: it caches them."""
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
@@ -61,5 +61,5 @@ class Matcher:
 
 
 def _is_server(service: Service) -> bool:
-    """Agents find the servers by this service, also those in a drained zone."""
+    """Whether this is the servers' service, which agents must find even in a drained zone."""
     return service.id == service.name == SERVERS_SERVICE_ID

@@ -90,7 +90,7 @@ def validate_write(permissions: Permissions, target: Target) -> None:
 
 
 def _as_stored(reader: Reader, target: Target) -> Target:
-    """The target as the catalog spells it, or else its drain or weight. Rules depend on case."""
+    """Return the target in its stored spelling, because ACL rules are case-sensitive."""
     if known := get_drain(reader, target) or get_weight(reader, target):
         target = known.target
     if target.service and (service := next(instances_of(reader, target.service), None)):
@@ -130,7 +130,8 @@ def _adjust(tx: Transaction, matcher: Matcher, target: Target) -> list[Service]:
 
 class DrainOutcome(msgspec.Struct, frozen=True):
     instances: int = 0
-    #: The services that would lose their last healthy instance. Nothing was written then.
+    #: The services that would lose their last healthy instance. If there are any, nothing was
+    #: written.
     endangered: tuple[str, ...] = ()
 
     @property
@@ -185,14 +186,14 @@ class SetDrain(_TargetCommand, tag="drain-set", frozen=True, kw_only=True):
 
 
 def _make_room(tx: Transaction, target: Target) -> bool:
-    """Ids come and go, so a full service loses the oldest drain of an id that has gone."""
+    """If a service has too many drains, delete the oldest drain of an instance that is gone."""
     if not storage.is_group_full(tx, DRAINS, target):
         return True
     matcher, instances = Matcher(tx), instances_of(tx, target.service)
     used = {key_of(each) for instance in instances for each in matcher.targets(instance)}
     group = DRAINS.scan(tx, *storage.group_of(target))
     unused = (it for it in group if it.target.service_id and key_of(it.target) not in used)
-    # The drains that programs leave behind go first, or they would push out an operator's.
+    # Delete the drains of programs first, so that they do not push out an operator's drain.
     if oldest := min(unused, key=lambda it: (not it.drain.label, it.time_ms), default=None):
         storage.delete_drain(tx, oldest.target)
         _announce(tx, "drain", "undrained", oldest.target, "too many drains")
@@ -344,7 +345,8 @@ def after_command(tx: Transaction) -> None:
         for each in moved:
             if service := get_service(tx, each.node, each.id):
                 adjust_service(tx, service, matcher.adjustment(service))
-        update_histories(tx, tx.catalog_changes[count:])  # their listener has run already
+        # The listener that records histories has already run for this command.
+        update_histories(tx, tx.catalog_changes[count:])
 
 
 def _moved(tx: Transaction) -> Iterator[Service]:
@@ -356,7 +358,7 @@ def _moved(tx: Transaction) -> Iterator[Service]:
 
 
 def _place(node: Node) -> object:
-    """The same zone has another rank in `locality` than in the metadata."""
+    """Return where a node runs, and whether `locality` says so, which outranks the metadata."""
     return node.locality, locality_of(node)
 
 
@@ -364,7 +366,7 @@ def _place(node: Node) -> object:
 
 
 class _TargetListing(Listing, frozen=True, kw_only=True):
-    """All rows; or that of `target`; or those of `service`, of all nodes and of all zones."""
+    """Lists drains or weights: all, or those of `target`, or those that may affect `service`."""
 
     service: str = ""
     target: Target | None = None
@@ -393,14 +395,14 @@ class _TargetListing(Listing, frozen=True, kw_only=True):
 
 
 class ReadDrains(_TargetListing, tag="drain-list", frozen=True, kw_only=True):
-    """`list[StoredDrain]`."""
+    """Lists drains, as a `list[StoredDrain]`."""
 
     def rows(self, reader: Reader) -> Generator[StoredDrain, None, int]:
         return self.rows_of(reader, DRAINS)
 
 
 class ReadWeights(_TargetListing, tag="weight-list", frozen=True, kw_only=True):
-    """`list[StoredWeight]`."""
+    """Lists weights, as a `list[StoredWeight]`."""
 
     def rows(self, reader: Reader) -> Generator[StoredWeight, None, int]:
         return self.rows_of(reader, WEIGHTS)

@@ -4,7 +4,7 @@
     drains.expiries  time, and that key              -> Expiry
     weights          service, node, zone, service id -> StoredWeight
 
-The constants here are a part of `apply`. A change of one needs a feature level.
+`apply` depends on the constants here, so changing any of them needs a new feature level.
 """
 
 from __future__ import annotations
@@ -22,13 +22,14 @@ from registry.storage.store import Reader
 from registry.values.catalog import fold
 from registry.values.steering import Drain, Target
 
-#: The drains of one service, of one node, or of all zones. The same number of weights.
+#: The most drains of one service, of one node, or of all zones together. Weights have the same
+#: limit.
 GROUP_MAX: Final = 1024
-#: Each drained instance stores a copy of the reason or the label.
+#: Limited because each drained instance stores a copy of the reason or the label.
 REASON_MAX: Final = 1024
 LABEL_MAX: Final = 64
 
-#: Drains and weights share them.
+#: Drains and weights share one index and one topic.
 INDEX: Final = "steering"
 TOPIC: Final = table_topic(INDEX)
 
@@ -69,7 +70,7 @@ def targets_of(service: str, service_id: str, node: str, zone: str) -> list[Targ
     return [Target(service), *in_zone, *on_node, *by_id]
 
 
-#: Which names a valid target has.
+#: The combinations of fields that a valid target may set.
 _SHAPES: Final = {tuple(map(bool, astuple(each))) for each in targets_of("a", "a", "a", "a")}
 
 
@@ -88,7 +89,7 @@ def key_of(target: Target) -> tuple[str, ...]:
 
 
 def group_of(target: Target) -> tuple[str, ...]:
-    """The start of the keys that share a limit. They need the same permission."""
+    """Return the key prefix of the targets that share one limit, and need the same permission."""
     return key_of(target)[: 1 if target.service else 2]
 
 

@@ -41,7 +41,7 @@ KINDS: Final = (
 )
 LIMIT: Final = 100
 
-#: More entries are converted in the background. Each takes about 30 µs.
+#: Larger pages are converted in the background. Each entry takes about 30 µs.
 _LOOP_ENTRIES_MAX: Final = 100
 
 _PATH: Final = "/v1/timeline"
@@ -50,7 +50,7 @@ _ID: Final = r"([0-9]{1,18})-([0-9]{1,9})"
 
 
 class TimelineEntryObject(ApiObject, frozen=True, omit_defaults=True):
-    """One change. With `Count`, it stands for so many since `FirstTime`, and describes the last.
+    """One change, or the last of `Count` similar changes since `FirstTime`.
 
     `Prefix`: it is about keys that start with `Key`. Empty fields are left out.
     """
@@ -81,7 +81,10 @@ class TimelineObject(ApiObject, frozen=True):
 
 
 class CheckHistoryObject(ApiObject, frozen=True, omit_defaults=True):
-    """`Since` and `Availability` are missing until a check from Consul's snapshot changes."""
+    """The history of a check.
+
+    A check from a Consul snapshot has no `Since` and `Availability` until its status changes.
+    """
 
     node: str
     check_id: str

@@ -8,7 +8,7 @@ from registry.state.topics import ALL
 
 
 async def record_events(state: ReplicatedState, node_name: str) -> None:
-    """Run until cancelled."""
+    """Record this election and each later restore in the timeline, until cancelled."""
     machine = state.machine
     event = RecordEvent(kind="leader", action="elected", node=node_name)
     while True:

@@ -42,9 +42,9 @@ LAST: Final[Position] = ((1 << 63) - 1, (1 << 32) - 1)
 LIMIT_MAX: Final = 1000
 
 KEY_KINDS: Final = ("key", "lock", "release")
-#: Entries of these kinds about a node concern each service on it.
 #: The kinds whose entries have a target, which may be a zone.
 STEERING_KINDS: Final = ("drain", "weight")
+#: Entries of these kinds about a node concern each service on it.
 _HEALTH_KINDS: Final = ("check", "member", "maintenance", *STEERING_KINDS)
 
 
@@ -54,7 +54,7 @@ class TimelinePage(msgspec.Struct, frozen=True):
 
 
 class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
-    """The first `limit` entries behind `after`, or without it the last ones: a `TimelinePage`.
+    """Returns a `TimelinePage`: the `limit` entries after `after`, or else the newest entries.
 
     With `prefix` and also `service` or `node`, an entry has to match only one of the two. The index
     is that of the last entry. Readers of a folded entry of keys wake at most once a second.
@@ -85,7 +85,8 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         return self if self.prefix else replace(self, only_listable=True)
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        # Otherwise the header would tell whether a guessed name has entries.
+        # Do not depend on what was found, or the "filtered" header would reveal whether a guessed
+        # name has entries.
         is_selective = bool(self.service or self.node or self.prefix)
         return (
             (is_selective and self.may_hide(permissions))
@@ -124,14 +125,15 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         return self.prefix is None or kind in KEY_KINDS
 
     def _in_order(self, permissions: Permissions, reader: Reader) -> Iterator[Entry]:
-        """The entries that fit, from the end at which the page begins."""
+        """Return the matching entries, in the direction in which the page is filled."""
         reverse = self.after is None
         found = runs(reader, self._has_kind, self.after or FIRST, self.before, reverse=reverse)
         if reverse:
             found = (takewhile(lambda entry: entry.time_ms >= self.since_ms, run) for run in found)
         merged = heapq.merge(*found, key=lambda entry: entry.position, reverse=reverse)
         if self.prefix and permissions.hides_some("key", self.prefix):
-            # Before the comparison, whose time would tell hidden keys letter by letter.
+            # Drop hidden entries first. The time of the comparison could reveal a hidden key letter
+            # by letter.
             merged = (
                 each
                 for each in merged
@@ -151,7 +153,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
                 entry.is_prefix and prefix.startswith(entry.key)
             )
         if _is_of_zone(entry):
-            return True  # it may concern any service and node
+            return True  # an entry about a zone may concern any service and node
         if self.node and fold(self.node) != fold(entry.node):
             return False
         if self.service and not entry.service and entry.kind in _HEALTH_KINDS:
@@ -169,8 +171,8 @@ def _is_of_zone(entry: Entry) -> bool:
 
 
 def _hosted_since(permissions: Permissions, reader: Reader, name: str, node: str) -> int:
-    """The index since which the node has an instance of the service; the highest if it has none."""
-    # The entries of a node would tell where a hidden service runs.
+    """Return the index since which the node hosts the service, or the maximum if it does not."""
+    # Count only readable instances, or a node's entries would reveal where a hidden service runs.
     found = INSTANCES.scan(reader, fold(name), fold(node))
     readable = (each for each in found if permissions.allows("service", each.name, "read"))
     return min((each.create_index for each in readable), default=LAST[0])
@@ -213,7 +215,7 @@ class CheckRecord(msgspec.Struct, frozen=True, kw_only=True):
     service_name: str
     status: str
     past: CheckPast
-    changes: int  # in the last hour
+    changes: int  # status changes in the last hour
 
 
 class CheckRecords(Listing, tag="timeline-checks", frozen=True, kw_only=True):
@@ -270,7 +272,7 @@ class CheckRecords(Listing, tag="timeline-checks", frozen=True, kw_only=True):
 def _checks_of_service(permissions: Permissions, reader: Reader, name: str) -> Iterator[Check]:
     last_node = None
     for service in instances_of(reader, name):
-        # The checks of a node would tell where a hidden service runs.
+        # Skip hidden services, or the checks of their nodes would reveal where they run.
         if permissions.allows("service", service.name, "read"):
             if fold(service.node) != last_node:
                 yield from node_level_checks(reader, last_node := fold(service.node))

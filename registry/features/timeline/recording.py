@@ -22,13 +22,13 @@ from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service
 from registry.values.session import Session
 from registry.values.steering import adjustment_of, is_drain
 
-#: Longer outputs and keys are cut, in characters and bytes. Other texts are cut at half of this.
+#: Outputs are cut to this many characters, and keys to this many bytes. Other texts get half.
 OUTPUT_MAX: Final = 512
 _KEY_MAX: Final = 512
 TEXT_MAX: Final = 256
 
-#: Entries per window from which on a source is busy. Wider sources have higher limits, so that the
-#: narrowest one that covers the noise is busy first.
+#: A source with this many entries in one window is busy, and its entries are folded into one. Wider
+#: sources have higher limits, so that the narrowest source of the noise becomes busy first.
 SUBJECT_LIMIT: Final = 10  # one key, check, instance or node
 FOLDER_LIMIT: Final = 50  # the keys directly in a folder
 _SUBTREE_LIMIT: Final = 100  # all keys below a folder such as a/b/
@@ -52,7 +52,7 @@ class RecordEvent(Command, tag="timeline-event", frozen=True, kw_only=True):
 
 
 class AddNote(Command, tag="timeline-note", frozen=True, kw_only=True):
-    """Add a plugin's text about a service. Notes have their own kind, so they forge nothing."""
+    """Add a plugin's note about a service. Notes are a separate kind, so cannot fake an event."""
 
     service: Annotated[str, Bound(max_length=TEXT_MAX)]
     text: Annotated[str, Bound(max_length=TEXT_MAX)]
@@ -74,7 +74,7 @@ def after_command(tx: Transaction) -> None:
         for entry in _catalog_entries(tx):
             group = f"{entry.kind}\0{entry.service or entry.node}".encode()
             subject = f"{entry.kind}\0{entry.node}\0{entry.service_id}\0{entry.check_id}".encode()
-            # Each maintenance has its own reason.
+            # Never fold entries about maintenance, because each has its own reason.
             sources = [] if entry.kind == "maintenance" else [(subject, SUBJECT_LIMIT, None)]
             entry.sequence = sequence
             writer.add(tx, _completed(tx, entry, origin), group, sources)
@@ -98,7 +98,7 @@ def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin) -> Entry:
 
 
 def _who(kind: str, origin: WriteOrigin) -> bytes:
-    """Each author has its own groups, so that a program cannot hide the edit of a person."""
+    """Return the group of a change. It is per author, so a program cannot hide a person's edit."""
     who = f"{kind}\0{origin.accessor}\0{origin.client}\0{origin.via}\0{origin.identity}"
     return who.encode()[:_KEY_MAX] + b"\0"
 
@@ -123,7 +123,7 @@ _ACQUIRED, _RELEASED = ("lock", "acquired"), ("lock", "released")
 
 
 def _key_actions(old: KvEntry | None, new: KvEntry | None) -> tuple[tuple[str, str], ...]:
-    """The kind and action of each entry. A value that comes with a lock has none of its own."""
+    """Return the kind and action of each entry. A write that comes with a lock adds no entry."""
     holder = old.session if old else ""
     if new is None:
         return (_RELEASED, _DELETED) if holder else (_DELETED,)
@@ -183,7 +183,7 @@ def _catalog_entries(tx: Transaction) -> Iterator[Entry]:
             action = "left" if new is None else "joined" if new.status == PASSING else "failed"
             yield Entry("member", action, node=record.node)
         elif new is None and _owner(old) in removed:
-            continue  # the entry of its service or node says it
+            continue  # covered by the entry about the removal of its service or node
         elif found := _check_entry(record, old, new):
             yield found
 

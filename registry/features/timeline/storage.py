@@ -17,7 +17,7 @@ An entry belongs to one *group*, such as the keys that one author changes. Withi
 - A token can have many groups, such as services. So a full lane of rare entries drops those of the
   token that has the most.
 
-The constants here are a part of `apply`. A change of one needs a feature level.
+`apply` depends on the constants here, so changing any of them needs a new feature level.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ from registry.values.bounds import Bound, Unsigned
 WINDOW_MS: Final = 10 * 60_000
 
 BUSY: Final = "busy"
-#: Follows a kind in the name of its second lane.
+#: The suffix that turns a kind into the name of its lane for frequent entries.
 FREQUENT: Final = ".frequent"
-#: The number of entries in a lane. Other lanes have `_BUDGET`.
+#: The most entries in each lane. Other lanes have `_BUDGET`.
 BUDGETS: Final = {
     **dict.fromkeys(("check", "service", "key"), 10_000),
     **dict.fromkeys(("check" + FREQUENT, "service" + FREQUENT, "key" + FREQUENT), 5_000),
@@ -53,17 +53,19 @@ BUDGETS: Final = {
 _BUDGET: Final = 2_000
 #: Entries that are removed together. A lane exceeds its budget by less than this.
 TRIMMED_AT_ONCE: Final = 64
-#: A full lane of rare entries loses one in this many.
+#: Trimming a full lane of rare entries removes one entry in this many.
 _TRIMMED_PART: Final = 16
 
-#: Every read sorts the folds. The entries of further busy sources are stored one by one.
+#: The most busy sources that are folded at once, since every read sorts the folds. The entries of
+#: further sources are stored one by one.
 FOLDS_MAX: Final = 128
-#: After so many entries without a pause, those of a group or of a narrowest source are frequent.
+#: After this many entries without a pause, further entries of a group, or of a narrowest source,
+#: count as frequent.
 GROUP_RARE_MAX: Final = 200
 SOURCE_RARE_MAX: Final = 5
-#: Groups are hashed to this many rows, which need no removal. A collision restarts the counts.
+#: Groups are hashed into this many rows, so no row is ever removed. A collision resets the counts.
 _RATE_SLOTS: Final = 16_384
-#: A group counts only the sources that it has used last.
+#: A group keeps counts for only this many sources, the most recently used.
 _SOURCES_MAX: Final = 32
 _TIDY_EVERY_MS: Final = 60_000
 
@@ -114,7 +116,7 @@ class Fold(msgspec.Struct, array_like=True):
 
 class Lane(msgspec.Struct, array_like=True):
     count: int = 0
-    #: No entry has a lower position. Scans begin here, behind the rows that were deleted.
+    #: No entry has a lower position. Scans begin here, to skip the deleted rows.
     start: bytes = b""
 
 
@@ -125,9 +127,10 @@ class Lanes(msgspec.Struct, array_like=True):
 
 class _Activity(msgspec.Struct, array_like=True):
     checksum: int  # of the group's name
-    began_ms: int  # of the current window
+    began_ms: int  # the start of the current window
     count: int  # entries since the last pause
-    #: Entries in this window by the checksum of a source's name. The last one used comes last.
+    #: The number of entries in this window, by the checksum of their source. The most recently used
+    #: source is last.
     by_source: dict[int, int] = {}
 
 
@@ -188,7 +191,7 @@ def runs(
     *,
     reverse: bool,
 ) -> Iterator[Iterator[Entry]]:
-    """Sorted runs with all entries of the wanted kinds between two positions, and some others."""
+    """Return sorted sequences with all wanted entries between two positions, and maybe others."""
     folded = (fold.entry for fold in _folds(reader).values() if fold.entry)
     between = (entry for entry in folded if after < entry.position < before)
     yield iter(sorted(between, key=lambda entry: entry.position, reverse=reverse))
@@ -202,7 +205,7 @@ def runs(
 
 @dataclass(slots=True)
 class Writer:
-    """Adds entries. It has the decoded lanes and folds, and lives in `Transaction.decoded`."""
+    """Adds entries to the timeline. `Transaction.decoded` caches it between commands."""
 
     lanes: Lanes
     folds: dict[bytes, Fold]
@@ -342,16 +345,16 @@ def _current_activity(raw: bytes | None, checksum: int, now_ms: int) -> _Activit
 
 
 def _trim_fairly(tx: Transaction, name: str, lane: Lane) -> None:
-    """Remove the oldest entries of the tokens, or else the addresses, that have the most.
+    """Remove the oldest entries of the authors (tokens, or else addresses) that have the most.
 
-    It reads the whole lane, so it makes room for many entries.
+    This reads the whole lane, so it removes many entries at a time.
     """
     prefix = _lane_prefix(name)
     by_author: defaultdict[str, list[bytes]] = defaultdict(list)
     for key, raw in tx.scan(prefix + lane.start, prefix_stop(prefix)):
         author = _decode_entry(raw).author
         by_author[(author.accessor_id or author.address) if author else ""].append(key)
-    # First come the entries after which their author has the most others.
+    # Rank each entry by how many newer entries its author has, the most first.
     ranked = sorted(pair for keys in by_author.values() for pair in enumerate(keys, -len(keys)))
     count = max(TRIMMED_AT_ONCE, len(ranked) // _TRIMMED_PART)
     for _, key in ranked[:count]:

@@ -31,12 +31,13 @@ from registry.values.times import time_text
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
-#: Each token may ask, so the work for one request is limited.
+#: Any token may call this endpoint, so the work for one request is limited.
 REQUESTS_MAX: Final = 256
-#: The policy that the response names for rules from the request.
+#: The policy name under which the response lists the rules that the request has sent.
 GIVEN_POLICY: Final = "(given rules)"
 
-#: Any caller may send rules. They get one thread, and leave the others to long responses.
+#: Parses rules that callers send. It is one separate thread, so that callers cannot occupy the
+#: threads that write long responses.
 _parser: Final = ThreadPoolExecutor(1, thread_name_prefix="rules")
 
 _INVALID: Final = ErrorResponse(400, "Cannot explain: …")
@@ -119,7 +120,7 @@ async def explain(request: ApiRequest) -> ExplanationObject:
         grant = None if accessor or given is None else Grant("")
 
     try:
-        # Not through the cache, where a stranger's texts would push out those of policies.
+        # Bypass the parser's cache, so that a caller's rules cannot evict stored policies.
         parse = partial(parse_rules.__wrapped__, given, GIVEN_POLICY)
         added = await asyncio.get_running_loop().run_in_executor(_parser, parse) if given else ()
     except InvalidRules as error:

@@ -216,7 +216,8 @@ async def logout(request: ApiRequest) -> bool:
     query, config = GetOwnToken(secret=request.token), request.agent.config
     own = await ask(request, query, ReadOptions())
     if own.value is None and config.datacenter != config.primary_datacenter:
-        # A new global token may not be replicated yet. "Not found" would leave it valid.
+        # Ask the primary datacenter, since a new global token may not be replicated yet. Answering
+        # "not found" would leave the token valid.
         request = in_datacenter(request, config.primary_datacenter)
         own = await ask(request, query, ReadOptions())
     if own.value is None:

@@ -1,5 +1,4 @@
-"""Endpoints about rules: they translate legacy rules, and check the permissions of the own
-token."""
+"""Endpoints that translate legacy rules, and check the permissions of the caller's token."""
 
 from __future__ import annotations
 

@@ -79,13 +79,13 @@ _UNDELETABLE: Final = rejections("… not permitted…", "Accessor ID is missing
 
 @leaf(type="string", format="date-time")
 def _expiry(value: Any, path: str) -> dict[str, int]:
-    """The fields of a token for a time. Terraform replaces a token whose zone has changed."""
+    """Parse an expiry time. Keep its time zone, or Terraform would replace the token."""
     if text.read(value, path) == NO_TIME:
         return {}
     try:
         time = datetime.fromisoformat(value)
         since = time - datetime.fromtimestamp(0, UTC)
-    except (ValueError, TypeError):  # the second for a time without a zone
+    except (ValueError, TypeError):  # TypeError for a time without a zone
         raise BodyError(f"{path} must be a time such as 2030-01-31T12:00:00Z") from None
     return {
         "expires_ms": max(1, since // timedelta(milliseconds=1)),  # 0 would mean "never"

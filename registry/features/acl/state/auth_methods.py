@@ -7,7 +7,7 @@ import msgspec
 from registry.values.acl import HIDDEN, TemplateVariables
 from registry.values.bounds import Unsigned
 
-#: The keys of a configuration, in lower case, whose values need acl write.
+#: The secret settings of an auth method, in lower case. Reading their values needs acl write.
 _SECRET_KEYS = ("oidcclientsecret", "serviceaccountjwt")
 
 
@@ -44,6 +44,7 @@ class BindingRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     selector: str = ""  # a filter expression; "" matches all logins
     bind_type: str = ""  # "service", "node", "role", "policy" or "templated-policy"
     bind_name: str = ""  # may contain `${value.NAME}`
-    bind_vars: TemplateVariables | None = None  # of a templated policy; may contain the same
+    # For a templated policy; may contain `${value.NAME}`.
+    bind_vars: TemplateVariables | None = None
     create_index: Unsigned = 0
     modify_index: Unsigned = 0

@@ -11,7 +11,7 @@ from registry.state.base import Refused, Transaction
 from registry.storage.store import Reader
 from registry.values.acl import Token
 
-#: The description of that token.
+#: The description of the first management token.
 BOOTSTRAPPED: Final = "Bootstrap Token (Global Management)"
 
 

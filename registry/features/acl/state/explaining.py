@@ -22,7 +22,7 @@ class CallerPermissions(msgspec.Struct, frozen=True):
 
 
 class GetCallerPermissions(AclQuery, tag="acl-caller-rights", frozen=True):
-    """The caller's own permissions. A server without an authorizer enforces nothing."""
+    """Returns the permissions of the caller's token. Without an authorizer, all is allowed."""
 
     authorize = any_token
 
@@ -39,7 +39,7 @@ class GetCallerPermissions(AclQuery, tag="acl-caller-rights", frozen=True):
 
 
 class GetGrant(AclQuery, tag="acl-grant", frozen=True, kw_only=True):
-    """The grant of the token with an accessor, or None."""
+    """Returns the `Grant` of the token with this accessor, or None."""
 
     reads_tokens = True
 

@@ -1,4 +1,4 @@
-"""The commands and queries of legacy tokens, which have their own rules and go by their secret."""
+"""The commands and queries of legacy tokens, which contain rules and use their secret as id."""
 
 from __future__ import annotations
 
@@ -36,7 +36,8 @@ def legacy_type_of(token: Token) -> str:
     """
     is_first = token.description in (CONFIGURED, BOOTSTRAPPED)
     is_management = [link.id for link in token.policies] == [MANAGEMENT_POLICY_ID]
-    # A clone by the old endpoints would be global and never expire.
+    # Do not show a local or expiring token: the old endpoints would clone it as global and
+    # permanent.
     is_limited = token.local or token.expires_ms
     return token.legacy_type or (
         "management" if is_first and is_management and not is_limited else ""

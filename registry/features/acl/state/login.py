@@ -55,7 +55,7 @@ from registry.values.quote import quote
 
 _INDEX: Final = "acl-login"
 
-#: The rules, and the tokens, that one command deletes. This takes a few milliseconds.
+#: The most rules, and the most tokens, that one command deletes. It then takes a few milliseconds.
 GROUP_MAX: Final = 64
 
 
@@ -109,7 +109,7 @@ def _rule_name(rule: BindingRule) -> str:
 
 
 def _topic(kind: str, name: str = "") -> Topic:
-    """The topic of a method, a rule or the rules of a method. Without a name: of all of them."""
+    """Return the topic that wakes readers of one named object, or of all objects of this kind."""
     return (_INDEX, kind, name.lower())
 
 
@@ -125,7 +125,7 @@ class SetAuthMethod(AclCommand, tag="acl-method-set", frozen=True, kw_only=True)
     method: AclAuthMethod
 
     def outcome(self, reader: Reader) -> AclAuthMethod | Refused:
-        """The method to store. Without a type, it keeps the one that it has."""
+        """Return the method to store. If the command has no type, the stored type is kept."""
         method = self.method
         if known := find_method(reader, method.name):
             if method.type not in ("", known.type):
@@ -370,7 +370,7 @@ class ListBindingRules(AclQuery, Listing, tag="acl-bindings", frozen=True, kw_on
         return (_topic("rules", self.auth_method),)
 
 
-#: The steps of `Logins.preparations`.
+#: Declares that the leader must run `Logins.preparations` before it proposes these commands.
 PREPARATION: Final = NeededStep(
     "prepare logins", "acl", (SetAuthMethod, SetBindingRule, DeleteAuthMethod)
 )

@@ -63,7 +63,7 @@ _REAPED_MAX: Final = 64
 
 
 class CreateToken(TokenMaker, tag="acl-token-create", frozen=True, kw_only=True):
-    """Create a token. The leader chooses the ids that it lacks."""
+    """Create a token. The leader generates the accessor and the secret if they are not given."""
 
     token: Token
     ttl_ns: int = 0
@@ -316,7 +316,7 @@ class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
     secret: str
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        """The secret in the query is the proof."""
+        """Allow every caller: knowing the secret proves the right to see the token."""
 
     def run(self, reader: Reader) -> tuple[int, Token | None]:
         token = token_with_secret(reader, self.secret)

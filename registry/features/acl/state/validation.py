@@ -27,7 +27,7 @@ _Holder = TypeVar("_Holder", Token, AclRole)
 NAME_CHARACTERS: Final = "Only alphanumeric characters, '-' and '_' are allowed"
 _POLICY_CHARACTERS: Final = "Only alphanumeric characters, a single '/', '-' and '_' are allowed"
 _NAME_LENGTH_MAX: Final = {"policy": 128, "role": 256}
-#: Links or identities of one kind in a token or role. This bounds the time of a command.
+#: The most links or identities of one kind in a token or role. It bounds the time of a command.
 _ITEMS_MAX: Final = 1000
 #: A record must fit into one command of another datacenter, or it would stop the replication.
 _RECORD_BYTES_MAX: Final = 512 * 1024

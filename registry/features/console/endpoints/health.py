@@ -112,7 +112,7 @@ async def triage_of_all(request: ApiRequest) -> ApiResponse:
 
 
 async def _read_zones(request: ApiRequest, failing: list[CheckState]) -> Iterable[Any]:
-    """Zones matter only if several nodes are down."""
+    """Read the zones of the nodes, but only if several nodes are down."""
     if sum(each.status == CRITICAL for each in failing) <= 1:
         return ()
     return _rows(await _read(request, NodeZones()))

@@ -27,7 +27,7 @@ _Cause = Literal["quorum", "engine", "takeover", "refusal", "no-server"]
 
 
 class PeerObject(ApiObject, frozen=True):
-    """`Status` is that of gossip, "missing" if gossip does not list the server, or "unknown"."""
+    """A server. `Status` is its gossip status, "missing" if gossip lacks it, or "unknown"."""
 
     name: str
     address: str
@@ -35,7 +35,9 @@ class PeerObject(ApiObject, frozen=True):
 
 
 class OutageObject(ApiObject, frozen=True):
-    """`Cause` is "quorum", "engine" (unavailable), "takeover" (new servers wait for the log in an
+    """Why the cluster has no leader.
+
+    `Cause` is "quorum", "engine" (unavailable), "takeover" (new servers wait for the log in an
     engine), "refusal" (the server has stopped answering) or "no-server" (none answers this agent).
 
     `AgeMs` is the age of stale reads, null if they fail. `Engine` is "" on Raft.
@@ -60,7 +62,7 @@ async def leader(request: ApiRequest) -> LeaderObject:
     """
     request.declare(subjects.of_paths("/v1/status/leader", "/v1/status/peers"))
     try:
-        # With a token, a follower would wait for a leader that it has just lost.
+        # Ask without a token. To resolve a token, a follower would wait for the leader it has lost.
         facts = await request.agent.backend.acting_as("").ask(FactsCall())
     except NoLeader:
         return LeaderObject(OutageObject("no-server", "", None, await _servers(request, None)))
@@ -89,7 +91,7 @@ async def _age_ms(request: ApiRequest) -> int | None:
 
 
 async def _servers(request: ApiRequest, addresses: Sequence[str] | None) -> list[PeerObject]:
-    """Describe the servers with these addresses, or with None those that gossip shows the token."""
+    """Describe the servers with these addresses, or with None all that the token sees in gossip."""
     members = _by_address(request.agent.membership.members())
     permissions = await _permissions_for_members(request)
     shown = {
@@ -99,13 +101,13 @@ async def _servers(request: ApiRequest, addresses: Sequence[str] | None) -> list
     }
     if addresses is None:
         return [each for each in shown.values() if each.status != "left"]
-    # A server is missing only if the token would see it.
+    # Call a server missing only if the token sees all members, so that it cannot just be hidden.
     other: _PeerStatus = "missing" if shown and len(shown) == len(members) else "unknown"
     return [shown.get(address) or PeerObject("", address, other) for address in addresses]
 
 
 def _by_address(members: Iterable[Member]) -> dict[str, Member]:
-    """Return the servers by RPC address. A live one wins over a former one."""
+    """Return the servers by RPC address. If two share an address, the live server wins."""
     servers = [each for each in members if each.tags.get("role") == "consul"]
     servers.sort(key=lambda each: each.status is MemberStatus.ALIVE)
     return {
@@ -123,5 +125,5 @@ async def _permissions_for_members(request: ApiRequest) -> Permissions:
         return NO_PERMISSIONS
     try:
         return await agent.permissions()
-    except TokenNotFound:  # the client must learn of the outage to find that out in time
+    except TokenNotFound:  # a client with an unknown token must still learn of the outage
         return NO_PERMISSIONS

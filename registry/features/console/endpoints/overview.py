@@ -80,7 +80,7 @@ class ClusterObject(ApiObject, frozen=True):
 
 
 class TotalsObject(ApiObject, frozen=True):
-    """Totals. `HasMoreKeys`: counting stopped at `Keys`, and there may be more."""
+    """The totals of a datacenter. `HasMoreKeys` means that counting stopped at `Keys`."""
 
     nodes: int
     services: int
@@ -93,7 +93,7 @@ _AccessControl = Literal["off", "enforce", "observe"]
 
 
 class StartObject(ApiObject, frozen=True):
-    """`AccessControl` is "off", "enforce" or "observe".
+    """What the UI needs before a sign-in. `AccessControl` is "off", "enforce" or "observe".
 
     `KeyPlugins` names the features in use among those that the page of keys needs. `Version`
     is that of this program, not that of Consul. `Timeline` is false if that feature is disabled.

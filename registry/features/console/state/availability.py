@@ -34,14 +34,15 @@ from registry.values.catalog import CRITICAL, PASSING, Check, Service
 #: The history of a service without instances is deleted after this many further such removals.
 REMOVALS_MAX: Final = 1000
 
-#: Each change also counts this many of the instances that are older than the history.
+#: Instances that are older than a service's history are counted gradually: this many with each
+#: change of the service.
 _OLDER_PER_CHANGE: Final = 8
 
 
 class ServiceHistory(msgspec.Struct, frozen=True, array_like=True):
-    history: CheckHistory  # as of a check that is critical while no instance is healthy
+    history: CheckHistory  # kept like that of a check, critical while no instance is healthy
     healthy: int = 0  # the number of its rows in `_COUNTED`
-    uncounted: bytes | None = b""  # the key, after the name, at which to go on counting
+    uncounted: bytes | None = b""  # the key at which counting older instances continues
     removal: int = 0  # the number of its `Removal`, or 0 while it has instances
 
     @property
@@ -140,7 +141,7 @@ def _update(tx: Transaction, name: str, gain: int) -> None:
 
 
 def _count_older(tx: Transaction, name: str, record: ServiceHistory) -> ServiceHistory:
-    """Count a few of the older instances, and more only until one is healthy."""
+    """Count a few instances that predate the history, and continue until one is healthy."""
     if record.uncounted is None:
         return record
     prefix, healthy = INSTANCES.key(name), record.healthy
@@ -152,7 +153,10 @@ def _count_older(tx: Transaction, name: str, record: ServiceHistory) -> ServiceH
 
 
 def _record_removal(tx: Transaction, name: str) -> int:
-    """Returns the number of the removal, which takes the place of the oldest."""
+    """Record that a service has no instance left, replacing the oldest record.
+
+    Return its number.
+    """
     last = _REMOVALS.get(tx, "last")
     number = last.number + 1 if last else 1
     place = str(number % REMOVALS_MAX)

@@ -28,10 +28,10 @@ from registry.values.catalog import Check, InstanceHealth, Locality
 from registry.values.failures import ExaminedService, Symptom, explaining_check
 from registry.values.traffic import locality_of
 
-#: Outputs are cut to this many characters. The pages of a service and a node have all of them.
+#: Outputs are cut to this many characters. The pages of a service and a node show the full text.
 OUTPUT_MAX: Final = 512
 
-#: Nodes whose checks a read of all services remembers.
+#: The most nodes whose checks are cached during one read of all services.
 _CACHED_NODES_MAX: Final = 10_000
 
 
@@ -67,7 +67,8 @@ class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
             _, instances = ServiceHealth(name=self.name).run_as(permissions, reader)
         else:
             instances = _readable_instances(permissions, reader)
-        sees_all_nodes = permissions.allows_all("node", "read")  # a history covers them all
+        # Availability is computed over all nodes, so only a token that sees them all gets it.
+        sees_all_nodes = permissions.allows_all("node", "read")
         for name, group in groupby(instances, key=lambda each: fold(each.service.name)):
             share = availability(reader, name, self.now_ms) if sees_all_nodes else None
             yield _examined([(each, state(each)) for each in group], share)
@@ -134,7 +135,10 @@ def _hides_all_instances(permissions: Permissions) -> bool:
 
 
 def _readable_instances(permissions: Permissions, reader: Reader) -> Iterable[InstanceHealth]:
-    """The cache does not serve a token with limits, so the checks of hidden rows are not read."""
+    """Return the health of the instances that the token may read.
+
+    The cache does not serve limited tokens, so filter first and skip the checks of hidden rows.
+    """
     if _hides_all_instances(permissions):
         return ()
     readable = (
@@ -142,7 +146,7 @@ def _readable_instances(permissions: Permissions, reader: Reader) -> Iterable[In
         for each in INSTANCES.scan(reader)
         if may_read_service(permissions, each) and may_read_node(permissions, each)
     )
-    # The node's own record may have another spelling.
+    # Check the node again, because its own record may spell the name in another case.
     return (each for each in health_of(reader, readable) if may_read_node(permissions, each.node))
 
 

@@ -1,4 +1,4 @@
-"""Small queries of the web UI: the number of keys, a rebuild, and waits for locks."""
+"""Small queries of the web UI, such as the number of keys and the waits for locks."""
 
 from __future__ import annotations
 

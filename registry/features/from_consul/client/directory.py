@@ -62,7 +62,7 @@ class _Pending(NamedTuple):
     has_run: bool
     #: The files whose registrations are imported.
     files: dict[str, bytes]
-    #: The next content of the record.
+    #: The new content of the file `taken-over`.
     digests: dict[str, str]
 
 
@@ -116,7 +116,10 @@ def import_directory(
 
 
 def _keep_registrations(own: Path) -> None:
-    """Consul has run without the way back. Only the user knows which registrations are right."""
+    """Back up our registrations and warn, since Consul has run here without a hand-back.
+
+    Only the user knows which registrations are right.
+    """
     file = own / REGISTRATIONS_FILE
     if kept := set_aside(own, [file, crc_path(file)], shutil.copy):
         logger.warning(
@@ -184,7 +187,7 @@ def _store_copies(own: Path, copies: Mapping[str, bytes], members: bytes | None)
     for name, content in copies.items():
         write_checksummed(own / name, content)
     if members is not None:
-        # Consul may have moved to other servers. It knows no cluster ids.
+        # Forget the cluster id: Consul ignores it, and may have moved this agent to other servers.
         cluster = own / cluster_file.FILE_NAME
         crc_path(cluster).unlink(missing_ok=True)
         cluster.unlink(missing_ok=True)
@@ -205,7 +208,7 @@ def _running_checks(
 
 
 def _first_state(check: CheckDefinition, report: TtlState | None) -> CheckState:
-    """Consul stores only the reports for TTL checks. The other states are in the catalog."""
+    """Return a check's initial state. Consul's files have it only for TTL checks."""
     if report is None or not check.ttl_ns:
         return CheckState(check_id=check.id, status=IN_CATALOG)
     return CheckState(

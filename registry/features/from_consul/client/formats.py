@@ -1,7 +1,7 @@
 """Reads the JSON files in which a Consul client (1.4 and later) keeps its registrations.
 
-They have nearly the members of the API's bodies, so the readers of those do the work. Later
-versions only add members. An unusable file raises `ValueError` or `ConfigError`.
+The files have nearly the same members as the API's request bodies, so the API's readers parse them.
+Later versions only add members. An unusable file raises `ValueError` or `ConfigError`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from registry.values.decoding import Kind, ListKind, ObjectKind
 #: Consul's folders. It had managed proxies until 1.5.
 SERVICES, CHECKS, STATES, PROXIES = "services", "checks", "checks/state", "proxies"
 
-#: Receives the name of each member that has a value, and no meaning here.
+#: A callback for the name of each member that has a value, but that the registry does not know.
 Dropped = Callable[[str], None]
 
 #: Members that the catalog sets, or that repeat another member.
@@ -78,7 +78,7 @@ def read_service_file(raw: bytes, types: Sequence[CheckType], dropped: Dropped) 
 
 
 def read_check_file(raw: bytes, types: Sequence[CheckType], dropped: Dropped) -> StoredCheck:
-    """A check that is not supported, but has an id and an owner, becomes an `UNUSABLE` one."""
+    """Read a check's file. An unsupported check with an id and an owner becomes `UNUSABLE`."""
     file = msgspec.json.decode(raw, type=_CheckFile)
     check = file.check
     _validate_scope(check.namespace, check.partition)
@@ -133,7 +133,7 @@ def _known(kind: Kind, value: Any, dropped: Dropped) -> Any:
     for name, given in value.items():
         if member := kind.members.get(name.casefold()):
             item = _known(member.kind, given, dropped)
-            # A record's flag may default to true. The settings of the mesh have no defaults.
+            # Keep False in a record, whose default may be true. Mesh settings have no defaults.
             if item or (item is False and kind.build is not dict):
                 found[name] = item
         elif name not in _DERIVED and not is_empty(given):

@@ -18,7 +18,8 @@ def validate_consul_stopped(data_dir: str) -> None:
         return
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
-            # Other programs may have very many files open, and the start must be quick.
+            # Look only at the files of agents. Other programs may have so many that the start would
+            # be slow.
             is_agent = b"agent" in (process / "cmdline").read_bytes().split(b"\0")
             if is_agent and _has_open(process, Path(data_dir, MEMBERS_FILE)):
                 raise StorageError(

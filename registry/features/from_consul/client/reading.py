@@ -42,7 +42,7 @@ def read_files(source: Path) -> dict[str, bytes]:
     for folder in (SERVICES, CHECKS, STATES, PROXIES):
         if (source / folder).is_dir():
             names += (f"{folder}/{name}" for name in sorted(os.listdir(source / folder)))
-    # Consul writes a temporary file first, and acknowledges a change after the rename.
+    # Skip temporary files. Consul acknowledges a change only after it has renamed the file.
     complete = (name for name in names if not name.endswith("tmp") and (source / name).is_file())
     return {name: (source / name).read_bytes() for name in complete if name != CANARY_FILE}
 

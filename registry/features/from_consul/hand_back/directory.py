@@ -66,7 +66,8 @@ _OWN = (
     "views",
 )
 
-#: With the last one, a Consul server refuses to start after `server_rejoin_age_max`.
+#: Consul's old files, to set aside. With an old `server_metadata.json`, a Consul server refuses to
+#: start after `server_rejoin_age_max`.
 _OUTDATED = (SERVICES, CHECKS, "server_metadata.json")
 
 #: In our directory: the former `HANDED_BACK_FILE`, once Consul has run on those files.
@@ -88,7 +89,7 @@ class Handover(msgspec.Struct, frozen=True):
 
 
 def stored_handover(data_dir: Path) -> Handover:
-    """Also raises `Corrupt`."""
+    """Read `HANDED_BACK_FILE`, if it exists. Raises `Corrupt` as well as `OSError`."""
     path = data_dir / HANDED_BACK_FILE
     try:
         return msgspec.json.decode(path.read_bytes(), type=Handover)
@@ -119,11 +120,12 @@ def begin(data_dir: Path, handover: Handover) -> None:
             set_aside(data_dir, (data_dir / name for name in _SHARED), shutil.copy)
     for folder in (SERVICES, CHECKS, STATES, "serf"):
         make_private_directory(data_dir / folder)
-    if is_first and not handover.index:  # a server has `BARRIER`
+    if is_first and not handover.index:  # on a server, `BARRIER` keeps Consul from starting
         (data_dir / _UNFINISHED).symlink_to("nowhere")
         sync_directory(data_dir / SERVICES)
     write_files(data_dir, {CANARY_FILE: msgspec.json.encode(_CANARY)})
-    sync_directory(data_dir)  # the mark without the canary would say that Consul has run
+    # The canary must be durable first: a mark without it means that Consul has run.
+    sync_directory(data_dir)
     write_files(data_dir, {HANDED_BACK_FILE: msgspec.json.encode(handover)})
 
 
@@ -142,7 +144,10 @@ def shared_files(data_dir: Path) -> dict[str, bytes]:
 
 
 def write_registrations(data_dir: Path, files: Mapping[str, bytes]) -> None:
-    """Also removes copies that a Consul has renamed in a failed start. It would delete both."""
+    """Write these files of services and checks, and remove all others.
+
+    A failed start of Consul may have left renamed copies. Consul would then delete both files.
+    """
     write_files(data_dir, files)
     for name in read_files(data_dir).keys() - files.keys():
         if name.rpartition("/")[0] in (SERVICES, CHECKS):
@@ -151,7 +156,8 @@ def write_registrations(data_dir: Path, files: Mapping[str, bytes]) -> None:
 
 def write_files(data_dir: Path, files: Mapping[str, bytes]) -> None:
     """Replace each file atomically. All but the states of checks are durable on return."""
-    scratch = data_dir / f"{HANDED_BACK_FILE}.tmp"  # Consul would load it from `checks`
+    # The temporary file is at the top, because Consul would load it if it were in `checks`.
+    scratch = data_dir / f"{HANDED_BACK_FILE}.tmp"
     folders = set()
     for name, content in files.items():
         with open(scratch, "wb", opener=open_private) as file:
@@ -176,7 +182,7 @@ def undo(data_dir: Path) -> None:
 
 
 def take_back(data_dir: Path) -> None:
-    """After Consul has run, make the directory one of Consul's that is not imported yet.
+    """After Consul has run, prepare the directory so that Consul's files are imported again.
 
     The mark goes last, so after a crash the next start does the same again. Raises `StorageError`.
     """

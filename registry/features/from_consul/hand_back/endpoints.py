@@ -64,7 +64,7 @@ async def write_consul_files(request: ApiRequest) -> ConsulFilesObject:
         raise _NO_VERSION.error()
     await agent.part(HandBack).write(agent, version)
     if not agent.config.server:
-        await agent.sync_local()  # Consul would lack the tokens of the last deregistrations
+        await agent.sync_local()  # finish pending deregistrations: Consul would lack their tokens
     files = await agent.part(HandBack).files(agent)
     if stops:
         agent.stop_for_successor()

@@ -53,7 +53,7 @@ CHECK_MEMBERS = {
     "deregister_critical_service_after_ns": "DeregisterCriticalServiceAfter",
 }
 
-#: The same for `plugin_type`. Consul runs `os_service` only on Windows.
+#: The members of `ChkType`, by `plugin_type`. Consul runs `os_service` only on Windows.
 _TYPE_MEMBERS = {"h2ping": "H2PING", "udp": "UDP"}
 
 _FAMILIES = {"lan_ipv4": 4, "wan_ipv4": 4, "lan_ipv6": 6, "wan_ipv6": 6}
@@ -61,7 +61,10 @@ _FAMILIES = {"lan_ipv4": 4, "wan_ipv4": 4, "lan_ipv6": 6, "wan_ipv6": 6}
 
 @cache
 def _lacking(version: Version) -> frozenset[str]:
-    """Consul skips a file with one of these. Its agent had `Body` before its catalog."""
+    """Return the fields that this version's agent lacks. It skips a file that has any of them.
+
+    `Body` is an exception: Consul's agent had it before its catalog did.
+    """
     of_the_agent = {"CheckSpec.FailuresBeforeWarning"} if version < (1, 11) else set()
     return lacking_fields(version) - {"CheckSpec.Body"} | of_the_agent
 
@@ -90,7 +93,10 @@ def service_file(service: LocalService, version: Version) -> File:
 
 
 def check_file(check: LocalCheck, node: str, version: Version) -> File:
-    """A check that Consul cannot run stays critical. Without it, its service would be healthy."""
+    """Return a check's file. A check that Consul cannot run is written to stay critical.
+
+    Leaving the check out would make its service look healthy.
+    """
     definition, runs = check.definition, can_run(check, version)
     record = {
         "Node": node,
@@ -108,7 +114,7 @@ def check_file(check: LocalCheck, node: str, version: Version) -> File:
 
 
 def state_file(check: LocalCheck, expires: int) -> File:
-    """Consul takes the state of a TTL check if it starts before this second since 1970."""
+    """Return a TTL check's state file, which Consul accepts until `expires` (Unix time)."""
     state = {"Status": check.status, "Output": check.output, "Expires": expires}
     return _file(STATES, check.check_id, {"CheckID": check.check_id, **state})
 

@@ -1,4 +1,4 @@
-"""Keeps the freeze while Consul could start in the leader's directory, or has run there."""
+"""Refuses to end the freeze while Consul could start in the leader's directory, or has run."""
 
 from __future__ import annotations
 

@@ -32,8 +32,8 @@ logger = logging.getLogger("registry.agent")
 
 T = TypeVar("T")
 
-#: Heartbeats, tokens, keys and members still change. After a kill, their files are at most so old.
-#: It is a timer, because the expiry in the file of a TTL check also moves without any event.
+#: How often Consul's files are refreshed, since heartbeats, tokens, keys and members still change.
+#: This needs a timer, because the expiry in a TTL check's file moves without any event.
 REFRESH_S = 0.5
 
 
@@ -48,7 +48,7 @@ class Records(NamedTuple):
         return cls(list(agent.local.services.values()), list(agent.local.checks.values()))
 
     def kept(self, data_dir: str) -> Records:
-        """Leave out those of plugins: nothing would deregister them in Consul. Blocks."""
+        """Drop the records of plugins, which nothing would deregister in Consul. Blocks."""
         is_stored = stored_services(data_dir)
         services = [
             each
@@ -61,7 +61,7 @@ class Records(NamedTuple):
 
 
 class HandBack:
-    """One of `AgentFacade.parts`. The methods raise `StorageError`."""
+    """Writes and refreshes Consul's files for one agent. The methods raise `StorageError`."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
@@ -87,7 +87,7 @@ class HandBack:
                     raise CommandRefused(raft.OUTDATED, "conflict")
                 peers = await _on_disk(partial(raft.peers, data_dir))
                 if peers and handover == self.handover:
-                    return  # Consul may run on other servers by now, with these peers
+                    return  # keep the files: Consul may already run elsewhere with these peers
                 await _on_disk(partial(raft.withdraw, data_dir))
                 await self._write_local(agent, handover)
                 await _on_disk(partial(raft.write, data_dir, dump, servers, version))
@@ -186,7 +186,10 @@ def _registrations(agent: AgentFacade, records: Records, version: Version) -> It
 
 
 def _ttl_states(checks: list[LocalCheck], now: float) -> Iterator[File]:
-    """No program can report during the change. So a state lasts as after a restart of ours."""
+    """Yield the state files of the TTL checks.
+
+    Programs cannot report during the switch, so a state gets the same grace as after a restart.
+    """
     for check in checks:
         if ttl_s := check.definition.ttl_ns / SECOND:
             left_s = max((check.progress.ran_at or now) + ttl_s - now, REPORT_S_MAX)

@@ -74,7 +74,7 @@ _STREAMING = "use_streaming_backend"
 
 
 class Examiner:
-    """One of `AgentFacade.parts`. It runs at most one Consul at a time."""
+    """Examines whether Consul can replace this agent. Runs one Consul process at a time."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
@@ -130,7 +130,7 @@ def _losses(
 def _of_configuration(
     agent: AgentFacade, loaded: LoadedConfig, sources: Sequence[ConfigSource]
 ) -> Iterator[tuple[str, str]]:
-    """What `consul validate` does not notice."""
+    """Find the problems in the configuration that `consul validate` does not notice."""
     for watch in loaded.watches:
         if watch.plugin_handler:
             yield "watch-handlers", watch.plugin_handler
@@ -142,7 +142,7 @@ def _of_configuration(
 
 
 def _streams(sources: Sequence[ConfigSource], version: Version) -> bool:
-    """Consul holds a subscription until it has seen a leader, and answers from the empty view."""
+    """Whether Consul would use streaming. Until it sees a leader, it then gives empty answers."""
     is_on = version >= (1, 10)
     for source in sources:
         is_on = source.written().get(_STREAMING, is_on)
@@ -158,7 +158,7 @@ def _of_checks(
         is_restored = definition.ttl_ns and definition.id not in embedded
         keeps_state = is_restored or (is_filed and definition.status == PASSING)
         if not can_run(check, version):
-            if not is_filed:  # `consul validate` judges the files
+            if not is_filed:  # `consul validate` reports the checks in configuration files
                 yield "check-types", f"check {definition.id} ({check.type_name})"
         elif (check.status != CRITICAL or check.awaits_state) and not keeps_state:
             yield "check-states", definition.id

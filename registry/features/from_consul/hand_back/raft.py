@@ -3,8 +3,8 @@
 Consul restores the snapshot before it serves, and takes its peers from there. All servers must have
 the same index, or each would take other entries of the first term for its own.
 
-The barrier keeps Consul from starting. It goes last and returns first, so Consul never starts with
-a partial or withdrawn state. The functions block, and raise `OSError`.
+A barrier keeps Consul from starting. It is removed last and put back first, so Consul never starts
+with a partial or withdrawn state. The functions block, and raise `OSError`.
 """
 
 from __future__ import annotations
@@ -38,21 +38,26 @@ OUTDATED = "Consul may have taken writes that this server lacks; see `registry t
 
 _SNAPSHOT = "raft/snapshots/from-registry"
 
-#: Consul keeps its term in the log's database, so its first leader has this one.
+#: Consul keeps its term in the log's database. We write none, so its first leader has term 1.
 _TERM = 1
 
 
 def write(
     data_dir: Path, dump: StateDump, servers: Sequence[Mapping[str, Any]], version: Version
 ) -> None:
-    """Call `withdraw` first. `servers` are as in `/v1/operator/raft/configuration`."""
-    from registry.features.from_consul.snapshot.export import write_state  # clients never need it
+    """Write the snapshot. Call `withdraw` first.
+
+    `servers` are as in `/v1/operator/raft/configuration`.
+    """
+    # Imported here, because client agents never need it.
+    from registry.features.from_consul.snapshot.export import write_state
 
     folder = data_dir / _SNAPSHOT
     for each in (folder.parent, folder):
         make_private_directory(each)
     with open(folder / "state.bin", "w+b", opener=open_private) as state:
-        # Consul's first leader would remove the nodes that are not in its pool yet.
+        # Omit `serfHealth`, or Consul's first leader would remove the nodes that have not joined
+        # yet.
         write_state(dump, state, Target(version, omits_serf_health=True), Unthrottled())
         state.flush()
         os.fsync(state.fileno())
@@ -87,7 +92,7 @@ def withdraw(data_dir: Path) -> None:
     is_fenced = fence_text(data_dir).startswith(MOVED)
     if is_fenced:
         log = [path for path in raft.iterdir() if path.stem != "peers"]
-    else:  # of a start that failed
+    else:  # the log of a failed start
         log = [raft / "wal", *filter(Path.is_file, [data_dir / BARRIER])]
     set_aside(data_dir, log, shutil.move)  # `raft` may be a volume of its own
     for each in (raft, data_dir / BARRIER):
@@ -99,7 +104,7 @@ def withdraw(data_dir: Path) -> None:
 
 
 def is_outdated(data_dir: Path, freeze: Freeze) -> bool:
-    """Whether Consul has run on the snapshot of this freeze, or somebody has taken that away."""
+    """Whether Consul has run on the snapshot of this freeze, or the snapshot has been removed."""
     if freeze.stage != "handed-over":
         return False
     is_here = any((data_dir / name).is_dir() for name in (BARRIER, _SNAPSHOT))

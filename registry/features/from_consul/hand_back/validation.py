@@ -44,12 +44,13 @@ _OUR_REVISION = "Revision registry-"
 _FLAG = re.compile(r"^  -([\w-]+)", re.MULTILINE)
 _UNKNOWN_KEY = re.compile(r"\* invalid config key ([\w.\[\]-]{1,128})$", re.MULTILINE)
 
-#: All versions know the former name of a key that a flag sets, such as `ui` for `-ui`.
+#: Keys that flags set are passed under their former name, such as `ui` for `-ui`, because all
+#: versions of Consul know that name.
 _FORMER_NAMES = {new: old for old, new in OLD_NAMES.items()}
 
 
 class InstalledConsul:
-    """The constructor and the methods raise `StorageError` if the program cannot be used."""
+    """The Consul program on this host. Raises `StorageError` whenever it cannot be used."""
 
     def __init__(self, data_dir: Path) -> None:
         if (program := installed_program(data_dir)) is None:
@@ -73,7 +74,7 @@ class InstalledConsul:
     def findings(
         self, node: str, flags: AgentFlags, sources: Sequence[ConfigSource]
     ) -> Iterator[Finding]:
-        """Yield what would keep Consul from starting with these flags. `sources` are theirs."""
+        """Yield what would keep Consul from starting with these flags and their `sources`."""
         consul = f"On {node}, Consul {'.'.join(map(str, self.version))}"
         paths = [each for each in flags.paths if not _is_path_for_plugins(each, sources)]
         fragments = [
@@ -110,7 +111,7 @@ class InstalledConsul:
         values: dict[str, Any] = {}
         for _, key, value in _given(flags):
             values = merged(values, nested(_FORMER_NAMES.get(key, key), value))
-        if flags.config_format == "json":  # it applies to all files; HCL includes JSON
+        if flags.config_format == "json":  # the format applies to all files; HCL includes JSON
             fragments = [json.dumps(load_hcl(Path("-hcl"), each)) for each in fragments]
         files = {f"fragment-{number}.hcl": text for number, text in enumerate(fragments)}
         files["flags.json"] = json.dumps(values)
@@ -147,7 +148,7 @@ class InstalledConsul:
 
 
 def is_for_plugins(source: ConfigSource) -> bool:
-    """Whether a source only configures plugins, of which a log engine is one.
+    """Whether a source only configures plugins, including a log engine.
 
     The agent needs such settings until it stops, and Consul rejects them.
     """

@@ -30,7 +30,8 @@ from registry.errors import StorageError
 from registry.raft.messages import LogPosition, Peer, VotingRole
 
 PROGRAM_VARIABLE = "REGISTRY_CONSUL_PROGRAM"
-#: In the data directory, which a container keeps when its image changes.
+#: A copy of the Consul program in the data directory, which survives a change of the container's
+#: image.
 PROGRAM_FILE = "consul-program"
 
 MOUNTS = Path("/proc/self/mountinfo")
@@ -78,7 +79,7 @@ def find_program(data_dir: Path) -> str:
 
 
 def _container_id() -> str | None:
-    """Docker mounts `/etc/hostname` from a directory that is named after the container."""
+    """Find the container's id in the path from which Docker mounts `/etc/hostname`."""
     with suppress(OSError):
         if found := re.search(rb"/([0-9a-f]{64})/hostname /etc/hostname ", MOUNTS.read_bytes()):
             return found[1][:12].decode()
@@ -86,15 +87,18 @@ def _container_id() -> str | None:
 
 
 def _is_script(path: str) -> bool:
-    """A script named `consul` may be this program, as in our image."""
+    """Whether the file is a script.
+
+    A script named `consul` may run the registry, as in our image.
+    """
     with open(path, "rb") as file:
         return file.read(2) == b"#!"
 
 
 def read_log(program: str, data_dir: Path, scratch: Path) -> ConsulLog | None:
-    """Return None if the server never was part of a cluster. `scratch` is an empty directory.
+    """Read Consul's log, or return None if the server never was part of a cluster.
 
-    Raises `StorageError` and `OSError`.
+    `scratch` is an empty directory. Raises `StorageError` and `OSError`.
     """
     raft, peers = scratch / "raft", scratch / FENCE_FILE
     shutil.copytree(data_dir / "raft", raft, ignore=shutil.ignore_patterns("peers.*", "lost+found"))

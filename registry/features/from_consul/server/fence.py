@@ -31,7 +31,7 @@ def is_fenced(data_dir: Path) -> bool:
 
 
 def write_fence(data_dir: Path, step: bytes) -> None:
-    """`step` is `MOVING` or `MOVED`."""
+    """Keep Consul from starting, and record the `step`: `MOVING` or `MOVED`."""
     file = data_dir / FENCE_FILE
     if not is_fenced(data_dir):
         set_aside(file.parent, [file])

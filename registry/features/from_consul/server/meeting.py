@@ -41,7 +41,7 @@ _METHOD = "from-consul.offer"
 
 class _Listener(RpcServer):
     def log_refusal(self, host: str, reason: str) -> None:
-        """Consul's agents keep calling. A server of ours logs itself why it was refused."""
+        """Log at DEBUG: Consul's agents keep calling, and our servers log their own refusal."""
         logger.debug("%s: peer=%s", reason, host)
 
 
@@ -59,14 +59,14 @@ class Meeting:
 
     @asynccontextmanager
     async def answering(self) -> AsyncIterator[None]:
-        """Raises `ConfigError` if the port is in use."""
+        """Answer the other servers during the block. Raises `ConfigError` if the port is in use."""
         settings = network_settings(self._config, "", self._security)
         server = _Listener(self._hello, NullRecorder(), admit=self._admit, settings=settings.rpc)
         server.serve({_METHOD: self._answer})
         server.bind(settings.bind_host, settings.port)
         async with task_group() as group:
             serving = group.create_task(server.run())
-            await asyncio.sleep(0)  # only a task that has begun closes the port
+            await asyncio.sleep(0)  # let the task start, or cancelling it would not close the port
             yield
             serving.cancel()
 

@@ -52,11 +52,12 @@ from registry.values.consul_report import ConsulReport
 
 logger = logging.getLogger("registry.agent")
 
-#: With a server's id, the name of an empty file in our directory: do not wait for that server.
+#: An operator creates an empty file with this prefix and a server's id, in our directory, to stop
+#: waiting for that server.
 _WITHOUT = "move-without-"
-#: The name of an empty file in `data_dir`: move although something is lost.
+#: An operator creates this empty file in `data_dir` to move although something is lost.
 _ACCEPT = "move-despite-losses"
-#: Likewise: move although Consul's clients would not be served.
+#: An operator creates this empty file to move although Consul's clients would not be served.
 _NO_BRIDGE = "move-without-bridge"
 _SCRATCH = "consul-copy-"
 
@@ -76,7 +77,8 @@ def move_server(loaded: LoadedConfig, plugins: Plugins) -> None:
             own = prepare_data_directory(source)
             for abandoned in own.glob(f"{_SCRATCH}*"):
                 remove_tree(abandoned)
-            # A new name, because the Consul of a killed start may still work on its copy.
+            # Use a new directory: a Consul process left by a killed start may still work in the old
+            # one.
             scratch = stack.enter_context(tempfile.TemporaryDirectory(prefix=_SCRATCH, dir=own))
             log = read_log(program, source, Path(scratch))
             former_cluster = _former_cluster(config, plugins, own, log)
@@ -90,7 +92,8 @@ def move_server(loaded: LoadedConfig, plugins: Plugins) -> None:
                 _Move(config, plugins, own, log, stack).run(former_cluster)
             write_fence(source, MOVED)
             for decision in (*own.glob(f"{_WITHOUT}*"), source / _ACCEPT, source / _NO_BRIDGE):
-                decision.unlink(missing_ok=True)  # it must not count in a later move
+                # The operator's decision must not apply to a later move.
+                decision.unlink(missing_ok=True)
     except OSError as error:
         raise StorageError(error_text(error, source)) from error
     logger.info("moved from Consul; the way back is `registry to-consul`")
@@ -137,7 +140,7 @@ def _warnings(config: AgentConfig, plugins: Plugins) -> Iterator[Finding]:
 
 
 def _was_federated(config: AgentConfig) -> bool:
-    """The configuration does not show that others have joined this datacenter."""
+    """Whether Consul's WAN pool had other datacenters, which its configuration may not show."""
     try:
         text = Path(config.data_dir, "serf/remote.snapshot").read_text(errors="replace")
     except OSError:
@@ -164,13 +167,13 @@ def _losses(config: AgentConfig, report: ConsulReport) -> list[str]:
 def _former_cluster(config: AgentConfig, plugins: Plugins, own: Path, log: ConsulLog | None) -> str:
     """Return the cluster of the store that this server had before it went back to Consul, or "".
 
-    Raises `StorageError` if Consul was started without the way back, on a blank or outdated log.
+    Raises `StorageError` if Consul was started without a hand-back, on a blank or outdated log.
     """
     if is_fenced(Path(config.data_dir)) or not (own / "store").exists():
         return ""
     with closing(open_store(config, own, plugins)) as store:
         found, freeze = stored_identity(store), freeze_of(store)
-        # The way back gives Consul a copy with the index of the freeze.
+        # A hand-back gives Consul a snapshot with the index of the freeze.
         own_index = freeze.modify_index if freeze.is_on else state_index(store)
     if (log.position.index if log else 0) < own_index:
         raise StorageError(
@@ -185,7 +188,7 @@ def _set_store_aside(own: Path) -> None:
 
 
 def _live_clients(dump: IO[bytes]) -> dict[str, str]:
-    """Return the address of each, by its name. Rewinds the dump."""
+    """Return the address of each live client agent, by name. Rewinds the dump."""
     addresses, alive, servers = {}, set(), set()
     for key, value in read_dump(pieces(dump)):
         if key.startswith(NODES.prefix):

@@ -39,7 +39,7 @@ class Offer(msgspec.Struct, frozen=True, kw_only=True):
         return {each.id for each in self.servers if each.role is VotingRole.VOTER}
 
 
-#: Of a server that moves, of one that runs, or why there is none.
+#: The answer of a server that is moving, of a server that already runs, or why none came.
 Answer = Offer | PeersAnswer | str
 
 
@@ -57,13 +57,13 @@ class Follow(msgspec.Struct, frozen=True):
 
 
 class Missing(msgspec.Struct, frozen=True):
-    """Wait for these servers, each with what is at its address."""
+    """The servers to wait for, each with a description of what answers at its address."""
 
     servers: dict[Peer, str]
 
 
 def related_offers(own: Offer, answers: Mapping[str, Answer]) -> dict[str, Offer]:
-    """Return the offers of this cluster by id, also `own`. An address may have a new owner."""
+    """Return this cluster's offers by id, including `own`. Other clusters may reuse an address."""
     known = {own.server_id, *(each.id for each in own.servers)}
     return {
         each.server_id: each
@@ -75,12 +75,14 @@ def related_offers(own: Offer, answers: Mapping[str, Answer]) -> dict[str, Offer
 def next_step(
     own: Offer, answers: Mapping[str, Answer], lost: Collection[str] = (), former_cluster: str = ""
 ) -> Wait | Missing | Fence | Found | Follow:
-    """`answers` are by address. `lost` has the ids of the servers that an operator has given up.
+    """Decide what this server does next, from the `answers` by address.
 
-    This server belonged to `former_cluster` before it went back to Consul.
+    `lost` has the ids of the servers that an operator has given up. This server belonged to
+    `former_cluster` before it went back to Consul.
     """
     offers = related_offers(own, answers)
-    # Consul also lists former servers of ours that return to its pool, but never with a vote.
+    # Count only voters. Consul also lists our former servers that rejoin its pool, but without a
+    # vote.
     known = {own.server_id}.union(*(offer.voters for offer in offers.values()))
     for address, answer in answers.items():
         if isinstance(answer, PeersAnswer) and known & {each.id for each in answer.peers}:
@@ -118,7 +120,7 @@ def next_step(
 
 
 def _absence(answer: Answer) -> str | None:
-    """Return None for a blank server: it replaces one whose disk was lost."""
+    """Return why a server is missing. None for an empty server, which replaces a lost disk."""
     if isinstance(answer, str):
         return answer
     if isinstance(answer, Offer):

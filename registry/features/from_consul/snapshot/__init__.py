@@ -9,7 +9,7 @@ their ids and indexes.
     consul_records  those for keys, sessions, the catalog and autopilot
     scratch         the temporary store
 
-The way back loads a dump into such a store, and writes Consul's records from there.
+The export to Consul loads a dump into such a store, and writes Consul's records from there.
 
     export          writes `state.bin` and the archive; start here
     tables          what becomes of each table

@@ -112,11 +112,11 @@ def _catalog(exporter: Exporter) -> None:
             if is_alive and exporter.target.omits_serf_health:
                 continue
             with exporter.record("checks", f"{node.node}/{check.check_id}"):
-                fields = _check(exporter, check) | {"Node": node.node}  # in the same case
+                fields = _check(exporter, check) | {"Node": node.node}  # spelled like the node
                 exporter.write(_REGISTER, request | {"Check": fields})
     for name in exporter.throttle.through(sorted(indexes)):
         exporter.write_index(name)
-        exporter.write_index(f"peer.~:{name}")  # its name since cluster peering
+        exporter.write_index(f"peer.~:{name}")  # the table's name since Consul has peering
 
 
 def _service(exporter: Exporter, service: Service) -> dict[str, Any]:
@@ -128,7 +128,7 @@ def _service(exporter: Exporter, service: Service) -> dict[str, Any]:
 
 
 def _meta(exporter: Exporter, service: Service) -> dict[str, str]:
-    """The pairs that Consul accepts. It validates them in a restore too."""
+    """Return the metadata that Consul accepts. It validates metadata in a restore too."""
     kept: dict[str, str] = {}
     for key, value in (service.meta or {}).items():
         is_federation = (service.kind, key) == ("mesh-gateway", "consul-wan-federation")

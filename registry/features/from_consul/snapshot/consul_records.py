@@ -49,7 +49,7 @@ _KEY_FIELDS: Final = (
 
 
 def _key(importer: Importer, record: Any) -> None:
-    """Most records are keys, so this avoids `Fields`, which would take five times as long."""
+    """Import a key. Most records are keys, so this avoids `Fields`, which is five times slower."""
     if type(record) is not dict:
         raise BadRecord("a key is not an object")
     key, value, session, flags, lock_index, created, modified = map(record.get, _KEY_FIELDS)
@@ -79,7 +79,7 @@ def _key(importer: Importer, record: Any) -> None:
 
 
 def _registration(importer: Importer, record: Any) -> None:
-    """A node alone, or again with one of its services or checks."""
+    """Import a registration: a node, alone or with one of its services or checks."""
     fields = Fields(record)
     name, service, check = fields.take("Node", str), fields.pop("Service"), fields.pop("Check")
     if fields.take("PeerName", str):
@@ -106,7 +106,8 @@ def _node(importer: Importer, name: str, fields: Fields) -> None:
         )
         refuse_on(node_refusal(name, node.id))
         refuse_on(get_node(importer.tx, name) and _DUPLICATE)
-        if node.id and get_node_by_id(importer.tx, node.id):  # `set_node` would rename that one
+        # `set_node` would rename the other node.
+        if node.id and get_node_by_id(importer.tx, node.id):
             importer.warn("nodes", name, "taken without the id, which another node has")
             node = msgspec.structs.replace(node, id="")
         refuse_on(set_node(importer.tx, node))
@@ -157,7 +158,7 @@ def _check(importer: Importer, node: str, fields: Fields) -> None:
 
 def _warn_of_sizes(importer: Importer, kind: str, name: str, record: msgspec.Struct) -> None:
     if len(msgspec.msgpack.encode(record)) <= min(NAME.maximum, LIST.maximum):
-        return  # no part of it can be too large, and this is ten times as quick
+        return  # a small record has no oversized part, and this test is ten times faster
     try:
         validate_sizes(record)
     except TooLarge as error:

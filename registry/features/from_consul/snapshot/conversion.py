@@ -21,10 +21,10 @@ from registry.state.schema import declared_in
 from registry.state.tables import INDEX_MAX
 from registry.values.consul_report import ConsulReport, add_finding
 
-#: The changes of records with this size are written together. They take many times the memory.
+#: Changes are written after this many bytes of records, since they take many times that in memory.
 _BATCH_BYTES: Final = 128 << 10
 
-#: Looking at the clock takes a tenth of the time of a key.
+#: The clock is read once per this many records, since reading it costs a tenth of importing a key.
 _RECORDS_PER_LOOK: Final = 4
 
 #: After a restore no answer has a lower index than the restore, so tombstones have no effect.
@@ -33,11 +33,11 @@ _NOT_NEEDED: Final = {
     29: "lists of unfinished writes",
     31: "system metadata",
     34: "system metadata",
-    69: "partitions",  # their records are refused, unless it is the default one
+    69: "partitions",  # records in a partition other than the default are refused
 }
 
 _NO_MESH, _NO_PEERING = "no service mesh", "no peering"
-#: These are not even decoded: some have private keys.
+#: Records of these types are skipped without decoding, since some have private keys.
 _SKIPPED: Final = {
     10: ("network areas", "a feature of Consul Enterprise"),
     12: ("intentions", _NO_MESH),

@@ -36,7 +36,7 @@ def convert(
 
     Restore it only if the report refuses nothing. Raises `Corrupt` and `StorageError`.
     """
-    # Few agents ever need SQLite.
+    # Imported here, because few agents ever need SQLite.
     from registry.features.from_consul.snapshot.conversion import convert_state
     from registry.features.from_consul.snapshot.scratch import scratch_store
 
@@ -75,7 +75,7 @@ def converter_of(agent: AgentFacade) -> ConvertState:
     loop = asyncio.get_running_loop()
 
     def wait(work: Coroutine[Any, Any, Any]) -> Any:
-        # With a limit, because a loop that is stopping may never start the work.
+        # Wait with a timeout, because an event loop that is stopping may never start the work.
         return asyncio.run_coroutine_threadsafe(work, loop).result(DumpCall.takes_s)
 
     login_types = agent.plugins.login_types()
@@ -100,7 +100,7 @@ def log_losses(report: ConsulReport) -> None:
 
 
 def _authority_rows(dump: StateDump, throttle: Throttle) -> list[Pair]:
-    """Only a dump has the key of the authority. Few tables come before it."""
+    """Read the certificate authority from a dump, the only source of its private key."""
     with dump:
         rows = takewhile(lambda row: row[0] <= AUTHORITY_KEY, read_dump(dump.chunks))
         return [row for row in throttle.through(rows) if row[0] == AUTHORITY_KEY]

@@ -40,7 +40,7 @@ async def save_for_consul(request: ApiRequest) -> ApiResponse:
 
 
 def _write(*arguments: Any) -> IO[bytes]:
-    # Few agents ever need SQLite.
+    # Imported here, because few agents ever need SQLite.
     from registry.features.from_consul.snapshot.export import write_consul_archive
 
     return write_consul_archive(*arguments)

@@ -9,7 +9,7 @@ def _names(text: str) -> frozenset[str]:
     return frozenset(text.split())
 
 
-#: The writers see only these. They write each record, or report it.
+#: The tables that the export reads. Each of their records is either written or reported.
 READ: Final = _names(
     """index applied restored-indexes kv kv-delays kv-releases sessions operator coordinates
     cluster catalog.nodes catalog.services catalog.checks catalog.definitions
@@ -31,7 +31,7 @@ LOST: Final = {
     "authority": ("authorities of auto_encrypt", "Consul makes a new one for its clients"),
 }
 
-#: The past, which each cluster has and Consul does not keep. The report only counts it.
+#: Tables of history, which Consul does not keep. The report only counts their records.
 HISTORY: Final = {
     "versions": "earlier versions of keys",
     "catalog.check-history": "histories of checks",

@@ -73,7 +73,9 @@ class KeyVersionObject(ApiObject, frozen=True):
 
 
 class KeyHistoryObject(ApiObject, frozen=True):
-    """`Next` and `NextKey` are the `to` and `start` of the next page, and null at the end.
+    """A page of versions.
+
+    Pass `Next` and `NextKey` as `to` and `start` to get the next page. They are null at the end.
 
     `Kept` is false if changes of the key, or of some keys with the prefix, leave no versions.
     """
@@ -99,7 +101,10 @@ class LeftKeyObject(ApiObject, frozen=True):
 
 
 class KeyRollbackObject(ApiObject, frozen=True):
-    """`Left` has the keys that `partial` has left as they are. `Done` is false for a dry run."""
+    """The result of a rollback. `Left` has the keys that `partial` has skipped.
+
+    `Done` is false for a dry run.
+    """
 
     operations: list[RollbackStepObject]
     left: list[LeftKeyObject]
@@ -107,7 +112,7 @@ class KeyRollbackObject(ApiObject, frozen=True):
 
 
 class PurgeObject(ApiObject, frozen=True):
-    """`Versions` counts those whose values were erased."""
+    """The result of a purge. `Versions` is the number of versions whose values were erased."""
 
     versions: int
 
@@ -159,7 +164,7 @@ _PARTIAL: Final = QueryFlag(
 _ONE_KEY: Final = ErrorResponse(400, "at and raw need one key: leave out recurse")
 _ABSENT: Final = ErrorResponse(404, 'key "…" did not exist then')
 _ERASED: Final = ErrorResponse(404, 'that value of "…" is erased')
-#: The refusals of the servers, such as of a point that the versions do not reach.
+#: Errors from the servers, for example for a point in time that is older than all versions.
 _REFUSALS: Final = (ErrorResponse(400, "…"), ErrorResponse(404, "…"), ErrorResponse(409, "…"))
 _READ: Final = (_KEY, _RECURSE, DATACENTER, *CONSISTENCY, _NO_KEY, *_REFUSALS)
 

@@ -1,4 +1,4 @@
-"""The leader's task: it writes its setting into the log, and does the due work on versions."""
+"""The leader's task that replicates the setting `kv_versions`, and drops expired versions."""
 
 from __future__ import annotations
 
@@ -28,23 +28,24 @@ _ACTION: Final = "maintain key versions"
 _RETRY_S: Final = 5.0
 #: Versions that expire within this time are dropped by one command.
 _GATHER_S: Final = 1.0
-#: Versions that are overdue by more than this suggest a wrong clock. They stay for `DOUBT_S`.
+#: Versions that are overdue by more than this suggest a wrong clock. The leader drops them only
+#: after `DOUBT_S`.
 _OVERDUE_S_MAX: Final = 3600.0
 DOUBT_S: Final = 24 * 3600.0
 
 
 @dataclass(slots=True)
 class WorkTimer:
-    """Says when work is due, so that a jump of the clock drops no versions."""
+    """Says when to drop expired versions. It delays that if the clock seems to have jumped."""
 
-    _age_ms_max: int = 0  # the limit at the last look
+    _age_ms_max: int = 0  # the age limit at the previous call
     _doubt_ends_s: float | None = None
 
     def wait_s(self, reader: Reader, wall_ms: int, monotonic_s: float) -> float | None:
-        """The time until the next look: 0 if work is due, None if no time brings any."""
+        """Return the seconds until work is due: 0 if it is due now, None if none is scheduled."""
         before_ms = self._age_ms_max
         self._age_ms_max = status_of(reader).limits.age_ms_max
-        if self._age_ms_max < before_ms:  # an operator has made them overdue
+        if self._age_ms_max < before_ms:  # overdue through a lower limit, not a wrong clock
             self._doubt_ends_s = monotonic_s
         if (due_ms := next_work_ms(reader)) == 0:
             return 0.0  # this work does not depend on the time
@@ -58,7 +59,10 @@ class WorkTimer:
 
 
 async def tidy(state: ReplicatedState, setting: KvVersions) -> None:
-    """Run until cancelled. Sleeps while no work is due. A restore may bring other settings."""
+    """Keep the settings and the limits of versions in force, until cancelled.
+
+    It sleeps while no work is due. It also notices if a restore brings other settings.
+    """
     timer = WorkTimer()
     while True:
         with state.machine.topics.waiting((WORK_TOPIC,)) as changed:
@@ -106,7 +110,7 @@ def _warn_of_losses(reader: Reader, wanted: SetVersioning) -> None:
 
 
 def _command_of(setting: KvVersions, present: Status) -> SetVersioning:
-    """The setting, with the present value for each key that it does not set."""
+    """Return the command for the setting. Options that it does not set keep their value."""
     given = tuple(each.encode() for each in setting.prefixes)
     prefixes = given or tuple(each.name for each in present.prefixes)
     limits = Limits(

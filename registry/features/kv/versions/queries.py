@@ -32,7 +32,8 @@ T = TypeVar("T")
 
 #: The most items of one page, whatever limit another agent sends.
 LIMIT_MAX: Final = 1000
-#: The keys and values of a page, unless its only item is larger. They fit into one transaction.
+#: The size limit for the keys and values of a page, chosen so that they fit into one transaction. A
+#: single larger item gets a page of its own.
 PAGE_BYTES_MAX: Final = 896 << 10
 
 
@@ -43,7 +44,7 @@ class Revision(msgspec.Struct, frozen=True):
     version: Version
     value: bytes
     is_erased: bool
-    size: int  # of the stored value
+    size: int  # the size of the stored value
 
 
 class VersionPage(msgspec.Struct, frozen=True):
@@ -54,7 +55,7 @@ class VersionPage(msgspec.Struct, frozen=True):
 
 
 class Difference(msgspec.Struct, frozen=True):
-    """A key that has changed since a point. `is_unknown`: its version of then was trimmed."""
+    """A key that has changed since a point. `is_unknown` means that its old version is gone."""
 
     key: bytes
     before: Revision | None  # None if it did not exist
@@ -64,7 +65,7 @@ class Difference(msgspec.Struct, frozen=True):
 
 class DifferencePage(msgspec.Struct, frozen=True):
     differences: list[Difference]
-    has_more: bool  # than fit into one transaction
+    has_more: bool  # whether more keys differ than fit into one transaction
 
 
 class _KeysQuery(Query, frozen=True, kw_only=True):
@@ -86,7 +87,8 @@ class _KeysQuery(Query, frozen=True, kw_only=True):
         return self.is_prefix and permissions.hides_some("key", self.key)
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        # Otherwise the header would tell whether a guessed prefix has had keys.
+        # Do not depend on what was found, or the "filtered" header would reveal whether a guessed
+        # prefix has had keys.
         return self.may_hide(permissions)
 
     def _readable(self, permissions: Permissions, histories: Histories) -> Iterator[KeyHistory]:
@@ -96,7 +98,7 @@ class _KeysQuery(Query, frozen=True, kw_only=True):
         return (each for each in found if permissions.allows("key", each.key, "read"))
 
     def _refusal(self, reader: Reader, histories: Histories, point: Point) -> Refused | None:
-        """None if the versions tell which of the keys existed at the point."""
+        """Refuse the read unless the versions can tell which keys existed at the point."""
         if not histories.status.covers(self.key):
             remedy = "add its prefix to the servers' setting kv_versions.prefixes"
             return Refused(f"no versions are kept of {quote(self.key)}: {remedy}", "bad-request")
@@ -116,8 +118,10 @@ class _KeysQuery(Query, frozen=True, kw_only=True):
 
 
 class ListVersions(_KeysQuery, tag="versions-list", frozen=True, kw_only=True):
-    """The newest versions from `since` to `until`. Those at the index of `until` begin at the key
-    `start`."""
+    """Lists the newest versions from `since` to `until`.
+
+    At the index of `until`, the list begins with the key `start`. That continues an earlier page.
+    """
 
     since: Point | None = None
     until: Point = PRESENT
@@ -205,7 +209,7 @@ class _Page(Generic[T]):
 
 
 def _future_refusal(reader: Reader, point: Point) -> Refused | None:
-    """None for a time, and for an index that the state has reached."""
+    """Refuse an index that the state has not reached yet."""
     last = state_index(reader)
     if point.index is not None and point.index > last:
         return Refused(f"index {point.index} is not reached yet: the last is {last}", "bad-request")

@@ -4,7 +4,7 @@ Work that grows with the number of keys is done in pieces: copying the existing 
 prefix, dropping the versions of a removed one, deleting a tree, and trimming. The command that
 causes it does the first piece, and the leader proposes `TidyVersions` for the others.
 
-The constants here are a part of `apply`. A change of one needs a feature level.
+`apply` depends on the constants here, so changing any of them needs a new feature level.
 """
 
 from __future__ import annotations
@@ -51,15 +51,15 @@ from registry.storage.store import Reader
 from registry.values.bounds import Bound
 from registry.values.kv_versions import PREFIXES_MAX
 
-#: Versions that one piece of work adds or drops. It takes about 2 ms.
+#: The most versions that one piece of work adds or drops. That takes about 2 ms.
 PIECE: Final = 64
-#: Likewise the bytes of the values that it copies.
+#: The most bytes of values that one piece of work copies.
 _PIECE_BYTES: Final = 1 << 20
 #: Rows that one `PurgeVersions` visits, apart from those of its last key.
 _PURGED_MAX: Final = 256
-#: After `versions_max` was lowered, each write of a key drops so many of its versions.
+#: After `versions_max` is lowered, each write of a key drops up to this many of its old versions.
 _DROPPED_PER_WRITE: Final = 4
-#: Longer reasons are cut. The API accepts none, but another agent may send one.
+#: Longer reasons are cut. The API rejects them, but another agent may still send them.
 _REASON_MAX: Final = 1024
 
 #: Touched when the leader's next work may be due earlier.
@@ -104,7 +104,7 @@ class SetVersioning(Command, tag="versions-set", frozen=True, kw_only=True):
 
 
 class Purged(msgspec.Struct, frozen=True):
-    count: int  # of the versions whose values were erased
+    count: int  # the number of versions whose values were erased
     next_key: bytes | None  # the `start` of the next command; None at the end
 
 
@@ -141,7 +141,7 @@ class PurgeVersions(Command, tag="versions-purge", frozen=True, kw_only=True):
 
 
 class TidyVersions(Command, tag="versions-tidy", frozen=True, kw_only=True):
-    """Do a piece of the work that is due. The leader proposes it by `next_work_ms`."""
+    """Do one piece of the pending work. The leader proposes it at the time `next_work_ms`."""
 
     authorize = servers_only
 
@@ -150,7 +150,7 @@ class TidyVersions(Command, tag="versions-tidy", frozen=True, kw_only=True):
 
 
 def next_work_ms(reader: Reader) -> int | None:
-    """When `TidyVersions` has work, in ms since 1970; None if no time brings any."""
+    """Return when `TidyVersions` next has work, in ms since 1970; None if none is scheduled."""
     status = status_of(reader)
     is_copying = any(each.since is None for each in status.prefixes)
     if is_copying or status.removed or any(rows_under(reader, TREES, limit=1)):
@@ -168,7 +168,7 @@ def _due_ms(status: Status, row: bytes, head: Head | None) -> int:
 
 
 def _is_oldest(row: bytes, head: Head) -> bool:
-    """Whether a row of the queue stands for the oldest version. Only a restored row may not."""
+    """Whether a row of the queue is for the key's oldest version. Only a restore breaks that."""
     return len(head.moments) > 1 and row[:8] == encode_u64(head.moments[1].index)
 
 
@@ -195,7 +195,7 @@ def _written(entry: KvEntry, stamp: Version) -> Version:
 
 @dataclass(slots=True)
 class _Writer:
-    """Changes the tables. It has the decoded status and trees, and lives in `Transaction.decoded`.
+    """Changes the tables of versions. `Transaction.decoded` caches it between commands.
 
     Invariant: each version of a key but the last has a row in the queue, and counts in
     `replaced_bytes`.
@@ -203,11 +203,11 @@ class _Writer:
 
     status: Status
     trees: dict[bytes, TreeDeletion]
-    names: tuple[bytes, ...]  # of `status.prefixes`
+    names: tuple[bytes, ...]  # the names in `status.prefixes`
 
     @classmethod
     def of(cls, tx: Transaction) -> _Writer:
-        """The writer of this state. The first one of all stores the status of a new state."""
+        """Return the cached writer, or create it. In a new state, also store the first status."""
         writer: _Writer | None = tx.decoded.get(HEADS)
         if writer is None:
             status = status_of(tx)
@@ -267,7 +267,7 @@ class _Writer:
             tx.put(HEADS + key, encode(head))
 
     def current_head(self, tx: Transaction, key: bytes) -> Head | None:
-        """The head of a key, with the deletion that it lacks. The caller stores it."""
+        """Return a key's head, with any pending deletion of its tree. The caller stores it."""
         head = get_head(tx, key)
         if head is not None and (deletion := missing_deletion(self.trees, key, head)):
             self._append(tx, key, head, deletion, None)
@@ -276,7 +276,7 @@ class _Writer:
     def _with_entry(
         self, tx: Transaction, key: bytes, head: Head | None, entry: KvEntry
     ) -> Head | None:
-        """The head with a version for an entry from before the key had versions."""
+        """Add a version to the head for a value that was written before the key had versions."""
         is_known = head is not None and head.moments[-1].index >= entry.modify_index
         if is_known or entry.modify_index >= tx.index:
             return head
@@ -330,7 +330,7 @@ class _Writer:
     # Work in pieces
 
     def tidy(self, tx: Transaction) -> None:
-        """Do one piece of the most urgent work. Trees come first: the rest may drop their keys."""
+        """Do one piece of work. Deleted trees come first, since other work may drop their keys."""
         copied = next((each for each in self.status.prefixes if each.since is None), None)
         if self.trees:
             self._delete_trees(tx, PIECE)
@@ -396,7 +396,8 @@ class _Writer:
                 self._dequeue(tx, row)
                 continue
             self._drop_oldest(tx, key, head)
-            if head.is_deleted and len(head.moments) == 1:  # a deletion alone tells nothing
+            # Only the deletion is left: forget the key.
+            if head.is_deleted and len(head.moments) == 1:
                 status.forgotten = max(status.forgotten, head.moments[0])
                 self._drop_oldest(tx, key, head)
             else:

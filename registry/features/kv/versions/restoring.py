@@ -1,4 +1,4 @@
-"""The transaction of a rollback, which may have more keys than that of a client."""
+"""The transaction of a rollback. It may have more keys than a client's transaction."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from registry.state.txn import KvOperation, Txn, TxnOutcome
 from registry.storage.store import Reader
 from registry.values.bounds import Bound
 
-#: The leader checks each key on its event loop.
+#: Limited because the leader checks each key on its event loop.
 KEYS_MAX: Final = 1000
 
 
@@ -29,7 +29,7 @@ class RestoreKeys(Txn, tag="versions-restore", frozen=True, kw_only=True):
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         verbs = {each.verb for each in self.operations}
-        if not verbs or verbs - {"cas", "delete-cas"}:  # without any, it would need no token
+        if not verbs or verbs - {"cas", "delete-cas"}:  # an empty transaction would need no token
             raise Rejected("a rollback needs operations with the verbs cas and delete-cas")
         for each in self.operations:
             permissions.validate("key", each.key, "write")

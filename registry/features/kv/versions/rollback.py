@@ -38,7 +38,10 @@ class Plan:
 
 
 async def make_plan(request: ApiRequest, query: CompareVersions, *, is_partial: bool) -> Plan:
-    """Raises `HttpError` if the plan is too large, or without `is_partial` if it leaves a key."""
+    """Plan the writes of a rollback.
+
+    Raises `HttpError` if they are too many, or if a key cannot be restored without `is_partial`.
+    """
     page: DifferencePage = accepted((await ask(request, query)).value)
     if page.has_more:
         raise TOO_MANY.error()
@@ -54,7 +57,7 @@ async def make_plan(request: ApiRequest, query: CompareVersions, *, is_partial: 
 
 
 async def write_plan(request: ApiRequest, plan: Plan, origin: WriteOrigin) -> None:
-    """Raises `HttpError` if the transaction is refused, or a key has changed since the plan."""
+    """Carry out a plan. Raises `HttpError` if it is refused, or a key has changed since."""
     if not plan.changes:
         return
     command = RestoreKeys(operations=tuple(map(_operation, plan.changes)), origin=origin)

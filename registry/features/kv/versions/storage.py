@@ -30,10 +30,10 @@ from registry.storage.store import Reader, prefix_stop
 
 DAY_MS: Final = 24 * 3_600_000
 
-#: The prefix of a new state. It is a part of `apply`, like the defaults of `Limits`.
+#: The prefix whose keys have versions in a new cluster. `apply` depends on it.
 DEFAULT_PREFIX: Final = b"config/"
 
-#: It becomes a part of keys, so a restore has to validate it.
+#: An index that is encoded into storage keys, so a restore must reject a negative value.
 _Index = Annotated[int, msgspec.Meta(ge=0)]
 
 
@@ -80,14 +80,14 @@ class Head(msgspec.Struct, array_like=True):
     """The versions of one key. `moments` has one for each, oldest first, and is never empty."""
 
     moments: list[Moment]
-    first: Moment  # of the first version, which may be trimmed
+    first: Moment  # the moment of the key's first version, even if that was dropped
     last_bytes: int = 0
     is_deleted: bool = False
     erased_until: int = 0  # the values of versions with a lower index are erased
 
 
 class TreeDeletion(msgspec.Struct, array_like=True):
-    """The keys below `prefix`, from `next_key` on, still lack this version."""
+    """A deleted tree. Its keys from `next_key` on have no version for the deletion yet."""
 
     prefix: bytes
     version: Version
@@ -99,28 +99,30 @@ class Prefix(msgspec.Struct, array_like=True):
 
     name: bytes
     since: Moment | None = None
-    next_key: bytes = b""  # to copy or, after the prefix was removed, to drop
+    next_key: bytes = b""  # the next key to copy or, after the prefix was removed, to drop
 
 
 class Limits(msgspec.Struct, frozen=True, array_like=True):
     """Limits for replaced versions. The current version of a key is always kept.
 
-    The defaults hold until a leader writes other limits. A change of one needs a feature level.
+    The defaults hold until a leader writes other limits. Changing a default needs a new feature
+    level.
     """
 
-    versions_max: int = 100  # of one key
+    versions_max: int = 100  # per key
     age_ms_max: int = 90 * DAY_MS  # since the version was replaced
     bytes_max: int = 64 << 20  # of all keys together
 
 
 class Status(msgspec.Struct, array_like=True):
     prefixes: list[Prefix] = []
-    removed: list[Prefix] = []  # their versions are being dropped
+    removed: list[Prefix] = []  # former prefixes, whose versions are being dropped
     limits: Limits = Limits()
     replaced_bytes: int = 0
-    #: Until then, keys were deleted of which no version is left.
+    #: The latest deletion of a key whose versions are all gone. Before this moment, the set of keys
+    #: is not fully known.
     forgotten: Moment = Moment()
-    #: The queue has no lower index. Scans begin here, behind the rows that were deleted.
+    #: The queue has no row below this index. Scans begin here, to skip the deleted rows.
     queue_start: _Index = 0
 
     def covers(self, key: bytes) -> bool:
@@ -130,7 +132,7 @@ class Status(msgspec.Struct, array_like=True):
         return self.covers(prefix) or any(each.name.startswith(prefix) for each in self.prefixes)
 
     def complete_since(self, prefix: bytes) -> Moment | None:
-        """From when on each key below `prefix` that has existed is known; None if never."""
+        """Return since when the versions cover every key below `prefix`; None if they do not."""
         known = [
             each.since for each in self.prefixes if each.since and prefix.startswith(each.name)
         ]
@@ -153,7 +155,8 @@ _decode_tree = msgspec.msgpack.Decoder(TreeDeletion).decode
 
 
 def _read_head(key: bytes, value: bytes) -> int:
-    return max(each.index for each in decode_head(value).moments)  # raises if there is none
+    # Raises for a head without versions.
+    return max(each.index for each in decode_head(value).moments)
 
 
 def _read_value(key: bytes, value: bytes) -> int:
@@ -261,7 +264,7 @@ class Histories:
         return self._history(key, head) if head else None
 
     def below(self, prefix: bytes) -> Iterator[KeyHistory]:
-        """Those of the keys with a prefix, in key order."""
+        """Return the histories of the keys with a prefix, in key order."""
         for key, raw in rows_from(self._reader, HEADS, prefix, b""):
             if self.status.covers(key):
                 yield self._history(key, decode_head(raw))
